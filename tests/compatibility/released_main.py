@@ -17,7 +17,10 @@ from raftq_k8s.cli.local_cluster import LocalAgent
 from shared_agents import LONG_TIMEOUTS
 
 ROOT = Path(__file__).parents[2]
-RELEASED = ("8fbebe1", "530d61d", "d7d610c")
+RELEASED = ("8fbebe1", "530d61d", "d7d610c", "dc6910b")
+"""The released commits, oldest first. `.ci/run` builds the image of the last one."""
+WITH_ELECTIONS = RELEASED[2:]
+"""The releases that have `raftq run --election` and uploads."""
 MIXED = tuple(pair for main in RELEASED for pair in ((main, None), (None, main)))
 """Mains of a program and of the agent that it uses; `None` is today's."""
 

@@ -1,7 +1,7 @@
 """What released mains stored, in `stored/`: a volume, the state that a persist agent was given, and a backup.
 
-All hold `KEYS` and a session whose command was rejected. Only the volume of d7d610c has a program that runs instead of
-the session. Files are only added there.
+All hold `KEYS` and a session whose command was rejected. The volume of d7d610c has a running singleton instead of the
+session, and the volume of dc6910b has both. Files are only added there.
 """
 
 from pathlib import Path

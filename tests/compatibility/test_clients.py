@@ -12,7 +12,7 @@ import pytest
 import pytest_asyncio
 from agent_process import run_command
 from aiohttp import ClientSession
-from released_main import MIXED, environment_of, run_by
+from released_main import MIXED, WITH_ELECTIONS, environment_of, run_by
 
 from raftq_k8s.cli.local_cluster import HOST, LocalAgent, LocalCluster
 
@@ -128,7 +128,7 @@ async def test_documented_calls_of_the_python_client(pair: Pair) -> None:
 
 
 async def test_calls_since_d7d610c(pair: Pair) -> None:
-    if pair.released == "d7d610c":
+    if pair.released in WITH_ELECTIONS:
         await output(await start(pair.program, "-c", CALLS_SINCE_D7D610C, f"http://{HOST}:{pair.agent.http_port}"))
 
 
@@ -145,7 +145,7 @@ async def printed_by(pair: Pair, *command: str) -> str:
 async def test_commands_show_the_cluster(pair: Pair) -> None:
     assert "leader raftq-0" in await printed_by(pair, "status")
     assert "raftq-0" in await printed_by(pair, "members", "list")
-    if pair.released == "d7d610c":
+    if pair.released in WITH_ELECTIONS:
         assert re.search("no elections yet|no program runs or waits", await printed_by(pair, "elections"))
 
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from released_main import run_by
+from released_main import WITH_ELECTIONS, run_by
 from run_cluster import Execution, children
 from wrappers import Wrappers
 
@@ -17,17 +17,21 @@ from running_process import alive
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="another process's children are read from /proc")
 
-FIRST = "d7d610c"
-"""First released main with elections."""
 LEASE = ("--election", "jobs", "--lease", "30")
 """Only the first program of a new cluster waits for so long: each later one starts because the last one's end was
 reported, and `execution` waits for less than this."""
 
 
+@pytest.fixture(params=WITH_ELECTIONS)
+def main(request: pytest.FixtureRequest) -> str:
+    """Return the released commit whose agents and wrappers the test mixes with the current ones."""
+    return request.param
+
+
 @pytest.fixture
-def wrappers(tmp_path: Path) -> Iterator[dict[str | None, Wrappers]]:
+def wrappers(tmp_path: Path, main: str) -> Iterator[dict[str | None, Wrappers]]:
     """Candidates of one election, by their main."""
-    made = {main: Wrappers(main, tmp_path, *LEASE) for main in (FIRST, None)}
+    made = {each: Wrappers(each, tmp_path, *LEASE) for each in (main, None)}
     yield made
     for each in made.values():
         each.end()
@@ -48,16 +52,16 @@ async def move(cluster: LocalCluster) -> None:
     await cluster.until(moved, "the program to move")
 
 
-@pytest.mark.parametrize("agent", [FIRST, None], ids=lambda main: main or "today's")
+@pytest.mark.parametrize("agent", ["released", "current"])
 async def test_program_moves_between_wrappers_of_two_mains(
-    tmp_path: Path, wrappers: dict[str | None, Wrappers], agent: str | None
+    tmp_path: Path, wrappers: dict[str | None, Wrappers], main: str, agent: str
 ) -> None:
     cluster = LocalCluster(tmp_path, members=1)
-    run_by(cluster.agents[0], agent)
+    run_by(cluster.agents[0], main if agent == "released" else None)
     async with cluster:
         await cluster.all_ready()
-        released = wrappers[FIRST].start(cluster.agents[0])
-        first = await wrappers[FIRST].execution(0)
+        released = wrappers[main].start(cluster.agents[0])
+        first = await wrappers[main].execution(0)
         assert runs(first, released)
 
         todays = wrappers[None].start(cluster.agents[0])
@@ -65,7 +69,7 @@ async def test_program_moves_between_wrappers_of_two_mains(
         second = await wrappers[None].execution(1)
         assert runs(second, todays)
         await move(cluster)
-        third = await wrappers[FIRST].execution(2)
+        third = await wrappers[main].execution(2)
         assert runs(third, released)
 
         released.terminate()
@@ -75,10 +79,11 @@ async def test_program_moves_between_wrappers_of_two_mains(
         assert terms == sorted(set(terms))
 
 
-@pytest.mark.parametrize(("before", "after"), [(FIRST, None), (None, FIRST)], ids=["upgrade", "rollback"])
+@pytest.mark.parametrize("direction", ["upgrade", "rollback"])
 async def test_program_runs_on_while_its_agents_are_replaced(
-    tmp_path: Path, wrappers: dict[str | None, Wrappers], before: str | None, after: str | None
+    tmp_path: Path, wrappers: dict[str | None, Wrappers], main: str, direction: str
 ) -> None:
+    before, after = (main, None) if direction == "upgrade" else (None, main)
     cluster = LocalCluster(tmp_path)
     for agent in cluster.agents:
         run_by(agent, before)

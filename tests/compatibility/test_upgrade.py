@@ -89,7 +89,7 @@ async def test_members_that_were_killed_start_with_this_release(main, tmp_path):
         await upgrade.check()
 
 
-@pytest.mark.parametrize("main", ["530d61d", "d7d610c"])
+@pytest.mark.parametrize("main", RELEASED[1:])
 async def test_rollback_loses_nothing(main, tmp_path):
     upgrade = Upgrade(tmp_path, None)
     async with upgrade.cluster:

@@ -6,7 +6,7 @@ import sys
 from asyncio.subprocess import PIPE
 
 import pytest
-from released_main import RELEASED, source_of
+from released_main import RELEASED, WITH_ELECTIONS, source_of
 from stored_data import KEYS, MEMBER, STORED, unpack_volume
 
 from raftq_k8s import Raftq, RaftqOptions
@@ -16,9 +16,9 @@ from raftq_k8s.state.machine import SnapshotDamaged
 from raftq_k8s.storage.offline import inspect_volume
 from raftq_k8s.storage.sqlite import SqliteVolume
 
-WITH_SESSION = ("8fbebe1", "530d61d")
+WITH_SESSION = ("8fbebe1", "530d61d", "dc6910b")
 """Mains whose volume holds a session."""
-FORMATS = {"8fbebe1": 1, "530d61d": 2, "d7d610c": 2}
+FORMATS = {"8fbebe1": 1, "530d61d": 2, "d7d610c": 2, "dc6910b": 2}
 """Of the volumes."""
 
 READ = """
@@ -54,8 +54,9 @@ async def test_volume_of_released_main_opens_whole(main, tmp_path):
     await node.destroy()
 
 
-async def test_volume_of_d7d610c_names_the_program_that_may_still_run(tmp_path):
-    node = await opened(unpack_volume("d7d610c", tmp_path))
+@pytest.mark.parametrize("main", WITH_ELECTIONS)
+async def test_volume_records_the_singleton_that_may_still_run(main, tmp_path):
+    node = await opened(unpack_volume(main, tmp_path))
     (holder,) = node.state.elections.holders.values()
     assert (holder.election, holder.token) == ("jobs", 1 << 20)
     assert node.state.elections.latest_token == 1 << 20
@@ -83,7 +84,7 @@ def test_inspection_reads_a_volume_of_a_released_main_and_leaves_it(main, tmp_pa
 
 
 @pytest.mark.parametrize(
-    ("main", "reader"), [("8fbebe1", "530d61d"), ("530d61d", "530d61d"), ("8fbebe1", "d7d610c"), ("d7d610c", "d7d610c")]
+    ("main", "reader"), [(main, reader) for reader in RELEASED[1:] for main in ("8fbebe1", reader)]
 )
 async def test_released_main_opens_what_this_release_wrote(main, reader, tmp_path):
     """Also where 8fbebe1 wrote the snapshot: this release soon replaces it by one that 530d61d can read."""

@@ -1,7 +1,8 @@
 """`helm upgrade` from the charts of released mains to today's, and back where there is a way, while clients check every
 answer.
 
-The images of these mains are those of RAFTQ_E2E_IMAGE_8FBEBE1, RAFTQ_E2E_IMAGE_530D61D and RAFTQ_E2E_IMAGE_D7D610C.
+The variable RAFTQ_E2E_IMAGE_<COMMIT>, in upper case, specifies the image of each released commit. `.ci/run` builds the
+image of the latest release only, and `RAFTQ_ALL_UPGRADES=1 .ci/run` builds them all.
 """
 
 import os

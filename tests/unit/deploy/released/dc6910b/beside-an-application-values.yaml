@@ -1,0 +1,32 @@
+# An application in the same pod: the leader's Service carries its port too, and a file tells it whether it leads.
+image:
+  repository: localhost/raftq
+  tag: e2e
+service:
+  extraPorts:
+    - name: application
+      port: 8080
+      targetPort: 8080
+extraEnv:
+  - name: RAFTQ_APPLICATION_FILE
+    value: /shared/leader.json
+extraVolumes:
+  - name: shared
+    emptyDir:
+      medium: Memory
+extraVolumeMounts:
+  - name: shared
+    mountPath: /shared
+extraContainers:
+  - name: application
+    image: registry.example/application:1
+    volumeMounts:
+      - name: shared
+        mountPath: /shared
+        readOnly: true
+    ports:
+      - containerPort: 8080
+    securityContext:
+      allowPrivilegeEscalation: false
+      capabilities:
+        drop: [ALL]
