@@ -2,7 +2,7 @@
 # (`kubectl exec raftq-0 -- raftq status`). Its folder /raftq is `raftq run` for images without Python. Build it with any
 # Python 3.11 or later:
 #
-#     docker build --tag localhost/raftq:0.2.0 --build-arg COMMIT=$(git rev-parse HEAD) .
+#     docker build --tag localhost/raftq:0.3.0 --build-arg COMMIT=$(git rev-parse HEAD) .
 #
 # `COMMIT` is only shown (`raftq --version`), and may be left out. `PYTHON_IMAGE` is another base image.
 ARG PYTHON_IMAGE=python:3.13-slim

@@ -30,6 +30,6 @@ body:
     attributes:
       label: Versions
       description: raftq, Python, and Kubernetes if it runs there
-      placeholder: raftq 0.2.0 (530d61d), Python 3.13, Kubernetes 1.33
+      placeholder: raftq 0.3.0 (1a2b3c4), Python 3.13, Kubernetes 1.33
     validations:
       required: true

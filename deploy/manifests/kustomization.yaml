@@ -9,4 +9,4 @@ configurations:
 images:
   - name: localhost/raftq
     newName: localhost/raftq
-    newTag: 0.2.0
+    newTag: 0.3.0

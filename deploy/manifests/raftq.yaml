@@ -14,7 +14,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
 spec:
   podSelector:
     matchLabels:
@@ -52,7 +52,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -70,7 +70,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
 # The pods of the StatefulSet mount a token explicitly; other pods with this account get none by default.
 automountServiceAccountToken: false
 
@@ -85,7 +85,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
 type: Opaque
 
 ---
@@ -98,7 +98,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
 
 ---
 # Members that bootstrap a new cluster. Not in the pods' template, because another number of pods must not restart them.
@@ -110,7 +110,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
 data:
   size: "3"
   first-ordinal: "0"
@@ -124,7 +124,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
 rules:
   - apiGroups: [""]
     resources: [pods]
@@ -234,7 +234,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
 rules:
   # `delete`: some clusters allow only to those who may delete an object to change its owner. `restricted`: OpenShift
   # asks for it.
@@ -254,7 +254,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -273,7 +273,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -294,7 +294,7 @@ metadata:
     app.kubernetes.io/component: headless
     app.kubernetes.io/instance: raftq
     app.kubernetes.io/name: raftq
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -322,7 +322,7 @@ metadata:
     app.kubernetes.io/component: members
     app.kubernetes.io/instance: raftq
     app.kubernetes.io/name: raftq
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
 spec:
   type: "ClusterIP"
   publishNotReadyAddresses: false
@@ -346,7 +346,7 @@ metadata:
     app.kubernetes.io/component: leader
     app.kubernetes.io/instance: raftq
     app.kubernetes.io/name: raftq
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
 spec:
   type: "ClusterIP"
   publishNotReadyAddresses: false
@@ -371,7 +371,7 @@ metadata:
     app.kubernetes.io/component: followers
     app.kubernetes.io/instance: raftq
     app.kubernetes.io/name: raftq
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
 spec:
   type: ClusterIP
   publishNotReadyAddresses: false
@@ -396,7 +396,7 @@ metadata:
     app.kubernetes.io/component: direct
     app.kubernetes.io/instance: raftq
     app.kubernetes.io/name: raftq
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
 spec:
   type: "ClusterIP"
   publishNotReadyAddresses: false
@@ -417,7 +417,7 @@ metadata:
   labels:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
 spec:
   replicas: 3
   serviceName: "raftq-headless"
@@ -472,7 +472,7 @@ spec:
               app.kubernetes.io/instance: "raftq"
       containers:
         - name: agent
-          image: "localhost/raftq:0.2.0"
+          image: "localhost/raftq:0.3.0"
           args:
             - agent
           env:

@@ -8,7 +8,7 @@ is a template, and the commit is the one that is checked out.
 from functools import cache
 from pathlib import Path
 
-VERSION = "0.2.0"
+VERSION = "0.3.0"
 
 _SHORT = 7
 """Digits of a commit that people read."""

@@ -14,6 +14,7 @@ from led_workload import LedWorkload
 from raftq_release import STEADY, Release
 
 from raftq_k8s.leader_services.decision import CALM_S
+from raftq_k8s.release import VERSION
 
 SERVES_SHOP = True
 VALUES = STEADY
@@ -185,7 +186,7 @@ def test_pod_that_answers_its_check_is_followed(release: Release, orders: LedWor
 def test_example_fails_over(access: Access, image: Image, release: Release, shop: str) -> None:
     example = (REPOSITORY / "examples/leader_services/web.yaml").read_text()
     web = LedWorkload(access, shop, "web")
-    example = example.replace("localhost/raftq:0.2.0", image.name).replace(
+    example = example.replace(f"localhost/raftq:{VERSION}", image.name).replace(
         "- name: web\n", f"- {SECURITY}\n          name: web\n"
     )
     web.kubectl("apply", "--filename", "-", feed=example)

@@ -12,8 +12,9 @@ from deadlines import eventually
 from raftq_release import BY_LABEL, MEMBERS, Release
 
 from documented_commands import blocks
+from raftq_k8s.release import VERSION
 
-PAGE, IMAGE = "docs/backup.md", "localhost/raftq:0.2.0"
+PAGE, IMAGE = "docs/backup.md", f"localhost/raftq:{VERSION}"
 OTHER_CLUSTER = re.compile("belongs to cluster|different clusters")
 FIRST, SECOND, _ = MEMBERS
 

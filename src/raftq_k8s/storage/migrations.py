@@ -7,7 +7,7 @@ one, and a damaged volume stays as it was. Entries and snapshots keep their rows
 | format | written by | what the next one changed |
 | --- | --- | --- |
 | 1 | 8fbebe1 | names of tables, and of the file of the watermark; known processes were a part of the hard state |
-| 2 | 530d61d, 0.2.0 | |
+| 2 | 530d61d, 0.2.0 and later | |
 
 An earlier release refuses a volume of a later format. A new format needs a step here, and a stored volume in
 `tests/compatibility`.

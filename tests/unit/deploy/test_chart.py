@@ -303,7 +303,7 @@ def test_openshift_assigns_the_users(deployment: Deployment) -> None:
 
 @pytest.mark.parametrize(
     ("written", "tag"),
-    [*((word, word) for word in ("5846796", "20261222", "0", "d7d610c")), ("null", "0.2.0"), ('""', "0.2.0")],
+    [*((word, word) for word in ("5846796", "20261222", "0", "d7d610c")), ("null", VERSION), ('""', VERSION)],
 )
 def test_tag_may_be_a_whole_number(deployment: Deployment, tmp_path: Path, written: str, tag: str) -> None:
     """As a short hash of a commit may be."""

@@ -10,6 +10,7 @@ from volume_contents import BOOTSTRAP_RECORD, MEMBER, PEERS, VOTED, chunk, compa
 
 from raftq_k8s.raft.persistence import HardState, Restored, Write
 from raftq_k8s.raft.types import Index, MemberId
+from raftq_k8s.release import VERSION
 from raftq_k8s.storage.persist_agent import PersistAgentVolume, RaftPersistentData
 from raftq_k8s.storage.volume import VolumeUnusable, WriteFailed
 
@@ -166,7 +167,7 @@ async def test_failed_restore_prevents_start() -> None:
     [
         (lambda data: data.update(term=99), "does not match its checksum"),
         (lambda data: data["raft"]["entries"].pop(), "does not match its checksum"),
-        (lambda data: data["raft"].update(format=3), "has format 3; this is 0.2.0.*: run the release that"),
+        (lambda data: data["raft"].update(format=3), f"has format 3; this is {VERSION}.*: run the release that"),
         (lambda data: data["raft"].update(format=1), "is not what was persisted"),
         (lambda data: data["raft"].pop("incarnation"), "incarnation"),
         (lambda data: data["raft"]["entries"][0].pop(), "does not match|not what was persisted"),

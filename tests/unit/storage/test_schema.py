@@ -10,6 +10,7 @@ import pytest
 from volume_contents import MEMBER, entries, log, restored, wait_for_watermark, write
 
 from raftq_k8s.raft.types import MemberId
+from raftq_k8s.release import VERSION
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import VolumeUnusable
 
@@ -79,8 +80,11 @@ def test_database_of_another_program_is_refused(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("change", "complaint"),
     [
-        ("UPDATE latest_release SET release = '0.3.0 (abcdef0)'", r"written by 0\.3\.0 \(abcdef0\); this is 0\.2\.0"),
-        ("DROP TABLE latest_release", r"written by a later release; this is 0\.2\.0.*: run a later release, or move"),
+        (
+            "UPDATE latest_release SET release = '9.0.0 (abcdef0)'",
+            rf"written by 9\.0\.0 \(abcdef0\); this is {VERSION}",
+        ),
+        ("DROP TABLE latest_release", f"written by a later release; this is {VERSION}.*: run a later release, or move"),
         ("UPDATE latest_release SET release = NULL", "written by a later release"),
         ("ALTER TABLE latest_release RENAME COLUMN release TO name", "written by a later release"),
     ],
