@@ -1,6 +1,6 @@
 # The documentation site: `make docs` writes it to build/site. It needs no network, neither to build nor to read.
 site_name: raftq
-site_description: One active copy of a program on Kubernetes
+site_description: Leader election and leader routing on Kubernetes
 docs_dir: docs
 site_dir: build/site
 exclude_docs: |
@@ -25,19 +25,22 @@ markdown_extensions:
   - toc: {permalink: true, toc_depth: 3, slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}}
   - pymdownx.highlight
   - pymdownx.superfences
-nav: # in the order of the README
+nav:
   - Overview: README.md
   - Quick start: quick-start.md
-  - Programs that run once: run-once.md
+  - Routing: routing.md
+  - Application: application.md
+  - Monitoring: monitoring.md
+  - Singletons: run-once.md
   - Leader Services: leader-services.md
   - Leases: leases.md
+  - Data: data.md
   - Comparison: comparison.md
   - Examples: examples/README.md
   - Operate:
       - Install: install.md
       - Troubleshooting: troubleshooting.md
       - Operations: operations.md
-      - Monitoring: monitoring.md
       - Backup: backup.md
       - Recovery: recovery.md
       - Failure modes: failures.md
@@ -52,16 +55,13 @@ nav: # in the order of the README
       - Python client: client.md
       - Class Raftq: library.md
       - Benchmarks: benchmarks.md
-  - Use the agents' leader:
-      - Routing: routing.md
-      - Application beside the agent: application.md
-      - Data: data.md
   - Understand and change it:
       - How it works: how-it-works.md
       - Consensus: consensus.md
       - Simulator: simulator/README.md
       - Decisions: decisions.md
       - Contributing: CONTRIBUTING.md
+      - Publish a release: releasing.md
       - Security policy: SECURITY.md
       - Changelog: CHANGELOG.md
 not_in_nav: |
