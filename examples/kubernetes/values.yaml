@@ -1,7 +1,11 @@
-# A worker that runs on the leader's pod only, beside the agent. For a release called raftq:
+# Values for a worker that runs only in the leader's pod, in a container next to the agent. They assume a Helm release
+# named raftq. Build the raftq image (docs/install.md) and the worker's image (see the Dockerfile in this folder), and
+# load both into your nodes. Then run this command from the root of your clone:
 #
-#     helm install raftq oci://ghcr.io/OWNER/charts/raftq --namespace raftq --create-namespace \
-#         --values examples/kubernetes/values.yaml
+#     helm upgrade --install raftq deploy/helm/raftq --namespace raftq --create-namespace \
+#         --reset-then-reuse-values --values examples/kubernetes/values.yaml
+#
+# If you push the images to a registry instead, change the worker's image below, and set image.repository.
 
 # The agent waits for reports of `raftq run`, and labels the pod when the worker runs.
 extraEnv:

@@ -1,6 +1,8 @@
 # All objects are named after the release: `helm install NAME …` creates the StatefulSet NAME with the pods NAME-0,
 # NAME-1, … and the Services NAME (any ready pod), NAME-leader, NAME-followers and NAME-headless. As a part of another
-# chart, NAME is RELEASE-raftq, or RELEASE-ALIAS. Nothing must be set, except the image if this chart is not a release's.
+# chart, NAME is RELEASE-raftq, or RELEASE-ALIAS.
+#
+# No value is required. If you pushed the image to your own registry, set image.repository (docs/install.md).
 #
 # The comment above a value is also its description in values.schema.json and README.md (`make docs`).
 
@@ -9,9 +11,9 @@
 fullnameOverride: ""
 
 image:
-  # Repository of the image. The chart of a release has one: set it only for a copy in a registry of your own.
+  # Repository of the image. Set it if you pushed the image to your own registry (docs/install.md).
   repository: localhost/raftq
-  # Tag of the image. Default: the image of the release, or in another repository the chart's appVersion.
+  # Tag of the image. Default: the chart's appVersion. `make deploy` sets a tag that identifies the build.
   tag: ""
   # Digest of the image (`sha256:…`); overrides the tag.
   digest: ""
