@@ -58,7 +58,10 @@ def main() -> None:
         extra = _EXTRAS.get(error.name or "")
         if extra is None:
             raise
-        sys.exit(f'raftq: this command needs the package {error.name}: pip install "raftq_k8s[{extra}]"')
+        sys.exit(
+            f"raftq: this command needs the package {error.name}. "
+            f'To install it, run this in the root of your clone of the raftq repository: pip install ".[{extra}]"'
+        )
 
 
 def _exit(number: int, frame: FrameType | None) -> None:

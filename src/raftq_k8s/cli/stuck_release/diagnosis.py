@@ -57,7 +57,11 @@ def _describe_absence(seen: Seen, place: Place, release: str | None) -> Finding:
         advice = with_commands("look where it is:", [f"raftq --namespace {each} doctor" for each in seen.elsewhere])
     else:
         command = place.helm(f"install {release or CHART} CHART --create-namespace --wait")
-        advice = with_commands("choose another namespace by --namespace, or install it:", [command])
+        remedy = (
+            "choose another namespace with --namespace, or build the image (docs/install.md) and install raftq. "
+            "CHART is deploy/helm/raftq in your clone of the repository:"
+        )
+        advice = with_commands(remedy, [command])
     return Finding(Severity.ERROR, "release", found, advice)
 
 
