@@ -27,12 +27,13 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple, Self
 
+from deploy.commands import Refused, is_set
 from deploy.release.changelog import notes, with_absolute_links
 from deploy.release.chart import COMMIT, IMAGE, files_address, released_chart
 from deploy.release.image import published_image
 from deploy.release.plugin import ARCHIVE, plugin_archive, plugin_manifest
 from deploy.release.registry import Registry, registry_address
-from deploy.release.source import Refused, Source, exported
+from deploy.release.source import Source, exported
 
 REPOSITORY = Path(__file__).parents[2]
 NOTES, CHECKSUMS, PUSHED = "RELEASE_NOTES.md", "SHA256SUMS", "SHA256SUMS.registry"
@@ -55,16 +56,14 @@ class Options(NamedTuple):
     @classmethod
     def read(cls, variables: Mapping[str, str]) -> Self:
         """From the variables of `make`. Raises `Refused`."""
-
-        def is_set(name: str) -> bool:
-            return variables.get(name, "").strip().lower() not in ("", "0", "no", "off", "false")
-
         digest = variables.get("IMAGE_DIGEST", "").strip().rpartition("@")[2]
         if digest and not re.fullmatch(r"sha256:[0-9a-f]{64}", digest):
             raise Refused(f"IMAGE_DIGEST={digest} is no digest: write sha256: and 64 digits")
         return cls(
-            registry=Registry(registry_address(variables.get("REGISTRY", "")), plain_http=is_set("PLAIN_HTTP")),
-            dry_run=is_set("DRY_RUN"),
+            registry=Registry(
+                registry_address(variables.get("REGISTRY", "")), plain_http=is_set(variables, "PLAIN_HTTP")
+            ),
+            dry_run=is_set(variables, "DRY_RUN"),
             digest=digest,
             platforms=re.findall(r"[^\s,]+", variables.get("PLATFORMS", "")),
             builder_options=variables.get("ARGS", ""),

@@ -3,7 +3,7 @@
 import posixpath
 import re
 
-from deploy.release.source import Refused
+from deploy.commands import Refused
 
 _KINDS = ("added", "changed", "deprecated", "removed", "fixed", "security")
 """Headings of Keep a Changelog, which Artifact Hub knows by the same names."""

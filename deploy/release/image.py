@@ -14,8 +14,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from deploy.commands import find_builder, run
 from deploy.release.registry import Registry
-from deploy.release.source import Refused, Source
+from deploy.release.source import Source
 
 WANTED = ("linux/amd64", "linux/arm64")
 _EMULATORS = {"linux/amd64": "qemu-x86_64", "linux/arm64": "qemu-aarch64"}
@@ -27,7 +28,7 @@ def published_image(source: Source, registry: Registry, platforms: Sequence[str]
 
     `platforms`: default is what the builder can do of `WANTED`. `options`: further options of the builder.
     """
-    builder = find_builder()
+    builder = find_builder(needs_buildx=True)
     chosen = platforms or (_platforms_of_docker() if builder == "docker" else _emulated())
     print(f"image for {' and '.join(chosen)}, by {builder}", flush=True)
     labels = {"org.opencontainers.image.version": source.version, "org.opencontainers.image.revision": source.commit}
@@ -42,26 +43,18 @@ def published_image(source: Source, registry: Registry, platforms: Sequence[str]
         if builder == "docker":
             output = f"type=registry{',registry.insecure=true' if registry.plain_http else ''}"
             push = ["--tag", reference, "--output", output, "--metadata-file", str(answer)]
-            _run("docker", "buildx", "build", *push, *build)
+            run("docker", "buildx", "build", *push, *build)
             digest: str = json.loads(answer.read_text())["containerimage.digest"]
             return digest
         # A list of images, which may be one. Its name is new, because a build adds to a list that is there.
         images = f"localhost/raftq-release:{secrets.token_hex(8)}"
-        _run(builder, "build", "--manifest", images, *build)
+        run(builder, "build", "--manifest", images, *build)
         try:
             push = ["--all", "--digestfile", str(answer), *(["--tls-verify=false"] if registry.plain_http else [])]
-            _run(builder, "manifest", "push", *push, images, f"docker://{reference}")
+            run(builder, "manifest", "push", *push, images, f"docker://{reference}")
         finally:
-            _run(builder, "manifest", "rm", images)
+            run(builder, "manifest", "rm", images)
         return answer.read_text().strip()
-
-
-def find_builder() -> str:
-    """The first one that works, as `make image` looks for it. Raises `Refused`."""
-    for name, checks in {"docker": ("info", "buildx version"), "podman": ("info",), "buildah": ("info",)}.items():
-        if all(_succeeds(name, *check.split()) for check in checks):
-            return name
-    raise Refused("the image needs docker with buildx, podman or buildah, and none of them works here")
 
 
 def _platforms_of_docker() -> list[str]:
@@ -86,17 +79,5 @@ def _emulated() -> list[str]:
     return [each for each in WANTED if each == own or (handlers / _EMULATORS[each]).exists()]
 
 
-def _run(*words: str) -> None:
-    if subprocess.run(words, check=False).returncode:
-        raise Refused(f"{words[0]} failed, as it says above")
-
-
 def _output(*words: str) -> str:
     return subprocess.run(words, stdout=subprocess.PIPE, text=True, check=True).stdout
-
-
-def _succeeds(*words: str) -> bool:
-    try:
-        return subprocess.run(words, capture_output=True, check=False).returncode == 0
-    except FileNotFoundError:
-        return False

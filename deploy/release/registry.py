@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import yaml
 
-from deploy.release.source import Refused
+from deploy.commands import Refused
 
 
 def registry_address(text: str) -> str:

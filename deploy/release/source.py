@@ -15,13 +15,10 @@ from typing import NamedTuple
 
 import yaml
 
+from deploy.commands import Refused
 from deploy.release.archive import unpack
 
 CHART = Path("deploy", "helm", "raftq")
-
-
-class Refused(Exception):
-    """Nothing was published. The message says why, and what to do."""
 
 
 class Source(NamedTuple):

@@ -1,8 +1,8 @@
 import pytest
 
 from committed_copy import ROOT
+from deploy.commands import Refused
 from deploy.release.changelog import changes, notes, with_absolute_links
-from deploy.release.source import Refused
 from raftq_k8s.release import VERSION
 
 CHANGELOG = """\

@@ -1,7 +1,6 @@
 """The chart of a release, as Helm and Artifact Hub see it."""
 
 import io
-import subprocess
 import tarfile
 from pathlib import Path
 from typing import Any
@@ -14,6 +13,7 @@ from deploy.release.chart import released_chart
 from deploy.release.registry import Registry
 from deploy.release.source import Source
 from raftq_k8s.release import VERSION
+from tests.support import processes
 
 REGISTRY = Registry("ghcr.io/owner", plain_http=False)
 IMAGE, DIGEST = REGISTRY.image, f"sha256:{'0' * 64}"
@@ -67,7 +67,7 @@ def test_without_a_digest_the_image_has_the_version_as_its_tag(deployment: Deplo
 
 
 def test_chart_has_the_files_that_helm_packs(helm: str, chart: Path, tmp_path: Path) -> None:
-    subprocess.run([helm, "package", CHART, "--destination", tmp_path], check=True, capture_output=True)
+    processes.run([helm, "package", CHART, "--destination", tmp_path], check=True, capture_output=True)
     [by_helm] = (files(path.read_bytes()) for path in tmp_path.glob(f"raftq-{VERSION}.tgz"))
     ours = files(chart.read_bytes())
     assert ours.keys() == by_helm.keys() | {"raftq/LICENSE"}
@@ -76,7 +76,7 @@ def test_chart_has_the_files_that_helm_packs(helm: str, chart: Path, tmp_path: P
 
 
 def test_helm_finds_no_fault_in_the_chart(helm: str, chart: Path) -> None:
-    done = subprocess.run([helm, "lint", "--strict", chart], capture_output=True, text=True, check=False)
+    done = processes.run([helm, "lint", "--strict", chart], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout
 
 

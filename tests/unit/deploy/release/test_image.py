@@ -10,9 +10,10 @@ from pathlib import Path
 import pytest
 
 from committed_copy import ROOT
-from deploy.release.image import find_builder, platforms_of_docker, published_image
+from deploy.commands import Refused, find_builder
+from deploy.release.image import platforms_of_docker, published_image
 from deploy.release.registry import Registry
-from deploy.release.source import Refused, Source
+from deploy.release.source import Source
 
 DIGEST = f"sha256:{'0' * 64}"
 REGISTRY = Registry("ghcr.io/owner", plain_http=False)
@@ -58,13 +59,13 @@ def install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Install:
 )
 def test_first_builder_that_works_is_used(install: Install, scripts: dict[str, str], name: str) -> None:
     install(**scripts)
-    assert find_builder() == name
+    assert find_builder(needs_buildx=True) == name
 
 
 def test_missing_builder_is_named(install: Install) -> None:
     install(docker=BROKEN)
     with pytest.raises(Refused, match="docker with buildx, podman or buildah"):
-        find_builder()
+        find_builder(needs_buildx=True)
 
 
 def test_docker_pushes_and_tells_the_digest(install: Install) -> None:

@@ -2,7 +2,6 @@
 
 import os
 import re
-import subprocess
 from pathlib import Path
 from zipfile import ZipFile
 
@@ -10,13 +9,16 @@ import pytest
 from hatchling.metadata.spec import DEFAULT_METADATA_VERSION
 
 from committed_copy import ROOT, committed_copy, make_release
+from deploy.commands import Refused
 from deploy.release.__main__ import Options
-from deploy.release.source import Refused
+from tests.support import processes
+from tests.support.prerequisites import HELM
 
 DIGEST = f"sha256:{'0' * 64}"
 
 
 @pytest.mark.slow
+@HELM.mark
 def test_same_commit_and_image_make_the_same_files(tmp_path: Path) -> None:
     """In other folders, with other modes, at another time, and beside files that are ignored."""
     typed = {
@@ -41,7 +43,7 @@ def test_same_commit_and_image_make_the_same_files(tmp_path: Path) -> None:
     with ZipFile(next((folder / "dist").glob("*.whl"))) as wheel:
         times = {each.date_time for each in wheel.infolist()}
     assert times == {(2026, 1, 2, 3, 4, 4)}  # of the commit; a wheel has no odd seconds
-    checked = subprocess.run(
+    checked = processes.run(
         ["sha256sum", "--check", "SHA256SUMS"], cwd=folder / "dist", capture_output=True, check=False
     )
     assert checked.returncode == 0, checked.stdout

@@ -16,6 +16,7 @@ from committed_copy import ROOT
 from deploy.release.archive import unpack
 from deploy.release.plugin import plugin_archive, plugin_manifest, requirements
 from deploy.release.source import Source
+from tests.support import processes
 
 SOURCE = Source(folder=ROOT, version="0.2.0", commit="c0ffee", time=1, address="https://github.com/owner/raftq")
 
@@ -44,7 +45,7 @@ def plugin(tmp_path: Path) -> Path:
 def run(plugin: Path, *words: str) -> subprocess.CompletedProcess[str]:
     environment = {"PATH": str(plugin / "bin"), "LOG": str(plugin / "log")}
     command = [plugin / "bin" / "kubectl-raftq", *words]
-    return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
+    return processes.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
 
 
 def add_python(plugin: Path, name: str, *, too_old: bool = False) -> None:

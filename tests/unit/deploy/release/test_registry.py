@@ -1,7 +1,7 @@
 import pytest
 
+from deploy.commands import Refused
 from deploy.release.registry import Registry, registry_address
-from deploy.release.source import Refused
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,9 @@ from pathlib import Path
 import pytest
 
 from committed_copy import ROOT, git
-from deploy.release.source import Refused, disagreement, exported, web_address
+from deploy.commands import Refused
+from deploy.release.source import disagreement, exported, web_address
+from tests.support.prerequisites import GIT
 
 
 @pytest.mark.parametrize(
@@ -77,6 +79,7 @@ def test_tag_of_another_version_is_refused(small_checkout: Path) -> None:
         pass
 
 
+@GIT.mark
 def test_folder_without_repository_is_refused(tmp_path: Path) -> None:
     with pytest.raises(Refused, match="not a git repository"), exported(tmp_path, ""):
         pass

@@ -1,0 +1,94 @@
+"""`make deploy`: builds the image, makes it available to the cluster, and installs or upgrades the chart.
+
+docs/install.md describes the variables. Everything that can be checked is checked before the image is built, and
+nothing is changed in a cluster that is not local unless the user confirms it.
+"""
+
+import os
+import shutil
+import sys
+from pathlib import Path
+
+from deploy.commands import Refused, find_builder
+from deploy.install import image
+from deploy.install.cluster import Context, LocalCluster, check_reachable, current_context, node_architectures
+from deploy.install.helm_release import NAME, check_helm_version, install_or_upgrade
+from deploy.install.options import ImageName, Options
+
+REPOSITORY = Path(__file__).parents[2]
+_INSTRUCTIONS = {"kubectl": "https://kubernetes.io/docs/tasks/tools/", "helm": "https://helm.sh/docs/intro/install/"}
+
+
+def deploy(options: Options) -> None:
+    """Lead from the working tree to a running Helm release. Raises `Refused`."""
+    for program, instructions in _INSTRUCTIONS.items():
+        if shutil.which(program) is None:
+            raise Refused(f"{program} is not on the PATH: install it ({instructions})")
+    check_helm_version()
+    context = current_context()
+    print(f"kubectl context: {context.name} ({context.server})")
+    print(f"Helm release:    {NAME} in the namespace {options.namespace}")
+    print(f"Image:           {options.image}", flush=True)
+    check_reachable(context)
+    local = context.looks_like if context.looks_like and context.looks_like.exists() else None
+    if local is None and not options.image.in_registry:
+        raise Refused(_why_not_loadable(context))
+    builder = find_builder(needs_buildx=False)
+    if local is None and not options.confirmed:
+        _ask_for_confirmation(context)
+
+    _step(1, f"Building the image with {builder}")
+    unique = image.build(builder, REPOSITORY, options.image, node_architectures(context), options.builder_options)
+    _deliver(builder, options, unique, None if options.image.in_registry else local)
+    _step(3, f"Installing or upgrading the chart with the image {unique}")
+    release = install_or_upgrade(context, options.namespace, unique, options.helm_options)
+    _step(4, "Waiting for the pods")
+    release.wait_for_rollout()
+    print(f"\n{release.pods_with_roles()}\n{release.next_steps()}")
+
+
+def _deliver(builder: str, options: Options, unique: ImageName, load_into: LocalCluster | None) -> None:
+    """Load or push the image under both names: the Helm release uses the unique one, and the examples the other."""
+    _step(
+        2, f"Loading the image into the {load_into.tool} cluster {load_into.name}" if load_into else "Pushing the image"
+    )
+    for name in (unique, options.image):
+        if load_into:
+            image.load(builder, name, load_into)
+        else:
+            image.push(builder, name, plain_http=options.plain_http)
+
+
+def _why_not_loadable(context: Context) -> str:
+    use_registry = "specify a registry that its nodes can pull from: make deploy IMAGE=registry.example.org/raftq"
+    if context.looks_like is None:
+        return f"the context {context.name} is not a kind, minikube or k3d cluster, so {use_registry}"
+    tool, name = context.looks_like
+    if shutil.which(tool) is None:
+        return f"{tool} is not on the PATH: install it to load the image into {context.name}, or {use_registry}"
+    return f"{tool} runs no cluster called {name} on this machine, so {use_registry}"
+
+
+def _ask_for_confirmation(context: Context) -> None:
+    if not sys.stdin.isatty():
+        raise Refused(f"the context {context.name} is not a local cluster: add YES=1 to deploy to it without a prompt")
+    try:
+        answer = input(f"\nThe context {context.name} is not a local cluster. Deploy to it? [y/N] ")
+    except EOFError:
+        answer = ""
+    if answer.strip().lower() not in ("y", "yes"):
+        raise Refused("cancelled; nothing was changed")
+
+
+def _step(number: int, title: str) -> None:
+    print(f"\n[{number}/4] {title}", flush=True)
+
+
+if __name__ == "__main__":
+    try:
+        deploy(Options.read(os.environ))
+    except Refused as refused:
+        sys.exit(f"make deploy: {refused}")
+    except KeyboardInterrupt:
+        print("\nmake deploy: interrupted; it is safe to run it again", file=sys.stderr)
+        sys.exit(130)

@@ -1,0 +1,218 @@
+"""`make deploy` with stand-ins for every program that it calls. `e2e/test_first_steps.py` runs it on a real cluster."""
+
+import json
+import os
+import sys
+from io import StringIO
+from pathlib import Path
+
+import pytest
+
+from deploy.commands import Refused
+from deploy.install import helm_release
+from deploy.install.__main__ import deploy
+from deploy.install.options import Options
+from raftq_k8s.release import VERSION
+
+IMAGE_ID = "0123456789ab"
+REMOTE = "registry.example.org/raftq"
+ANSWERS = {
+    "docker": {"build*": f'while [ "$1" != --iidfile ]; do shift; done; printf sha256:{IMAGE_ID}cdef > "$2"'},
+    "kind": {"get clusters": "echo other; echo dev"},
+    "k3d": {"cluster list*": '[ "$3" = dev ]'},
+    "minikube": {},
+    "helm": {"version*": "echo v4.2.0+g3e5ed4b", "get values*": 'printf %s "$VALUES"'},
+    "kubectl": {
+        "config view*": 'printf %s "$KUBECONFIG_JSON"',
+        "*get namespace*": "exit 1",
+        "*get statefulset*": 'printf %s "$STATEFULSET"',
+        "*get pods*json": """echo '{"items": [{"metadata": {"labels": {"role": "leader"}}}]}'""",
+        "*get pods*": "echo raftq-0 leader",
+    },
+}
+VALUES = {"fullnameOverride": "", "roleLabel": "role", "service": {"port": 7480}}
+SPEC = {
+    "replicas": 3,
+    "updateStrategy": {"type": "RollingUpdate"},
+    "selector": {"matchLabels": {"app.kubernetes.io/instance": "raftq"}},
+}
+
+
+class Machine:
+    """A PATH with nothing but stand-ins, which record their arguments."""
+
+    def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        self._folder, self._monkeypatch = folder, monkeypatch
+        (folder / "calls").touch()
+        for program in ANSWERS:
+            self.install(program)
+        variables = {"PATH": str(folder), "VALUES": json.dumps(VALUES), "STATEFULSET": json.dumps({"spec": SPEC})}
+        for name, value in variables.items():
+            monkeypatch.setenv(name, value)
+        self.use_context("kind-dev")
+        self.type(None)
+
+    def install(self, program, answers=None, like=None):
+        """`answers`: shell commands by the pattern of the arguments. They take precedence over the usual ones."""
+        cases = [*(answers or {}).items(), *ANSWERS[like or program].items()]
+        lines = [f"{pattern.replace(' ', chr(92) + ' ')}) {command} ;;" for pattern, command in cases]
+        script = ["#!/bin/sh", f'echo "{program} $*" >> "{self._folder}/calls"', 'case "$*" in', *lines, "esac", ""]
+        (self._folder / program).write_text("\n".join(script))
+        (self._folder / program).chmod(0o755)
+
+    def remove(self, program):
+        (self._folder / program).unlink()
+
+    def use_context(self, name, **fields):
+        kubeconfig = {
+            "current-context": name,
+            "contexts": [{"name": name, "context": {"cluster": "c", **fields}}] if name else None,
+            "clusters": [{"name": "c", "cluster": {"server": "https://api.example.org"}}],
+        }
+        self._monkeypatch.setenv("KUBECONFIG_JSON", json.dumps(kubeconfig))
+
+    def type(self, text):
+        """Type this into the terminal. With `None` there is no terminal."""
+        stdin = StringIO(text or "")
+        stdin.isatty = lambda: text is not None
+        self._monkeypatch.setattr(sys, "stdin", stdin)
+
+    def calls(self, beginning=""):
+        return [line for line in (self._folder / "calls").read_text().splitlines() if line.startswith(beginning)]
+
+    def assert_nothing_was_changed(self):
+        assert [call for call in self.calls() if {"build", "push", "load", "import", "upgrade"} & {*call.split()}] == []
+
+
+@pytest.fixture
+def machine(tmp_path, monkeypatch):
+    return Machine(tmp_path, monkeypatch)
+
+
+def make_deploy(**variables):
+    deploy(Options.read(variables))
+
+
+MINIKUBE_PROFILE = {"extensions": [{"name": "context_info", "extension": {"provider": "minikube.sigs.k8s.io"}}]}
+
+
+@pytest.mark.parametrize(
+    ("context", "fields", "command", "target"),
+    [
+        ("kind-dev", {}, "kind load image-archive", "--name dev"),
+        ("k3d-dev", {}, "k3d image import", "--cluster dev"),
+        ("minikube", {}, "minikube image load", "--profile minikube"),
+        ("second", MINIKUBE_PROFILE, "minikube image load", "--profile second"),
+    ],
+)
+def test_image_is_loaded_into_a_local_cluster_without_a_question(machine, context, fields, command, target):
+    machine.use_context(context, **fields)
+    make_deploy()
+    saved = [call.split()[-2:] for call in machine.calls("docker save")]
+    assert [name for _, name in saved] == [f"localhost/raftq:{VERSION}-{IMAGE_ID}", f"localhost/raftq:{VERSION}"]
+    assert machine.calls(command) == [f"{command} {archive} {target}" for archive, _ in saved]
+    assert machine.calls("docker push") == []
+
+
+def test_chart_gets_the_unique_tag_and_keeps_earlier_values(machine, capsys):
+    make_deploy(NAMESPACE="shop", ARGS="--set profile=steady")
+    [upgrade] = machine.calls("helm upgrade")
+    assert " --install --reset-then-reuse-values --create-namespace --set profile=steady " in upgrade
+    assert upgrade.endswith(f"image.repository=localhost/raftq,image.tag={VERSION}-{IMAGE_ID},image.digest=")
+    printed = capsys.readouterr().out
+    assert "kind-dev (https://api.example.org)" in printed.splitlines()[0]
+    assert "raftq-0 leader" in printed
+    assert "kubectl --namespace shop delete pod --selector app.kubernetes.io/instance=raftq,role=leader" in printed
+
+
+def test_every_request_goes_to_the_context_that_was_shown(machine):
+    make_deploy()
+    requests = [call for call in machine.calls() if call.startswith(("kubectl", "helm upgrade", "helm get"))]
+    assert [call for call in requests if "context kind-dev " not in call] == ["kubectl config view --output json"]
+
+
+def test_existing_namespace_is_not_created(machine):
+    machine.install("kubectl", {"*get namespace*": "true"})
+    make_deploy()
+    assert "--create-namespace" not in machine.calls("helm upgrade")[0]
+
+
+def test_image_in_a_registry_is_pushed_even_for_a_local_cluster(machine):
+    make_deploy(IMAGE=REMOTE, PLAIN_HTTP="1")
+    assert machine.calls("docker push") == [f"docker push {REMOTE}:{VERSION}{end}" for end in (f"-{IMAGE_ID}", "")]
+    assert machine.calls("kind load") == []
+
+
+@pytest.mark.parametrize("builder", ["podman", "buildah"])
+def test_other_builders_are_used_if_docker_does_not_work(machine, builder):
+    machine.install("docker", {"info": "exit 1"})
+    machine.install(builder, like="docker")
+    make_deploy(BUILD_ARGS="--no-cache")
+    make_deploy(IMAGE=f"{REMOTE}:1", PLAIN_HTTP="1")
+    assert " --no-cache " in machine.calls(f"{builder} build")[0]
+    _, archived, _, pushed = machine.calls(f"{builder} push")
+    archive = machine.calls("kind load")[-1].split()[3]
+    assert archived.endswith(f" docker-archive:{archive}:localhost/raftq:{VERSION}")
+    assert pushed == f"{builder} push --tls-verify=false {REMOTE}:1"
+
+
+@pytest.mark.parametrize("context", ["production", "kind-of-production", "k3d-production"])
+@pytest.mark.parametrize("typed", [None, "", "\n", "n\n", "yesterday\n"])
+def test_other_cluster_is_not_touched_without_confirmation(machine, context, typed):
+    machine.use_context(context)
+    machine.type(typed)
+    with pytest.raises(Refused, match="YES=1" if typed is None else "cancelled"):
+        make_deploy(IMAGE=REMOTE, YES="no")
+    machine.assert_nothing_was_changed()
+
+
+@pytest.mark.parametrize(("typed", "yes"), [("y\n", ""), (" YES \r\n", ""), (None, "1")])
+def test_other_cluster_is_deployed_to_after_confirmation(machine, typed, yes):
+    machine.use_context("production")
+    machine.type(typed)
+    make_deploy(IMAGE=REMOTE, YES=yes)
+    assert len(machine.calls("helm upgrade")) == 1
+
+
+@pytest.mark.parametrize(
+    ("arrange", "remedy"),
+    [
+        (lambda machine: machine.remove("kubectl"), "^kubectl .* install"),
+        (lambda machine: machine.remove("helm"), "^helm .* install"),
+        (lambda machine: machine.remove("kind"), "^kind .* install"),
+        (lambda machine: machine.remove("docker"), "install docker, podman or buildah"),
+        (lambda machine: machine.install("helm", {"version*": "echo v3.13.3+gc8b9489"}), r"v3\.13 .* 3\.14"),
+        (lambda machine: machine.use_context(""), "kind create cluster"),
+        (lambda machine: machine.use_context("production"), "production .* IMAGE="),
+        (lambda machine: machine.use_context("kind-gone"), "gone .* IMAGE="),
+        (lambda machine: machine.install("kubectl", {"config*": "echo bad yaml >&2; exit 1"}), "bad yaml.*KUBECONFIG"),
+        (
+            lambda machine: machine.install("kubectl", {"*--raw*": "echo noise >&2; echo refused >&2; exit 1"}),
+            r"kind-dev .*\(refused\).* use-context",
+        ),
+    ],
+)
+def test_missing_prerequisite_gets_one_sentence_before_anything_is_built(machine, arrange, remedy):
+    arrange(machine)
+    with pytest.raises(Refused, match=remedy) as refused:
+        make_deploy(YES="1")
+    assert "\n" not in str(refused.value)
+    machine.assert_nothing_was_changed()
+
+
+@pytest.mark.parametrize("step", ["build", "push"])
+def test_chart_is_not_applied_if_the_image_fails(machine, step):
+    machine.install("docker", {f"{step}*": "exit 1"})
+    with pytest.raises(Refused, match="docker failed"):
+        make_deploy(IMAGE=REMOTE)
+    assert machine.calls("helm upgrade") == []
+
+
+def test_stuck_rollout_is_diagnosed_and_fails(machine, monkeypatch, tmp_path):
+    machine.install("kubectl", {"*rollout status*": "exit 1"})
+    machine.install("python", like="minikube")
+    monkeypatch.setattr(helm_release.sys, "executable", os.fspath(tmp_path / "python"))
+    doctor = "--context kind-dev --namespace raftq --release raftq doctor"
+    with pytest.raises(Refused, match=doctor):
+        make_deploy()
+    assert machine.calls("python") == [f"python -m raftq_k8s.cli.main {doctor}"]
