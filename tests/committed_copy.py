@@ -7,9 +7,12 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
-import pytest
+from tests.support import processes
+from tests.support.prerequisites import GIT
 
 ROOT = Path(__file__).parents[1]
+COMMIT_TEMPLATE = "$Format:%H$\n"
+"""The content of `commit.txt` in a repository. In a source archive, git has replaced it with the commit."""
 _ANYBODY = {"NAME": "raftq", "EMAIL": "raftq@example.org", "DATE": "2026-01-02T03:04:05Z"}
 _ENVIRONMENT = {f"GIT_{role}_{key}": value for role in ("AUTHOR", "COMMITTER") for key, value in _ANYBODY.items()}
 
@@ -19,9 +22,10 @@ def committed_copy(folder: Path, replaced: Mapping[str, Mapping[str, str]] | Non
 
     `replaced`: by path, texts and what stands there instead. The same files make the same commit, whatever the umask.
     """
-    if shutil.which("git") is None or not (ROOT / ".git").exists():
-        pytest.skip("this folder is no repository, or git is not installed")
-    listed = git(ROOT, "ls-files", "-z", "--cached", "--others", "--exclude-standard").split("\0")
+    folder.mkdir(parents=True, exist_ok=True)
+    git(folder, "init", "--quiet", "--initial-branch", "main")
+    # The new repository lists the files that are not ignored, because this copy may be a source archive.
+    listed = git(folder, "--work-tree", str(ROOT), "ls-files", "-z", "--others", "--exclude-standard").split("\0")
     for name in filter(None, listed):
         if (ROOT / name).is_file():
             (folder / name).parent.mkdir(parents=True, exist_ok=True)
@@ -34,19 +38,18 @@ def committed_copy(folder: Path, replaced: Mapping[str, Mapping[str, str]] | Non
             assert before in text, f"{name} has no {before!r}"
             text = text.replace(before, after)
         (folder / name).write_text(text)
-    git(folder, "init", "--quiet", "--initial-branch", "main")
+    (folder / "src/raftq_k8s/commit.txt").write_text(COMMIT_TEMPLATE)
     git(folder, "add", "--all")
-    git(folder, "-c", "commit.gpgsign=false", "commit", "--quiet", "--message", "release")
+    git(folder, "commit", "--quiet", "--message", "release")
     return folder
 
 
 def make_release(folder: Path, umask: int = 0o022, **variables: str) -> subprocess.CompletedProcess[str]:
     """What `make release` does in a copy, with the packages of this Python environment."""
-    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-    return subprocess.run(
+    return processes.run(
         [sys.executable, "-m", "deploy.release"],
         cwd=folder,
-        env={**os.environ, "PATH": path, **variables},
+        env={**os.environ, **variables},
         umask=umask,
         capture_output=True,
         text=True,
@@ -55,8 +58,9 @@ def make_release(folder: Path, umask: int = 0o022, **variables: str) -> subproce
 
 
 def git(folder: Path, *words: str) -> str:
-    done = subprocess.run(
-        ["git", "-c", "safe.directory=*", "-C", str(folder), *words],
+    GIT.require()
+    done = processes.run(
+        ["git", "-c", "safe.directory=*", "-c", "commit.gpgsign=false", "-C", str(folder), *words],
         env={**os.environ, **_ENVIRONMENT},
         capture_output=True,
         text=True,

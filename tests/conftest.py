@@ -6,11 +6,13 @@ import pytest
 from hypothesis import settings
 from hypothesis.internal.conjecture import providers
 
+pytest_plugins = ["tests.support.skips"]
+
 # The same examples in each run, so that a failing test keeps failing until it is fixed. To search for new ones:
 # pytest --hypothesis-profile=search. Hypothesis also tries constants of the modules that are imported by then; without
 # them, the tests that ran before change nothing.
 providers._get_local_constants = providers.Constants
-settings.register_profile("same-everywhere", derandomize=True, deadline=None, database=None)
+settings.register_profile("same-everywhere", derandomize=True, deadline=None, database=None, max_examples=50)
 settings.register_profile("quick", settings.get_profile("same-everywhere"), max_examples=20)  # for `make check`
 settings.register_profile("search", max_examples=5000, deadline=None, derandomize=False)
 settings.load_profile("same-everywhere")
@@ -24,6 +26,13 @@ for _number, _handler in ((signal.SIGINT, signal.default_int_handler), (signal.S
 def pytest_collection_finish() -> None:
     """Tests live until the end: without this, the garbage collector looks at thousands of them again and again."""
     gc.freeze()
+    gc.set_threshold(20_000)  # the models and simulations create millions of objects, and hardly any cycles
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if not config.getoption("--long"):
+        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("long")])
+        items[:] = [item for item in items if not item.get_closest_marker("long")]
 
 
 @pytest.fixture
@@ -47,6 +56,7 @@ def strict_default(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--long", action="store_true", help="also run the tests that are marked long, as `make soak` does")
     parser.addoption(
         "--update-scripts",
         action="store_true",

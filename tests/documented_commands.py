@@ -20,9 +20,9 @@ class Block(NamedTuple):
 
     @property
     def commands(self) -> str:
-        """A shell script. Of a transcript, the lines after `$`."""
+        """A shell script. Of a transcript, the lines after `$` and their continuations."""
         if self.language == "console":
-            return "\n".join(line[2:] for line in self.text.splitlines() if line.startswith("$ "))
+            return "\n".join(re.findall(r"^\$ ((?:.*\\\n)*.*)", self.text, re.MULTILINE))
         return self.text
 
     def matches(self, place: tuple[str, str]) -> bool:
@@ -41,23 +41,20 @@ def command_blocks() -> list[Block]:
 
 
 NEED_A_CLUSTER = (
-    ("README.md", "pip install"),
     ("docs/application.md", "raftq run --name raftq-0 --service"),
     ("docs/backup.md", "kubectl"),
     ("docs/failures.md", "kubectl"),
     ("docs/http.md", "kubectl"),
+    ("docs/install.md", "helm install"),
     ("docs/install.md", "kubectl"),
+    ("docs/install.md", "make image"),
     ("docs/leader-services.md", "helm upgrade"),
     ("docs/leader-services.md", "kubectl"),
     ("docs/leases.md", "helm upgrade"),
     ("docs/leases.md", "kubectl"),
     ("docs/operations.md", "helm u"),
     ("docs/operations.md", "for i in 0 1 2"),
-    ("docs/install.md", "gh attestation"),
-    ("docs/quick-start.md", "kind create cluster"),
-    ("docs/quick-start.md", "make image"),
-    ("docs/quick-start.md", "kubectl"),
-    ("docs/quick-start.md", "TOKEN="),
+    ("docs/releasing.md", "gh attestation"),
     ("docs/routing.md", "kubectl get events"),
     ("docs/run-once.md", "kubectl"),
     ("docs/runbooks/", "kubectl"),
@@ -68,12 +65,12 @@ NEED_A_CLUSTER = (
 """Commands that need a Kubernetes cluster, and some a registry."""
 
 TESTED_ELSEWHERE = {
-    ("README.md", "make demo"): "integration/test_demo.py",
-    ("README.md", "raftq adopt"): "e2e/test_adopt.py",
-    ("README.md", "raftq services create"): "unit/cli/test_services.py",
-    ("docs/quick-start.md", "make demo"): "integration/test_demo.py",
-    ("docs/install.md", "make release"): "unit/deploy/release/test_main.py",
-    ("docs/cli.md", "pip install"): "unit/cli/test_remote_cluster.py",
+    ("README.md", ""): "e2e/test_first_steps.py",
+    ("docs/quick-start.md", ""): "e2e/test_first_steps.py",
+    ("docs/install.md", "make deploy"): "e2e/test_first_steps.py",
+    ("docs/releasing.md", "make release"): "unit/deploy/release/test_main.py",
+    ("docs/cli.md", "python3 -m venv"): "integration/test_installation.py",
+    ("docs/cli.md", "raftq --namespace raftq status"): "unit/cli/test_remote_cluster.py",
     ("docs/cli.md", "raftq --namespace raftq doctor"): "e2e/test_stuck_install.py",
     ("docs/leases.md", "raftq leases"): "unit/cli/test_leases.py",
     ("docs/http.md", "curl -X POST localhost:7480/v1/drain"): "integration/test_agents_recover.py",

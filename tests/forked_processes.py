@@ -22,9 +22,12 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from raftq_k8s.run.watchdog import die_with_parent
+from tests.support import processes
 
 _PR_SET_CHILD_SUBREAPER = 36
 _REQUEST_BYTES = 1 << 17
+_LIFETIME_S = 24 * 3600.0
+"""The forking process serves a whole run of pytest."""
 
 
 class ForkedProcess:
@@ -67,7 +70,7 @@ class ForkingProcess:
         with other:
             command = [sys.executable, __file__, str(other.fileno())]
             die = die_with_parent(os.getpid())
-            self._process = subprocess.Popen(command, pass_fds=[other.fileno()], preexec_fn=die)
+            self._process = processes.Popen(command, pass_fds=[other.fileno()], preexec_fn=die, timeout=_LIFETIME_S)
 
     def popen(
         self,
@@ -78,11 +81,12 @@ class ForkingProcess:
         env: Mapping[str, str],
         cwd: Path | None = None,
         **options: Any,
-    ) -> "ForkedProcess | subprocess.Popen[bytes]":
+    ) -> "ForkedProcess | processes.Popen":
         """Like `subprocess.Popen`, for the options with which `LocalAgent` and `run_command` call it."""
         runs_module_or_file = command[0] == sys.executable and (command[1] == "-m" or command[1].endswith(".py"))
         if not runs_module_or_file or env.get("PYTHONPATH") != os.environ.get("PYTHONPATH"):
-            return subprocess.Popen(command, stdout=stdout, stderr=stderr, env=env, cwd=cwd, **options)
+            options |= {"env": env, "cwd": cwd, "timeout": processes.SHARED_TIMEOUT_S}
+            return processes.Popen(command, stdout=stdout, stderr=stderr, **options)
         folder = str(cwd or Path.cwd())
         request = json.dumps({"command": command, "env": dict(env), "cwd": folder, "parent": os.getpid()})
         # The fork is an orphan at first, and goes to the nearest process that asks for orphans.
@@ -93,7 +97,9 @@ class ForkingProcess:
             assert self._socket.recv(64) == b"orphaned"
         finally:
             ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 0)
-        return ForkedProcess(pid)
+        forked = ForkedProcess(pid)
+        processes.kill_group_after(forked, processes.SHARED_TIMEOUT_S)
+        return forked
 
     def close(self) -> None:
         self._socket.close()
@@ -145,6 +151,10 @@ def _become(command: list[str], env: dict[str, str], cwd: str, parent: int) -> N
 
 
 if __name__ == "__main__":
+    import uvloop  # noqa: F401
+
+    import raftq_k8s.agent.agent
+    import raftq_k8s.agent.main  # noqa: F401
     from raftq_k8s.cli.app import load_application
 
     load_application()  # imports the modules of all commands

@@ -3,17 +3,14 @@ replayed here, because Debian builds Prometheus without it."""
 
 import json
 import re
-import shutil
 import subprocess
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-import pytest
+from tests.support import processes
 
 Labels = dict[str, str]
-
-needs_promtool = pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool (Prometheus) is not installed")
 
 
 def scraped(scrape_config: Mapping[str, Any], pods: Iterable[Mapping[str, Any]], folder: Path) -> list[Labels]:
@@ -24,7 +21,7 @@ def scraped(scrape_config: Mapping[str, Any], pods: Iterable[Mapping[str, Any]],
     config = folder / "prometheus.json"
     config.write_text(json.dumps({"scrape_configs": [{**replayed, "static_configs": discovered}]}))
     command = ["promtool", "check", "service-discovery", "--timeout=1s", config, scrape_config["job_name"]]
-    found = json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout)
+    found = json.loads(processes.run(command, check=True, stdout=subprocess.PIPE).stdout)
     return [each["labels"] for each in found if each["labels"]]
 
 

@@ -1,7 +1,6 @@
 """Agents that several tests use, one after the other, while other processes run tests with theirs."""
 
 import os
-import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
@@ -34,13 +33,14 @@ def own_ports() -> None:
 @pytest.fixture(scope="session", autouse=True)
 def forked_agents() -> Iterator[None]:
     """Agents of `LocalCluster` are forks of a process that has done their imports, where the system allows it."""
-    if sys.platform != "linux" or local_cluster.start_process is not subprocess.Popen:
+    before = local_cluster.start_process
+    if sys.platform != "linux" or isinstance(getattr(before, "__self__", None), ForkingProcess):
         yield
         return
     forking = ForkingProcess()
     local_cluster.start_process = forking.popen
     yield
-    local_cluster.start_process = subprocess.Popen
+    local_cluster.start_process = before
     forking.close()
 
 

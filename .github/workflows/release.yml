@@ -24,7 +24,7 @@ jobs:
 
   publish:
     needs: [tests, chart-on-kind]
-    runs-on: ubuntu-24.04 # brings docker with buildx
+    runs-on: ubuntu-24.04 # brings docker with buildx, and helm
     timeout-minutes: 60
     permissions:
       contents: read

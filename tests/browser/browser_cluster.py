@@ -1,10 +1,6 @@
-"""Where the pages of local agents are, and the browser that shows them."""
-
-from pathlib import Path
+"""Where the pages of local agents are."""
 
 from raftq_k8s.cli.local_cluster import LocalAgent
-
-CHROMIUM = Path("/usr/bin/chromium")
 
 
 def page_of(agent: LocalAgent) -> str:

@@ -1,11 +1,13 @@
 """Fixtures for tests of the live page: real agents, and a headless Chromium."""
 
+import shutil
+
 import pytest
 import pytest_asyncio
-from browser_cluster import CHROMIUM
 
 from labelled_cluster import labelled_cluster
 from shared_agents import LONG_TIMEOUTS, forked_agents, own_ports, repaired
+from tests.support.prerequisites import CHROMIUM
 
 __all__ = ["forked_agents", "own_ports"]
 
@@ -27,10 +29,9 @@ async def cluster(agents, request):
 
 @pytest_asyncio.fixture(scope="module", loop_scope="session")
 async def browser():
-    if not CHROMIUM.exists():
-        pytest.skip(f"{CHROMIUM} is missing: install the package chromium")
+    CHROMIUM.require()
     async with playwright.async_playwright() as running:
-        browser = await running.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"])
+        browser = await running.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-sandbox"])
         yield browser
         await browser.close()
 

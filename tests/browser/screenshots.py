@@ -10,10 +10,11 @@ import asyncio
 import contextlib
 import json
 import secrets
+import shutil
 import tempfile
 from pathlib import Path
 
-from browser_cluster import CHROMIUM, page_of
+from browser_cluster import page_of
 from fake_kube_api import FakeKubeApi
 from playwright.async_api import Page, async_playwright
 
@@ -89,7 +90,7 @@ async def take_pictures(page: Page) -> None:
 
 async def main() -> None:
     async with async_playwright() as playwright, contextlib.AsyncExitStack() as stack:
-        browser = await playwright.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"])
+        browser = await playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-sandbox"])
         page = await browser.new_page(device_scale_factor=2, viewport={"width": WIDTH, "height": 900})
         page.set_default_timeout(120_000)
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))

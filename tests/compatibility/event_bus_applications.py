@@ -2,7 +2,6 @@
 
 import json
 import os
-import subprocess
 import sys
 import time
 from collections.abc import Callable
@@ -13,6 +12,7 @@ from urllib.request import Request, urlopen
 from released_main import source_of
 
 from raftq_k8s.cli import local_cluster
+from tests.support import processes
 
 WITHIN_S = 60
 
@@ -24,7 +24,7 @@ class EventBusApplications:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.processes: dict[str, processes.Popen] = {}
 
     def start(self, main: str | None = None, port: str = "0") -> str:
         """Start the application on a released main, or on today's package, and return the name of its node."""

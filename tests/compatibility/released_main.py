@@ -6,7 +6,6 @@ program, on the packages that are installed for the tests.
 
 import fcntl
 import os
-import subprocess
 from functools import cache
 from pathlib import Path
 
@@ -15,27 +14,47 @@ import pytest
 from deploy.release.archive import unpack
 from raftq_k8s.cli.local_cluster import LocalAgent
 from shared_agents import LONG_TIMEOUTS
+from tests.support import processes
+from tests.support.prerequisites import GIT, HISTORY
 
 ROOT = Path(__file__).parents[2]
 RELEASED = ("8fbebe1", "530d61d", "d7d610c", "dc6910b")
 """The released commits, oldest first. `.ci/run` builds the image of the last one."""
 WITH_ELECTIONS = RELEASED[2:]
 """The releases that have `raftq run --election` and uploads."""
-MIXED = tuple(pair for main in RELEASED for pair in ((main, None), (None, main)))
-"""Mains of a program and of the agent that it uses; `None` is today's."""
+
+
+def _marks(main: str) -> list[pytest.MarkDecorator]:
+    return [] if main == RELEASED[-1] else [pytest.mark.long]
+
+
+def in_clusters(releases: tuple[str, ...] = RELEASED) -> list[object]:
+    """Return the parameters of a test that starts many processes of each release.
+
+    `make test` runs it for the latest release only. `.ci/run` and `make soak` run it for all.
+    """
+    return [pytest.param(main, marks=_marks(main)) for main in releases]
+
+
+MIXED = [
+    pytest.param(pair, marks=_marks(main), id="-".join(each or "current" for each in pair))
+    for main in RELEASED
+    for pair in ((main, None), (None, main))
+]
+"""The releases of a program and of the agent that it uses, selected as by `in_clusters`. `None` is the current code."""
 
 
 @cache
 def source_of(main: str) -> Path:
     """Folder with the files of a released main. Skips the test if the history is not here, as in a shallow clone."""
+    GIT.require()
+    HISTORY.require()
     folder = ROOT / "build" / "released" / main
     folder.parent.mkdir(parents=True, exist_ok=True)
     with (folder.parent / f"{main}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # tests run in several processes
         if not folder.exists():
-            archive = subprocess.run(["git", "archive", main], cwd=ROOT, capture_output=True)
-            if archive.returncode:
-                pytest.skip(f"the history of this checkout has no commit {main}: {archive.stderr.decode().strip()}")
+            archive = processes.run(["git", "archive", main], cwd=ROOT, capture_output=True, check=True)
             unpacked = folder.with_suffix(".new")
             unpack(archive.stdout, unpacked)
             unpacked.rename(folder)

@@ -15,6 +15,7 @@ from aiohttp import ClientSession
 from released_main import MIXED, WITH_ELECTIONS, environment_of, run_by
 
 from raftq_k8s.cli.local_cluster import HOST, LocalAgent, LocalCluster
+from tests.support import processes
 
 WAIT_S = 120.0
 
@@ -88,9 +89,7 @@ class Pair(NamedTuple):
     """The one that is not today's."""
 
 
-@pytest_asyncio.fixture(
-    scope="module", loop_scope="module", params=MIXED, ids=lambda mains: "-".join(main or "today's" for main in mains)
-)
+@pytest_asyncio.fixture(scope="module", loop_scope="module", params=MIXED)
 async def pair(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Pair]:
     program, agent_main = request.param
     cluster = LocalCluster(tmp_path_factory.mktemp("agent"), 1)
@@ -102,7 +101,7 @@ async def pair(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPath
 
 async def start(main: str | None, *arguments: str) -> Process:
     """Python with the packages of this main."""
-    return await asyncio.create_subprocess_exec(
+    return await processes.create_subprocess_exec(
         sys.executable, *arguments, stdout=PIPE, stderr=PIPE, env=environment_of(main)
     )
 

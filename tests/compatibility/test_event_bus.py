@@ -12,7 +12,7 @@ from typing import Any, get_args
 import pytest
 from event_bus_applications import EventBusApplications
 from event_bus_messages import MESSAGES, B, sender_of
-from released_main import RELEASED
+from released_main import RELEASED, in_clusters
 
 from raftq_k8s import RaftNode
 from raftq_k8s.eventbus.codec import EventBusMessage, decode, encode
@@ -63,7 +63,7 @@ def applications(tmp_path: Path) -> Iterator[EventBusApplications]:
     started.stop()
 
 
-@pytest.mark.parametrize("main", RELEASED)
+@pytest.mark.parametrize("main", in_clusters())
 def test_conditional_writes_are_forwarded_between_releases(main: str, applications: EventBusApplications) -> None:
     released, today, _ = applications.start(main), applications.start(), applications.start()
     applications.bootstrap(released)
@@ -80,7 +80,7 @@ def test_conditional_writes_are_forwarded_between_releases(main: str, applicatio
     applications.until(lambda: all(status["data"] == expected for status in applications.statuses().values()))
 
 
-@pytest.mark.parametrize("main", RELEASED)
+@pytest.mark.parametrize("main", in_clusters())
 def test_cluster_is_upgraded_one_application_at_a_time(main: str, applications: EventBusApplications) -> None:
     names = [applications.start(main) for _ in range(3)]
     applications.bootstrap(names[0])

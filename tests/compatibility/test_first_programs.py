@@ -2,7 +2,6 @@
 `docs/library.md` of the first one, 8fbebe1, say."""
 
 import asyncio
-import subprocess
 import sys
 from collections.abc import AsyncIterator
 
@@ -17,6 +16,7 @@ from raftq_k8s.node.errors import NotLeader
 from raftq_k8s.raft import consensus, membership
 from raftq_k8s.state import commands, journal
 from raftq_k8s.storage import memory
+from tests.support import processes
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")
 
@@ -26,7 +26,7 @@ TIMEOUT_S = 30
 @pytest.mark.parametrize("main", RELEASED)
 def test_example_with_three_nodes(main: str) -> None:
     example = source_of(main) / "examples" / "three_nodes.py"
-    ran = subprocess.run([sys.executable, "-W", "ignore", example], capture_output=True, text=True, timeout=60)
+    ran = processes.run([sys.executable, "-W", "ignore", example], capture_output=True, text=True, timeout=60)
     assert (ran.returncode, ran.stderr) == (0, "")
     assert [line.partition(" has ")[2] for line in ran.stdout.splitlines()] == ["{'colour': 'blue'}"] * 2
 

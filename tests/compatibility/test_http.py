@@ -259,7 +259,7 @@ async def test_metrics_have_all_series(agents: Agents) -> None:
 
 
 def series(page: str) -> Iterator[str]:
-    """Names with their labels, without values that depend on what the agent has served."""
+    """Names with their labels, without values that depend on the version or on what the agent has served."""
     for line in page.splitlines():
         if not line.startswith("#") and not line.startswith(("raftq_http_requests_total", "raftq_http_problems_total")):
-            yield line.rpartition(" ")[0]
+            yield re.sub(r'\bversion="[^"]*"', "version", line.rpartition(" ")[0])

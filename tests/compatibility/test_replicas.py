@@ -1,7 +1,6 @@
 """Replicas of different releases reach the same state by the same log, as they must during an upgrade."""
 
 import random
-import subprocess
 import sys
 
 import msgspec
@@ -12,6 +11,7 @@ from raftq_k8s.raft.types import Index
 from raftq_k8s.state import commands as c
 from raftq_k8s.state.earlier_tags import TODAYS_TAGS, retagged, with_todays_replies
 from raftq_k8s.state.machine import StateMachine
+from tests.support import processes
 
 LIMIT_BYTES = 260
 KEYS = ("", "a", "colour", "é\U0001f511", "a/b", "constructor")
@@ -86,7 +86,7 @@ def test_released_main_applies_the_log_like_this_release(main):
     log = random_log(random.Random(7), 4000)
     program = [sys.executable, "-c", APPLY, str(LIMIT_BYTES)]
     source = {"PYTHONPATH": str(source_of(main) / "src")}
-    theirs = subprocess.run(program, env=source, input=msgspec.msgpack.encode(log), capture_output=True, check=True)
+    theirs = processes.run(program, env=source, input=msgspec.msgpack.encode(log), capture_output=True, check=True)
     results, snapshot = msgspec.msgpack.decode(theirs.stdout)
     state = StateMachine(LIMIT_BYTES, 4, 1000)
     kinds = set()

@@ -2,18 +2,18 @@
 
 import asyncio
 import signal
-import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from released_main import WITH_ELECTIONS, run_by
+from released_main import WITH_ELECTIONS, in_clusters, run_by
 from run_cluster import Execution, children
 from wrappers import Wrappers
 
 from raftq_k8s.cli.local_cluster import LocalCluster
 from running_process import alive
+from tests.support import processes
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="another process's children are read from /proc")
 
@@ -22,7 +22,7 @@ LEASE = ("--election", "jobs", "--lease", "30")
 reported, and `execution` waits for less than this."""
 
 
-@pytest.fixture(params=WITH_ELECTIONS)
+@pytest.fixture(params=in_clusters(WITH_ELECTIONS))
 def main(request: pytest.FixtureRequest) -> str:
     """Return the released commit whose agents and wrappers the test mixes with the current ones."""
     return request.param
@@ -38,7 +38,7 @@ def wrappers(tmp_path: Path, main: str) -> Iterator[dict[str | None, Wrappers]]:
     made[None].journal.assert_one_at_a_time()
 
 
-def runs(program: Execution, wrapper: subprocess.Popen[bytes]) -> bool:
+def runs(program: Execution, wrapper: processes.Popen) -> bool:
     return program.pid in children(wrapper.pid) and alive(program.pid)
 
 

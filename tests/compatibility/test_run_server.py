@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
-from released_main import MIXED, RELEASED, long_timeouts, run_by
+from released_main import MIXED, in_clusters, long_timeouts, run_by
 from run_cluster import children, eventually
 from wrappers import Wrappers
 
@@ -31,8 +31,9 @@ async def agents_of(main: str | None, folder: Path, members: int) -> AsyncIterat
         yield cluster
 
 
-@pytest.mark.parametrize(("wrapper", "agent"), MIXED, ids=lambda main: main or "today's")
-async def test_program_follows_the_leader(tmp_path: Path, wrapper: str | None, agent: str | None) -> None:
+@pytest.mark.parametrize("mains", MIXED)
+async def test_program_follows_the_leader(tmp_path: Path, mains: tuple[str | None, str | None]) -> None:
+    wrapper, agent = mains
     wrappers = Wrappers(wrapper, tmp_path)
     async with agents_of(agent, tmp_path, members=2) as cluster:
         try:
@@ -53,7 +54,7 @@ async def test_program_follows_the_leader(tmp_path: Path, wrapper: str | None, a
             wrappers.end()
 
 
-@pytest.mark.parametrize("main", RELEASED)
+@pytest.mark.parametrize("main", in_clusters())
 async def test_wrappers_of_two_mains_take_turns_at_one_agent(tmp_path: Path, main: str) -> None:
     released, todays = Wrappers(main, tmp_path), Wrappers(None, tmp_path)
     async with agents_of(None, tmp_path, members=1) as cluster:

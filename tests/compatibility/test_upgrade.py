@@ -10,7 +10,7 @@ import random
 
 import pytest
 from one_way_network import OneWayNetwork
-from released_main import RELEASED, long_timeouts, run_by
+from released_main import RELEASED, in_clusters, long_timeouts, run_by
 from torture import Torture
 from torture_faults import Disks, FaultInjector
 from torture_history import History
@@ -66,7 +66,7 @@ class Upgrade:
         assert report.acknowledged > 20
 
 
-@pytest.mark.parametrize("main", RELEASED)
+@pytest.mark.parametrize("main", in_clusters())
 async def test_rolling_upgrade_loses_nothing(main, tmp_path):
     upgrade = Upgrade(tmp_path, main)
     async with upgrade.cluster:
@@ -74,7 +74,7 @@ async def test_rolling_upgrade_loses_nothing(main, tmp_path):
         await upgrade.check()
 
 
-@pytest.mark.parametrize("main", RELEASED)
+@pytest.mark.parametrize("main", in_clusters())
 async def test_members_that_were_killed_start_with_this_release(main, tmp_path):
     upgrade = Upgrade(tmp_path, main)
 
@@ -89,7 +89,7 @@ async def test_members_that_were_killed_start_with_this_release(main, tmp_path):
         await upgrade.check()
 
 
-@pytest.mark.parametrize("main", RELEASED[1:])
+@pytest.mark.parametrize("main", in_clusters(RELEASED[1:]))
 async def test_rollback_loses_nothing(main, tmp_path):
     upgrade = Upgrade(tmp_path, None)
     async with upgrade.cluster:
@@ -107,7 +107,7 @@ async def lead(cluster, agent):
     await cluster.until(leads, f"{agent.name} to lead")
 
 
-@pytest.mark.parametrize("main", RELEASED)
+@pytest.mark.parametrize("main", in_clusters())
 @pytest.mark.parametrize("leader", ["released", "today"])
 async def test_member_of_other_release_forwards_conditional_writes(main, leader, tmp_path):
     cluster = Upgrade(tmp_path, main).cluster

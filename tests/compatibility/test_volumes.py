@@ -1,6 +1,5 @@
 """What released mains stored opens whole, and those since 530d61d open what this release stores."""
 
-import asyncio
 import json
 import sys
 from asyncio.subprocess import PIPE
@@ -15,6 +14,7 @@ from raftq_k8s.state import commands
 from raftq_k8s.state.machine import SnapshotDamaged
 from raftq_k8s.storage.offline import inspect_volume
 from raftq_k8s.storage.sqlite import SqliteVolume
+from tests.support import processes
 
 WITH_SESSION = ("8fbebe1", "530d61d", "dc6910b")
 """Mains whose volume holds a session."""
@@ -96,7 +96,7 @@ async def test_released_main_opens_what_this_release_wrote(main, reader, tmp_pat
     assert (node.status().snapshot_index > earlier_snapshot) == (main == "8fbebe1")
     await node.destroy()
     source = {"PYTHONPATH": str(source_of(reader) / "src")}
-    program = await asyncio.create_subprocess_exec(
+    program = await processes.create_subprocess_exec(
         sys.executable, "-c", READ, tmp_path, MEMBER, env=source, stdout=PIPE
     )
     output, _ = await program.communicate()

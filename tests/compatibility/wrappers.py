@@ -1,7 +1,6 @@
 """Processes of `raftq run` by released mains and by today's, and the journal of the program that they run."""
 
 import os
-import subprocess
 import sys
 from pathlib import Path
 
@@ -10,6 +9,7 @@ from run_cluster import SINGLETON, Execution, Journal, eventually
 
 from raftq_k8s.cli import local_cluster
 from raftq_k8s.run.watchdog import die_with_parent
+from tests.support import processes
 
 
 class Wrappers:
@@ -23,9 +23,9 @@ class Wrappers:
         self._program = (sys.executable, str(program), str(self.journal.path), "plain")
         self._main = main
         self._folder = folder
-        self._started: list[subprocess.Popen[bytes]] = []
+        self._started: list[processes.Popen] = []
 
-    def start(self, agent: local_cluster.LocalAgent) -> subprocess.Popen[bytes]:
+    def start(self, agent: local_cluster.LocalAgent) -> processes.Popen:
         """Start one that asks this agent first."""
         server = f"http://{local_cluster.HOST}:{agent.http_port}"
         command = (sys.executable, "-m", "raftq_k8s.cli.main", "run", *self._options, "--server", server)

@@ -20,10 +20,14 @@ from typing import Any, NamedTuple
 
 from deadlines import Unanswered
 
+from tests.support import processes
+
 REPOSITORY = Path(__file__).parents[2]
 CHART = REPOSITORY / "deploy" / "helm" / "raftq"
 MANIFESTS = REPOSITORY / "deploy" / "manifests"
 HTTP_PORT = 7480
+_PROXY_LIFETIME_S = 7 * 24 * 3600.0
+"""One `kubectl proxy` serves a whole soak."""
 
 Object = dict[str, Any]
 
@@ -57,15 +61,7 @@ class Place(NamedTuple):
 
 def run(*words: str | Path, feed: str | None = None, timeout_s: float = 120.0) -> str:
     """Output of a command. Ctrl-C does not reach it, because it may be undoing a fault."""
-    done = subprocess.run(
-        [str(word) for word in words],
-        input=feed,
-        capture_output=True,
-        text=True,
-        timeout=timeout_s,
-        check=False,
-        process_group=0,
-    )
+    done = processes.run([str(word) for word in words], input=feed, capture_output=True, text=True, timeout=timeout_s)
     if done.returncode:
         raise CommandFailed(f"{' '.join(map(str, words))}\n{done.stdout}{done.stderr}")
     return done.stdout
@@ -180,12 +176,12 @@ class Access:
 
 @contextmanager
 def open_access() -> Iterator[Access]:
-    process = subprocess.Popen(
+    process = processes.Popen(
         ["kubectl", "proxy", "--port=0", "--address=127.0.0.1", "--reject-methods=", "--reject-paths=^$"],
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,
         text=True,
-        process_group=0,
+        timeout=_PROXY_LIFETIME_S,
     )
     try:
         assert process.stdout is not None

@@ -10,6 +10,7 @@ import importlib.machinery
 import importlib.util
 import os
 import re
+import shutil
 import signal
 import socket
 import sys
@@ -32,7 +33,7 @@ class Faults:
     """Each context manager undoes its fault at the end."""
 
     def __init__(self, program: Path) -> None:
-        self._program = program
+        self.program = program
         self._module = _imported(program)
 
     def killer(
@@ -187,15 +188,32 @@ class Faults:
 
     def build(self, folder: Path, tag: str, *options: str | Path) -> str:
         """Build an image and load it in every node. Returns its name."""
-        return run(self._program, "build", folder, "--tag", tag, "--quiet", *options, timeout_s=600).split()[-1]
+        return run(self.program, "build", folder, "--tag", tag, "--quiet", *options, timeout_s=600).split()[-1]
+
+    @property
+    def buildah(self) -> list[str]:
+        """The start of a command of buildah that shares base images and cached layers with `build`."""
+        store, driver = self._module.BUILDAH, os.environ.get("RAFTQ_STORAGE_DRIVER", "overlay")
+        program = str(shutil.which("buildah"))
+        return [program, "--root", f"{store}/storage", "--runroot", f"{store}/run", "--storage-driver", driver]
+
+    @property
+    def build_options(self) -> list[str]:
+        """Options with which `buildah build` works where only package registries can be reached."""
+        options = ["--isolation", "chroot", "--network", "host", "--pull=false"]
+        for path in ("/etc/ssl/certs", "/etc/pip.conf", os.environ.get("PIP_FIND_LINKS", "")):
+            options += ["--volume", f"{path}:{path}:ro"] if path and Path(path).exists() else []
+        for name, value in os.environ.items():
+            options += ["--env", f"{name}={value}", "--unsetenv", name] if name.startswith("PIP_") else []
+        return [*options, "--build-arg", f"PYTHON_IMAGE={self._module.PYTHON_IMAGE}"]
 
     def registry(self) -> str:
         """Address of a registry without TLS, from which nodes pull every image that they lack."""
-        return run(self._program, "registry").strip()
+        return run(self.program, "registry").strip()
 
     def push(self, image: str, name: str) -> None:
         """Push an image that `build` made into this registry, as OWNER/NAME:TAG."""
-        run(self._program, "push", image, name)
+        run(self.program, "push", image, name)
 
     @contextmanager
     def _undone(self, fault: tuple[str, ...], opposite: tuple[str, ...]) -> Iterator[None]:
@@ -206,7 +224,7 @@ class Faults:
             self._fault(*opposite)
 
     def _fault(self, *words: str) -> None:
-        run(self._program, "fault", *words)
+        run(self.program, "fault", *words)
 
 
 def _inner_id(process: int) -> int | None:

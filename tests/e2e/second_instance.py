@@ -18,6 +18,8 @@ from typing import Any
 from cluster_access import CommandFailed, run
 from deadlines import eventually
 
+from tests.support import processes
+
 _TERMINATION_LOG = "/dev/termination-log"
 
 
@@ -40,7 +42,7 @@ def second_instance(bundle: Path) -> Iterator[Path]:
         try:
             words = [*map(str, runc), "run", "--detach", "--bundle", str(own), name]
             with output.open("wb") as sink:  # of the container, too
-                code = subprocess.run(words, stdin=subprocess.DEVNULL, stdout=sink, stderr=sink, check=False).returncode
+                code = processes.run(words, stdin=subprocess.DEVNULL, stdout=sink, stderr=sink, check=False).returncode
             if code:
                 raise CommandFailed(f"{' '.join(words)}\n{output.read_text()}")
             yield output

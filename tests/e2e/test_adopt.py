@@ -22,6 +22,7 @@ from program_reports import PROGRAM, Reports, overlaps
 from raftq_release import NAME, STEADY, Release
 
 from raftq_k8s.cli.adopt.patches import merge
+from tests.support import processes
 
 VALUES = STEADY
 SERVED = """
@@ -52,7 +53,7 @@ class Shop:
         """As on a laptop: from outside of the cluster."""
         command = [sys.executable, "-m", "raftq_k8s.cli.main", "--namespace", self._release.namespace, *words]
         own = {name: value for name, value in os.environ.items() if not name.startswith("RAFTQ_")}
-        return subprocess.run(command, env=own, capture_output=True, text=True, timeout=200, check=False)
+        return processes.run(command, env=own, capture_output=True, text=True, timeout=200, check=False)
 
     def container(self, **fields: Any) -> Object:
         return {

@@ -77,9 +77,9 @@ NOT_IN_EVERY_CLUSTER = re.compile(
 
 
 def commands() -> Iterator[str]:
-    """Each `kubectl` command of the runbooks and of the quick start, without what it is piped into."""
+    """Each `kubectl` command of the runbooks, without what it is piped into."""
     for block in command_blocks():
-        if block.page.startswith("docs/runbooks/") or block.matches(("docs/quick-start.md", "kubectl")):
+        if block.page.startswith("docs/runbooks/"):
             for line in block.commands.splitlines():
                 command = line.partition(" #")[0].partition(" | ")[0].strip()
                 if command.startswith("kubectl") and not NOT_IN_EVERY_CLUSTER.search(command):

@@ -1,7 +1,6 @@
 """A rollout lets programs that `raftq run --election` guards finish what they have begun."""
 
 import json
-import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -13,6 +12,8 @@ from cluster_faults import Faults
 from deadlines import eventually
 from deployed_pods import CPU_REQUEST
 from raftq_release import NAME, STEADY, Release, namespace
+
+from tests.support import processes
 
 VALUES = STEADY
 PROGRAMS = {
@@ -95,7 +96,7 @@ def followed_log(path: Path, namespace: str, pod: str) -> Iterator[Callable[[], 
     """The log so far, also of a pod that is gone."""
     with (
         path.open("w") as file,
-        subprocess.Popen(["kubectl", "--namespace", namespace, "logs", "--follow", pod], stdout=file) as process,
+        processes.Popen(["kubectl", "--namespace", namespace, "logs", "--follow", pod], stdout=file) as process,
     ):
         try:
             yield path.read_text

@@ -17,6 +17,8 @@ from cluster_access import CommandFailed, kubectl
 from deadlines import eventually
 from raftq_release import MEMBERS, STEADY, Release
 
+from tests.support import processes
+
 VALUES = STEADY
 Command = Callable[..., subprocess.CompletedProcess[str]]
 
@@ -92,7 +94,7 @@ def as_account(release: Release, proxy: HttpsProxy, tmp_path: Path) -> Callable[
             command = [sys.executable, "-m", "raftq_k8s.cli.main", "--context", "laptop", *words]
             own = {name: value for name, value in os.environ.items() if not name.startswith("RAFTQ_")}
             environment = own | {"KUBECONFIG": str(file)}
-            return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
+            return processes.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
 
         return run
 

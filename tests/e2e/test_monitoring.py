@@ -14,7 +14,8 @@ from deadlines import eventually
 from raftq_release import MEMBERS, NAME, Release
 
 from deploy.monitoring.without_operator import scrape_config
-from prometheus_targets import needs_promtool, scraped
+from prometheus_targets import scraped
+from tests.support.prerequisites import PROMETHEUS
 
 VALUES = [
     word
@@ -88,7 +89,7 @@ def test_api_stores_all_fields_for_the_operator(release: Release, kind: str) -> 
     assert release.get(kind, NAME)["spec"] == rendered["spec"]
 
 
-@needs_promtool
+@PROMETHEUS.mark
 def test_each_pod_is_scraped_once(release: Release, tmp_path: Path) -> None:
     pods = json.loads(release.kubectl("get", "pods", "--output", "json"))["items"]
     targets = scraped(scrape_config(release.get("PodMonitor", NAME)), pods, tmp_path)

@@ -5,7 +5,6 @@ and the commands from the wheel and from the plugin for krew.
 import hashlib
 import json
 import os
-import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -21,6 +20,7 @@ from raftq_release import MEMBERS, NAME, Release
 from committed_copy import committed_copy, make_release
 from deploy.release.archive import unpack
 from raftq_k8s.release import VERSION
+from tests.support import processes
 
 EARLIER = "0.0.9"
 VERSIONED = {
@@ -104,7 +104,7 @@ def run(*words: str, path: Path | None = None) -> str:
     }
     if path:
         own["PATH"] = f"{path}:{own['PATH']}"
-    done = subprocess.run(words, cwd="/", env=own, capture_output=True, text=True, timeout=200, check=False)
+    done = processes.run(words, cwd="/", env=own, capture_output=True, text=True, timeout=200, check=False)
     assert done.returncode == 0, f"{' '.join(words)}\n{done.stdout}{done.stderr}"
     return done.stdout
 

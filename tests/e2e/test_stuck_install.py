@@ -2,12 +2,13 @@
 
 import json
 import os
-import subprocess
 import sys
 
 from cluster_access import CHART, Access, Image, helm, kubectl, run
 from deadlines import eventually
 from raftq_release import NAME, namespace
+
+from tests.support import processes
 
 Finding = dict[str, str]
 
@@ -23,7 +24,7 @@ def diagnose(place: str, expected: str) -> Finding:
     def find() -> Finding | None:
         command = [sys.executable, "-m", "raftq_k8s.cli.main", "--namespace", place, "doctor", "--json"]
         own = {name: value for name, value in os.environ.items() if not name.startswith("RAFTQ_")}
-        done = subprocess.run(command, env=own, capture_output=True, text=True, timeout=60, check=False)
+        done = processes.run(command, env=own, capture_output=True, text=True, timeout=60, check=False)
         print(done.stdout, done.stderr)
         findings: list[Finding] = json.loads(done.stdout)["findings"]
         return findings[0] if len(findings) == done.returncode == 1 and expected in findings[0]["found"] else None

@@ -19,12 +19,16 @@ from raftq_release import NAME, Release, namespace
 from released_main import RELEASED, source_of
 
 
+def on_request(main: str) -> object:
+    return pytest.param(main, marks=pytest.mark.on_request)
+
+
 @pytest.fixture
 def release(access: Access, main: str) -> Iterator[Release]:
     """A release of that main with default values."""
     variable = f"RAFTQ_E2E_IMAGE_{main.upper()}"
     if not os.environ.get(variable):
-        pytest.skip(f"{variable} is not set: which image, known to the cluster's nodes, has the main {main}?")
+        pytest.skip(f"{variable} does not specify the image of {main}. Fix: RAFTQ_ALL_UPGRADES=1 .ci/run")
     with namespace(f"from-{main}") as name, Release(access, name) as release:
         release.install(Image.parse(os.environ[variable]), chart=chart_of(main))
         release.wait_settled()
@@ -48,7 +52,7 @@ def recorded(release: Release) -> str | None:
 
 @pytest.mark.timeout(600)  # two rollouts
 @pytest.mark.parametrize("values", ["reused", "file"])
-@pytest.mark.parametrize("main", RELEASED)
+@pytest.mark.parametrize("main", [*map(on_request, RELEASED[:-1]), RELEASED[-1]])
 def test_upgrade_loses_nothing_and_gives_no_false_answer(
     release: Release, image: Image, main: str, values: str, figures: list[str]
 ) -> None:
@@ -74,7 +78,7 @@ def wait_replaced(release: Release, clients: CheckedClients) -> None:
     clients.wait_continued()
 
 
-@pytest.mark.parametrize("main", ["8fbebe1"])
+@pytest.mark.parametrize("main", [on_request("8fbebe1")])
 def test_upgrade_after_the_loss_of_all_volumes_creates_no_second_cluster(release: Release, image: Image) -> None:
     """Only the ConfigMap of the earlier release remembers the cluster."""
     lost = cluster(release)
@@ -89,7 +93,7 @@ def test_upgrade_after_the_loss_of_all_volumes_creates_no_second_cluster(release
 
 
 @pytest.mark.timeout(600)  # three rollouts
-@pytest.mark.parametrize("main", ["530d61d"])
+@pytest.mark.parametrize("main", [on_request("530d61d")])
 def test_way_back_ends_with_the_first_election(release: Release, image: Image) -> None:
     """The rollback stops at its first pod, which says why. The others go on, and another upgrade repairs it."""
     release.upgrade(image, "--reuse-values")

@@ -1,7 +1,6 @@
 """Commands that run as process 1 of a container, as far as a process can see: namespaces of its own, and the mount by
 which the kubelet names pod and container."""
 
-import subprocess
 import uuid
 from collections.abc import Sequence
 from pathlib import Path
@@ -11,10 +10,6 @@ _MOUNT = """
 mkdir -p "$1" && touch "$1/0" && mount -t tmpfs tmpfs /dev && touch /dev/null /dev/termination-log &&
 mount --bind "$1/0" /dev/termination-log && shift && exec "$@"
 """
-
-
-def can_run_containers() -> bool:
-    return subprocess.run([*_NAMESPACES, "true"], capture_output=True, check=False).returncode == 0
 
 
 def pod_uid(folder: Path) -> str:

@@ -1,17 +1,12 @@
 """Volumes on small file systems, which a test fills beside their agents."""
 
 import os
-import subprocess
 from contextlib import suppress
 from pathlib import Path
 
 from raftq_k8s.cli.local_cluster import LocalAgent
 
 _MOUNT = 'mount -t tmpfs -o size="$1" tmpfs "$2" && shift 2 && exec "$@"'
-
-
-def can_mount() -> bool:
-    return subprocess.run(["unshare", "-Urm", "true"], capture_output=True, check=False).returncode == 0
 
 
 def use_small_volume(agent: LocalAgent, size: str) -> None:

@@ -19,13 +19,14 @@ from raftq_k8s.client.http import NoResponse, RequestNotSent
 from raftq_k8s.release import release
 from raftq_k8s.storage.sqlite import SqliteVolume
 from running_process import alive
+from tests.support import processes
 
 ROOT = Path(__file__).parents[2]
 
 
 async def test_agent_does_not_import_typer_or_rich():
     program = "import sys, raftq_k8s.cli.main, raftq_k8s.agent.main; print({'typer', 'rich'} & sys.modules.keys())"
-    process = await asyncio.create_subprocess_exec(sys.executable, "-c", program, stdout=subprocess.PIPE)
+    process = await processes.create_subprocess_exec(sys.executable, "-c", program, stdout=subprocess.PIPE)
     assert await process.communicate() == (b"set()\n", None)
 
 
@@ -145,7 +146,7 @@ async def test_trace_of_killed_agent_can_be_replayed(tmp_path):
         assert (await put(agent, "colour", "red")).status == 201
         await agent.kill()
     command = [sys.executable, "-m", "simulator", "--replay", str(trace), "--json"]
-    done = await asyncio.to_thread(subprocess.run, command, cwd=ROOT, capture_output=True, text=True, timeout=60)
+    done = await asyncio.to_thread(processes.run, command, cwd=ROOT, capture_output=True, text=True, timeout=60)
     assert done.returncode == 0, done.stderr
     report = json.loads(done.stdout)
     assert (report["same"], report["ending"]) == (True, "torn")
@@ -155,7 +156,7 @@ async def test_trace_of_killed_agent_can_be_replayed(tmp_path):
 async def test_agent_fails_when_its_trace_cannot_be_written(tmp_path):
     agent = LocalCluster(tmp_path, members=1, arguments=("--trace", str(tmp_path / "nowhere" / "trace"))).agents[0]
     agent.data.mkdir()
-    done = await asyncio.to_thread(subprocess.run, agent.command, capture_output=True, text=True, timeout=60)
+    done = await asyncio.to_thread(processes.run, agent.command, capture_output=True, text=True, timeout=60)
     assert done.returncode == 2
     assert done.stderr.splitlines()[-1].startswith("raftq agent: trace: cannot write a trace")
 
@@ -184,7 +185,9 @@ async def test_agents_end_when_their_parent_is_killed(tmp_path):
         "        await asyncio.sleep(60)\n"
         "asyncio.run(main())\n"
     )
-    parent = await asyncio.create_subprocess_exec(sys.executable, "-c", program, str(tmp_path), stdout=subprocess.PIPE)
+    parent = await processes.create_subprocess_exec(
+        sys.executable, "-c", program, str(tmp_path), stdout=subprocess.PIPE
+    )
     children = [int(pid) for pid in (await parent.stdout.readline()).split()]
     assert all(map(alive, children))
     assert len(children) == 3

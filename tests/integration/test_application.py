@@ -12,12 +12,14 @@ from typing import NamedTuple
 import pytest
 from agent_process import run_command, status_of
 from aiohttp import web
-from kubelet_container import can_run_containers, prefix
+from kubelet_container import prefix
 from run_cluster import SETTINGS, SINGLETON, Journal, children, eventually, frozen
 
 from raftq_k8s.cli.local_cluster import LocalCluster
 from raftq_k8s.run.watchdog import die_with_parent
 from running_process import alive
+from tests.support import processes
+from tests.support.prerequisites import USER_NAMESPACES
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="another process's children are read from /proc")
 
@@ -150,7 +152,7 @@ class RunProcesses:
         command = [sys.executable, "-m", "raftq_k8s.cli.main", "run", "--server", server, "--", *self._singleton]
         if self._containers is not None:
             command = [*prefix(self._containers / agent.name), *command]
-        return subprocess.Popen(command, stderr=stderr, preexec_fn=die_with_parent(os.getpid()))
+        return processes.Popen(command, stderr=stderr, preexec_fn=die_with_parent(os.getpid()))
 
     def end(self):
         for process in self.processes.values():
@@ -247,7 +249,7 @@ async def test_program_that_outlives_its_agent_releases_the_lease(tmp_path):
             run.end()
 
 
-@pytest.mark.skipif(not can_run_containers(), reason="needs user namespaces")
+@USER_NAMESPACES.mark
 async def test_restarted_pod_releases_the_lease_of_its_program(tmp_path):
     """Both containers are killed: the agent remembers nothing, and the program cannot report its end."""
     async with LocalCluster(tmp_path, members=1, arguments=LONG_LEASE) as cluster:
@@ -287,7 +289,7 @@ def run_beside(agent, output, **environment):
     server = f"http://127.0.0.1:{agent.http_port}"
     command = [sys.executable, "-m", "raftq_k8s.cli.main", "run", "--server", server, "--", "sleep", "60"]
     with output.open("wb") as stderr:
-        process = subprocess.Popen(
+        process = processes.Popen(
             command, env=os.environ | environment, stderr=stderr, preexec_fn=die_with_parent(os.getpid())
         )
     try:

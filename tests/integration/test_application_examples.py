@@ -16,6 +16,7 @@ from free_ports import first_of_free_ports
 from raftq_k8s.cli.local_cluster import LocalCluster, free_ports
 from raftq_k8s.run.watchdog import die_with_parent
 from running_process import alive
+from tests.support import processes
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 STOP_TIMEOUT_S = 5.0
@@ -27,11 +28,11 @@ class Program:
     def __init__(self, folder: Path, *command: str, **environment: str) -> None:
         self._output = folder / f"{time.monotonic_ns()}.out"
         with self._output.open("wb") as output:
-            self.process = subprocess.Popen(
+            self.process = processes.Popen(
                 command,
                 stdout=output,
                 stderr=output,
-                env=os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"} | environment,
+                env=os.environ | environment,
                 preexec_fn=die_with_parent(os.getpid()),
             )
 

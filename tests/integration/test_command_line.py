@@ -13,6 +13,7 @@ from agent_process import run_command, status_of
 
 from raftq_k8s.cli.local_cluster import LocalCluster
 from raftq_k8s.client import Change, ChangeSet, Client, PreconditionFailed
+from tests.support import processes
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("commands")]
 
@@ -43,7 +44,7 @@ def server_variables(cluster, servers=None):
 
 async def start_command(cluster, *arguments, servers=None, stdout=subprocess.PIPE):
     inherited = {key: value for key, value in os.environ.items() if not key.startswith("RAFTQ_")}
-    return await asyncio.create_subprocess_exec(
+    return await processes.create_subprocess_exec(
         *(sys.executable, "-m", "raftq_k8s.cli.main", *arguments),
         env=inherited | server_variables(cluster, servers),
         stdin=subprocess.DEVNULL,

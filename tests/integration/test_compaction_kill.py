@@ -15,6 +15,7 @@ from raftq_k8s.node.snapshots import SnapshotBounds
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.state.commands import PutKey
 from raftq_k8s.storage.sqlite import SqliteVolume
+from tests.support import processes
 
 WRITES = 4000
 LAST = 1 << 30
@@ -63,7 +64,7 @@ async def restored_state(directory: Path) -> tuple[dict[str, str], int, int]:
 
 def test_sigkill_after_compaction_loses_no_acknowledged_write(tmp_path: Path) -> None:
     acknowledged: set[int] = set()
-    with subprocess.Popen(
+    with processes.Popen(
         [sys.executable, __file__, tmp_path], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
     ) as process:
         assert process.stdout is not None

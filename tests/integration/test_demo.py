@@ -8,12 +8,14 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.support import processes
+
 DEMO = [sys.executable, "-m", "raftq_k8s.cli.main", "demo"]
 
 
 async def start(folder, *arguments):
     """Shells let background jobs ignore SIGINT, and the demo would inherit that from the tests."""
-    return await asyncio.create_subprocess_exec(
+    return await processes.create_subprocess_exec(
         *(*DEMO, *arguments),
         env={**os.environ, "TMPDIR": str(folder)},
         stdout=subprocess.PIPE,
@@ -54,7 +56,7 @@ async def test_demo_with_page_goes_on_until_interrupted(tmp_path):
         first = await demo.stdout.readline()
         assert first.startswith(b"live page: http://127.0.0.1:"), await demo.stderr.read()
         _, _, command = (await demo.stdout.readline()).decode().partition(": ")
-        status = await asyncio.create_subprocess_exec(
+        status = await processes.create_subprocess_exec(
             *(*DEMO[:-1], *command.split()[1:], "--json"), stdout=subprocess.PIPE, stderr=subprocess.STDOUT
         )
         output, _ = await status.communicate()

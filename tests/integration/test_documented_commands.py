@@ -5,11 +5,8 @@ import asyncio
 import os
 import re
 import shlex
-import shutil
 import subprocess
-import sys
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from pathlib import Path
 from threading import Thread
 
 import pytest
@@ -18,6 +15,8 @@ import pytest_asyncio
 from documented_commands import EXCEPTIONS, ROOT, blocks, command_blocks
 from raftq_k8s.cli.local_cluster import HOST, LocalCluster, free_ports
 from raftq_k8s.client import Client
+from tests.support import processes
+from tests.support.prerequisites import CURL, HELM
 
 SCRIPTS: dict[str, str] = {}
 """By page, all commands that run here."""
@@ -25,20 +24,19 @@ for each in command_blocks():
     if not any(each.matches(place) for place in EXCEPTIONS):
         SCRIPTS[each.page] = SCRIPTS.get(each.page, "") + each.commands + "\n"
 
-HELM = re.compile(r"^helm (?:install|upgrade) raftq (?P<options>(?:.*\\\n)*.*)$", re.MULTILINE)
+HELM_COMMAND = re.compile(r"^helm (?:install|upgrade) raftq (?P<options>(?:.*\\\n)*.*)$", re.MULTILINE)
 
 
+@HELM.mark
 def test_the_chart_accepts_the_values_in_documented_commands() -> None:
     """Without a cluster, `helm template` checks them."""
-    helm = shutil.which("helm", path=f"{Path(sys.executable).parent}:{os.environ['PATH']}")
-    assert helm is not None
-    found = {match["options"] for block in command_blocks() for match in HELM.finditer(block.commands)}
+    found = {match["options"] for block in command_blocks() for match in HELM_COMMAND.finditer(block.commands)}
     values = {tuple(re.findall(r"--set \S+", re.sub(r"\\\n", " ", options))) for options in found}
     assert len(values) > 3
     for given in values:
         arguments = [word for value in given for word in shlex.split(value)]
-        rendered = subprocess.run(
-            [helm, "template", "raftq", ROOT / "deploy/helm/raftq", *arguments], capture_output=True, check=False
+        rendered = processes.run(
+            ["helm", "template", "raftq", ROOT / "deploy/helm/raftq", *arguments], capture_output=True, check=False
         )
         assert rendered.returncode == 0, (given, rendered.stderr.decode())
 
@@ -63,11 +61,12 @@ PREPARED = {
     "docs/storage.md": "raftq snapshot save backup && raftq snapshot restore backup --data /data --name raftq-0",
 }
 """What must be there before the commands of a page run."""
+OPEN_SESSION = 'curl -H "$AUTH" -X POST http://raftq:7480/v1/sessions'
 EXAMPLES = {
     "docs/data.md": {
         """'If-Match: "17"'""": '''"If-Match: \\"$(revision colour)\\""''',
         """"owner", "revision": 17""": """"owner", "revision": '$(revision owner)'""",
-        "curl -X POST http://raftq:7480/v1/sessions": "SESSION=$(curl -X POST http://raftq:7480/v1/sessions)",
+        OPEN_SESSION: f"SESSION=$({OPEN_SESSION})",
         "'Idempotency-Key: 20/1'": """"Idempotency-Key: $(grep -o '[0-9]*' <<< "$SESSION" | head -1)/1\"""",
     },
     "docs/http.md": {"after=17": "after='$(revision locks/b)'"},
@@ -87,7 +86,7 @@ async def cluster(tmp_path_factory):
 
 @pytest.mark.asyncio(loop_scope="module")
 @pytest.mark.xdist_group("documented-commands")
-@pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
+@CURL.mark
 @pytest.mark.parametrize("page", SCRIPTS)
 async def test_commands_of_the_page_work(page, cluster, tmp_path):
     ports = {7480: cluster.agents[0].http_port}
@@ -104,11 +103,10 @@ async def test_commands_of_the_page_work(page, cluster, tmp_path):
     script = re.sub(r"(?<=[ =])/(data|tmp)\b", str(tmp_path / "files"), script)
     (tmp_path / "files").mkdir()
     own = {key: value for key, value in os.environ.items() if not key.startswith(("RAFTQ_", "KUBERNETES_"))}
-    process = await asyncio.create_subprocess_exec(
+    process = await processes.create_subprocess_exec(
         *("bash", "-c", script),
         cwd=tmp_path,
-        env=own
-        | {"PATH": f"{Path(sys.executable).parent}:{own['PATH']}", "RAFTQ_SERVER": f"http://{HOST}:{ports[7480]}"},
+        env=own | {"RAFTQ_SERVER": f"http://{HOST}:{ports[7480]}"},
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -124,7 +122,7 @@ class _Unavailable(BaseHTTPRequestHandler):
         self.wfile.write(b'{"detail":"no backup"}')
 
 
-@pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
+@CURL.mark
 def test_documented_backup_job_never_replaces_a_backup_by_an_error(tmp_path):
     (job,) = [each.commands for each in command_blocks() if each.page == "docs/backup.md" and "curl" in each.commands]
     (tmp_path / "backup.raftq").write_text("yesterday's")
@@ -133,7 +131,7 @@ def test_documented_backup_job_never_replaces_a_backup_by_an_error(tmp_path):
         try:
             command = job.replace("raftq:7480", f"{HOST}:{server.server_port}")
             environment = {"PATH": os.environ["PATH"], "TOKEN": "none"}
-            done = subprocess.run(["bash", "-c", command], cwd=tmp_path, env=environment, capture_output=True)
+            done = processes.run(["bash", "-c", command], cwd=tmp_path, env=environment, capture_output=True)
         finally:
             server.shutdown()
     assert done.returncode == 22, done.stderr  # of curl --fail

@@ -1,16 +1,17 @@
 """The examples run as they stand, and do what the documentation says of them."""
 
 import re
-import subprocess
 import sys
 from pathlib import Path
+
+from tests.support import processes
 
 ROOT = Path(__file__).parents[2]
 EXAMPLE = ROOT / "examples" / "three_nodes.py"
 
 
 def test_three_nodes_elect_replicate_and_elect_again() -> None:
-    ran = subprocess.run([sys.executable, EXAMPLE], capture_output=True, text=True, timeout=60, check=False)
+    ran = processes.run([sys.executable, EXAMPLE], capture_output=True, text=True, timeout=60, check=False)
     assert (ran.returncode, ran.stderr) == (0, "")
     assert ran.stdout.splitlines() == [
         "the first leader has {'colour': 'blue'}",

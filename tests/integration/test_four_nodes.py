@@ -2,7 +2,6 @@
 
 import json
 import os
-import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -15,6 +14,7 @@ import pytest
 
 from free_ports import first_of_free_ports
 from raftq_k8s.cli import local_cluster
+from tests.support import processes
 
 MAIN = Path(__file__).parents[2] / "examples" / "four_nodes" / "main.py"
 WITHIN_S = 60
@@ -26,7 +26,7 @@ class FourNodes:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.first = first_of_free_ports(range(4))
-        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        self.processes: dict[int, processes.Popen] = {}
 
     def start(self) -> int:
         """By the same command as every other; it takes the first free port."""
@@ -155,7 +155,7 @@ def test_a_torn_file_is_no_fresh_start(four: FourNodes, tmp_path: Path) -> None:
     file = tmp_path / f"{port}.json"
     torn = file.read_text()[:100]
     file.write_text(torn)
-    ran = subprocess.run([sys.executable, MAIN, tmp_path, str(four.first)], capture_output=True, text=True, timeout=60)
+    ran = processes.run([sys.executable, MAIN, tmp_path, str(four.first)], capture_output=True, text=True, timeout=60)
     assert ran.returncode == 1
     assert "could not be restored" in ran.stderr
     assert file.read_text() == torn

@@ -4,9 +4,10 @@ import json
 
 import pytest
 import pytest_asyncio
-from small_volumes import can_mount, fill, free_space, use_small_volume
+from small_volumes import fill, free_space, use_small_volume
 
 from raftq_k8s.cli.local_cluster import LocalCluster
+from tests.support.prerequisites import USER_NAMESPACES
 
 VALUE = json.dumps("x" * 30_000).encode()
 LARGE_VALUE = json.dumps("x" * 1_000_000).encode()
@@ -17,8 +18,7 @@ CALM = ("--heartbeat-ms", "100", "--minimum-election-timeout-ms", "800", "--maxi
 
 @pytest_asyncio.fixture
 async def cluster(tmp_path, request):
-    if not can_mount():
-        pytest.skip("this machine does not allow mounting a small file system")
+    USER_NAMESPACES.require()
     failures = request.session.testsfailed
     small = LocalCluster(tmp_path, arguments=(*CALM, "--reserve-bytes", str(4 << 20)))
     size = getattr(request, "param", "16m")

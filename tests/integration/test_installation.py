@@ -2,12 +2,13 @@
 
 import json
 import os
-import shutil
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+from committed_copy import committed_copy
+from tests.support import processes
 
 pytestmark = pytest.mark.xdist_group("installation")  # installed once
 
@@ -19,13 +20,10 @@ KUBECONFIG = {
 }
 
 
-def pip(folder, *arguments):
+def pip(*arguments):
     options = ("--disable-pip-version-check", "--no-deps", "--no-build-isolation", "--no-index", "--quiet")
     command = [sys.executable, "-m", "pip", *arguments, *options]
-    git = folder / "gitconfig"
-    git.write_text("[safe]\n\tdirectory = *\n")  # the repository may belong to another user
-    environment = {**os.environ, "GIT_CONFIG_GLOBAL": str(git)}
-    done = subprocess.run(command, env=environment, capture_output=True, text=True)
+    done = processes.run(command, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
 
 
@@ -34,23 +32,22 @@ def installed(request, tmp_path_factory):
     """Runs an installed program in an empty folder."""
     folder = tmp_path_factory.mktemp("installed")
     if request.param == "wheel":
-        pip(folder, "wheel", str(ROOT), "--wheel-dir", str(folder))
+        pip("wheel", str(ROOT), "--wheel-dir", str(folder))
         (source,) = map(str, folder.glob("*.whl"))
-    elif (ROOT / ".git").exists() and shutil.which("git"):
-        source = f"raftq_k8s[kubectl] @ git+file://localhost{ROOT}"
     else:
-        pytest.skip("this folder is no repository, or git is not installed")
+        # Not this repository: if it is a shallow clone, pip's `git clone --filter` starts fetches without end.
+        source = f"raftq_k8s[kubectl] @ git+file://localhost{committed_copy(folder / 'repository')}"
     packages, elsewhere = folder / "packages", folder / "elsewhere"
-    pip(folder, "install", source, "--target", str(packages))
+    pip("install", source, "--target", str(packages))
     elsewhere.mkdir()
     (folder / "kubeconfig").write_text(json.dumps(KUBECONFIG))
     environment = {**os.environ, "PYTHONPATH": str(packages), "KUBECONFIG": str(folder / "kubeconfig")}
 
     def run(program, *arguments):
         command = [packages / "bin" / program, *arguments]
-        return subprocess.run(command, cwd=elsewhere, env=environment, capture_output=True, text=True)
+        return processes.run(command, cwd=elsewhere, env=environment, capture_output=True, text=True)
 
-    where = subprocess.run(
+    where = processes.run(
         [sys.executable, "-c", "import raftq_k8s; print(raftq_k8s.__file__)"], env=environment, capture_output=True
     )
     assert where.stdout.decode().startswith(str(packages))

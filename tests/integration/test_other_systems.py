@@ -4,13 +4,14 @@
 `laptops` shows.
 """
 
-import asyncio
 import sys
 from asyncio.subprocess import PIPE, STDOUT
 from pathlib import Path
 
 import laptop_commands
 from agent_process import run_command
+
+from tests.support import processes
 
 
 def pretending(platform):
@@ -35,7 +36,7 @@ async def test_commands_for_a_running_cluster_work_on_windows():
     script = Path(laptop_commands.__file__)
     command = [sys.executable, script]
     variables = {**pretending("win32"), "PYTHONIOENCODING": "cp1252"}
-    process = await asyncio.create_subprocess_exec(*command, env=variables, stdout=PIPE, stderr=STDOUT)
+    process = await processes.create_subprocess_exec(*command, env=variables, stdout=PIPE, stderr=STDOUT)
     output, _ = await process.communicate()
     assert process.returncode == 0, output.decode("cp1252")
 

@@ -12,6 +12,7 @@ import pytest
 from raftq_k8s.cli.local_cluster import HOST, LocalCluster, free_ports
 from raftq_k8s.client.http import HttpRequest, HttpTransport, NoResponse, RequestNotSent
 from raftq_k8s.run.watchdog import die_with_parent
+from tests.support import processes
 
 
 async def test_proxy_forwards_to_each_new_leader(tmp_path):
@@ -26,7 +27,7 @@ async def test_proxy_forwards_to_each_new_leader(tmp_path):
     async with cluster:
         await cluster.all_ready()
         servers = [word for agent in cluster.agents for word in ("--server", f"http://{HOST}:{agent.http_port}")]
-        proxy = await asyncio.create_subprocess_exec(
+        proxy = await processes.create_subprocess_exec(
             *(sys.executable, "-m", "raftq_k8s.cli.main", "proxy", "--listen", f"{HOST}:0", "--json"),
             *("--port", str(port), *servers),
             stdout=asyncio.subprocess.PIPE,
@@ -82,7 +83,7 @@ async def test_proxy_forwards_while_nobody_reads_its_output(unread):
     os.set_blocking(full, True)
     (entry,) = free_ports(1)
     async with Agent() as agent:
-        proxy = await asyncio.create_subprocess_exec(
+        proxy = await processes.create_subprocess_exec(
             *(sys.executable, "-m", "raftq_k8s.cli.main", "proxy", "--listen", f"{HOST}:{entry}"),
             *("--port", str(agent.port), "--server", f"http://{HOST}:{agent.port}"),
             *(["--json"] if unread == "stdout" else []),
@@ -150,7 +151,7 @@ async def running_proxy():
     """Proxy with JSON output whose server rejects it."""
     rejecting = await asyncio.start_server(reject, HOST, 0)
     server = f"http://{HOST}:{rejecting.sockets[0].getsockname()[1]}"
-    proxy = await asyncio.create_subprocess_exec(
+    proxy = await processes.create_subprocess_exec(
         *(sys.executable, "-m", "raftq_k8s.cli.main", "proxy", "--listen", f"{HOST}:0", "--port", "80", "--json"),
         *("--server", server, "--wait", "0"),
         stdout=asyncio.subprocess.PIPE,

@@ -4,18 +4,19 @@ import fcntl
 import json
 import os
 import signal
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 from agent_process import run_command, status_of
-from kubelet_container import can_run_containers, prefix
+from kubelet_container import prefix
 from run_cluster import RunCluster, children, eventually, frozen
 
 from raftq_k8s.cli.local_cluster import free_ports
 from raftq_k8s.release import release
 from running_process import alive
+from tests.support import processes
+from tests.support.prerequisites import USER_NAMESPACES
 
 ALONE = ("--name", "raftq-0", "--peers", "raftq-0=127.0.0.1:7400", "--data", "nowhere")
 
@@ -171,7 +172,7 @@ async def test_program_does_not_wait_for_the_reader_of_its_log():
     output, full = os.pipe()
     os.write(full, b"x" * fcntl.fcntl(full, fcntl.F_GETPIPE_SZ))
     words = ("run", "--election", "jobs", "--server", f"http://127.0.0.1:{free_ports(1)[0]}", "--", "true")
-    run = subprocess.Popen([sys.executable, "-m", "raftq_k8s.cli.main", *words], stderr=full)  # noqa: ASYNC220
+    run = processes.Popen([sys.executable, "-m", "raftq_k8s.cli.main", *words], stderr=full)
     os.close(full)
     try:
         await eventually(lambda: children(run.pid), "the candidate", 60.0)
@@ -201,7 +202,7 @@ async def test_next_member_does_not_wait_after_sigterm(tmp_path):
         cluster.journal.assert_one_at_a_time()
 
 
-@pytest.mark.skipif(not can_run_containers(), reason="needs user namespaces")
+@USER_NAMESPACES.mark
 async def test_restarted_container_reports_the_end_of_its_previous_instance(tmp_path):
     """Otherwise the next start would wait for the lease, which is ten minutes long."""
     cluster = RunCluster(tmp_path, members=1, settings=("--application-stop-timeout-ms", "600000"))

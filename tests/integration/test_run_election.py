@@ -6,11 +6,10 @@ import json
 import os
 import shutil
 import signal
-import subprocess
 import sys
 
 import pytest
-from kubelet_container import can_run_containers, prefix
+from kubelet_container import prefix
 from run_cluster import SINGLETON, Journal, children, eventually
 
 from raftq_k8s.boottime import boottime
@@ -19,6 +18,8 @@ from raftq_k8s.cli.local_cluster import LocalCluster, free_ports
 from raftq_k8s.run.program_health import INTERVAL_S, TRIES
 from raftq_k8s.run.termination_log import named_start
 from running_process import alive
+from tests.support import processes
+from tests.support.prerequisites import USER_NAMESPACES, needs_root
 
 LEASE_S = 5.0
 STOP_TIMEOUT_S = 1.0
@@ -137,7 +138,7 @@ async def test_program_goes_on_when_the_leader_is_killed(agents, wrappers):
     assert (await wrappers.next_run()).pid == run.pid
 
 
-@pytest.mark.skipif(not can_run_containers(), reason="needs user namespaces")
+@USER_NAMESPACES.mark
 async def test_restarted_container_ends_the_wait_for_the_lease(tmp_path, wrappers):
     container = wrappers.start(command_prefix=prefix(tmp_path), lease_s=LONG_LEASE_S)
     await eventually(lambda: bool(wrappers.journal.executions()), "a program", 90.0)
@@ -152,7 +153,7 @@ async def test_restarted_container_ends_the_wait_for_the_lease(tmp_path, wrapper
     await eventually(lambda: wrappers.journal.executions()[-1].term > run.term, "the next program", 20.0)
 
 
-@pytest.mark.skipif(not can_run_containers(), reason="needs user namespaces")
+@USER_NAMESPACES.mark
 async def test_second_instance_of_a_container_waits_for_the_first(tmp_path, agents, wrappers):
     """The kubelet may have lost the first one."""
     wrappers.start(command_prefix=prefix(tmp_path), lease_s=LONG_LEASE_S)
@@ -212,14 +213,12 @@ async def test_program_that_ignores_sigterm_is_killed_when_its_time_is_over(agen
 def other_image(tmp_path_factory):
     """Root directory with nothing but the folder for other images."""
     root = tmp_path_factory.mktemp("image")
-    path = f"{sys.prefix}/bin:{os.environ['PATH']}"  # with patchelf
-    environment = {**os.environ, "PATH": path}
     command = [sys.executable, "deploy/portable_folder.py", root / "raftq"]
-    subprocess.run(command, check=True, env=environment)
+    processes.run(command, check=True)
     # Of another C library, as far as a loader can see: it needs one that is not there.
     library = root / "iconv.so"
     shutil.copy(next((root / "raftq/lib").glob("libm.so*")), library)
-    subprocess.run(["patchelf", "--add-needed", "libc.musl.so.1", library], check=True, env=environment)
+    processes.run(["patchelf", "--add-needed", "libc.musl.so.1", library], check=True)
     root.chmod(0o755)
     return root
 
@@ -242,15 +241,12 @@ def run_in(image, *words, **variables):
     """`raftq run` of the folder, by a user that the image does not know. Its mount ends with it."""
     (image / "proc").mkdir(exist_ok=True)
     arguments = json.dumps([str(image), words, {"PATH": "/usr/sbin:/usr/bin"} | variables])
-    return subprocess.run(
+    return processes.run(
         ["unshare", "--mount", sys.executable, "-c", ENTER_IMAGE, arguments],
         capture_output=True,
         text=True,
         check=False,
     )
-
-
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root for chroot")
 
 
 @needs_root

@@ -13,11 +13,12 @@ from raftq_k8s.cli.local_cluster import HOST, LocalCluster
 
 
 @pytest.mark.timeout(600)
-async def test_faults_neither_lose_nor_repeat_writes(tmp_path):
+@pytest.mark.parametrize("rounds", [3, pytest.param(8, marks=pytest.mark.long)])
+async def test_faults_neither_lose_nor_repeat_writes(tmp_path, rounds):
     file = tmp_path / "history.jsonl"
     folder = tmp_path / "agents"
     folder.mkdir()
-    report, history = await torture(folder, rounds=8, agents=3, seed=5, history_file=file)
+    report, history = await torture(folder, rounds=rounds, agents=3, seed=5, history_file=file)
     assert report.passed, (report, [history.of_key(key) for key in report.not_linearizable[:1]])
     # Low bounds, for slow machines. An almost empty history would prove nothing.
     assert report.acknowledged > 100

@@ -24,6 +24,7 @@ from raftq_k8s.raft.persistence import Compaction, HardState, ReceivedChunk, Res
 from raftq_k8s.raft.types import Index, MemberId, Term
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import MemoryVolume, Volume
+from tests.support import processes
 
 MEMBER = MemberId("raftq-0")
 ROUNDS = 12
@@ -131,8 +132,8 @@ def open_blank_volumes(parent: Path) -> None:
 
 
 @contextmanager
-def child(*arguments: object) -> Iterator["subprocess.Popen[str]"]:
-    with subprocess.Popen(
+def child(*arguments: object) -> Iterator["processes.Popen"]:
+    with processes.Popen(
         [sys.executable, __file__, *map(str, arguments)], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
     ) as process:
         try:

@@ -6,7 +6,6 @@ import random
 import resource
 import shutil
 import signal
-import subprocess
 import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -17,6 +16,7 @@ from one_way_network import Direction, OneWayNetwork
 
 from raftq_k8s.cli.local_cluster import ClusterFailed, LocalAgent, LocalCluster
 from raftq_k8s.client.http import NoResponse, RequestNotSent
+from tests.support import processes
 
 _REPLACEMENT_DELAY_S = 10.5
 """A member with an empty volume replaces the previous incarnation once that has been unreachable for ten seconds."""
@@ -41,7 +41,7 @@ class Disks:
 
     def __exit__(self, *_: object) -> None:
         for folder in self._mounted:
-            subprocess.run(["umount", "--lazy", str(folder)], capture_output=True)
+            processes.run(["umount", "--lazy", str(folder)], capture_output=True)
 
     @property
     def can_fill(self) -> bool:
@@ -63,7 +63,7 @@ def _mount(folder: Path) -> bool:
     if sys.platform != "linux" or os.geteuid() != 0:
         return False
     command = ["mount", "-t", "tmpfs", "-o", f"size={_VOLUME_BYTES}", "raftq-torture", str(folder)]
-    return subprocess.run(command, capture_output=True).returncode == 0
+    return processes.run(command, capture_output=True).returncode == 0
 
 
 def _ballast(agent: LocalAgent) -> Path:

@@ -15,6 +15,7 @@ from aiohttp import ClientConnectionError, ClientSession
 
 from raftq_k8s.cli.local_cluster import HOST, free_ports
 from raftq_k8s.run.watchdog import die_with_parent
+from tests.support import processes
 
 RELEASE = {"namespace": "raftq", "cluster": "raftq"}
 ALERTS = Path(__file__).parents[2] / "deploy" / "monitoring" / "alerts.yaml"
@@ -52,12 +53,19 @@ class PrometheusServer:
         self._process = self._start()
         return self
 
-    def _start(self) -> subprocess.Popen[bytes]:
+    def _start(self) -> processes.Popen:
         command = [self._program, "--config.file", str(self._folder / "prometheus.yaml")]
         command += ["--storage.tsdb.path", str(self._folder / "series"), "--web.listen-address", self._address]
         with self.log.open("wb") as log:
             die = die_with_parent(os.getpid())
-            return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, preexec_fn=die)
+            return processes.Popen(
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                preexec_fn=die,
+                timeout=processes.SHARED_TIMEOUT_S,
+            )
 
     async def __aexit__(self, *_: object) -> None:
         await self._http.close()

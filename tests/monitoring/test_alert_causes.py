@@ -3,7 +3,6 @@
 import asyncio
 import json
 import os
-import shutil
 import sys
 from contextlib import AsyncExitStack, suppress
 from itertools import chain
@@ -18,7 +17,7 @@ from fake_kube_api import FakeKubeApi
 from one_way_network import Direction, OneWayNetwork
 from prometheus_server import PrometheusServer, alert_rules
 from run_cluster import frozen
-from small_volumes import can_mount, fill, free_space, use_small_volume
+from small_volumes import fill, free_space, use_small_volume
 
 from labelled_cluster import create_pods
 from local_holder import LocalHolder
@@ -26,8 +25,8 @@ from local_workload import LocalWorkload
 from raftq_k8s.cli.local_cluster import LocalCluster
 from raftq_k8s.client.http import NoResponse, RequestNotSent
 from shared_agents import repaired
+from tests.support.prerequisites import PROMETHEUS, USER_NAMESPACES
 
-PROMETHEUS = shutil.which("prometheus")
 HEARTBEAT_S = 0.5
 ELECTION_TIMEOUT_S = 3.0
 """Several alerts compare with these two. They are long, so that a busy machine does not make them fire."""
@@ -50,11 +49,7 @@ WITHIN_S = 120.0
 EVERY_S = 0.25
 """Between two looks at Prometheus, which scrapes and evaluates each half second."""
 
-pytestmark = [
-    pytest.mark.asyncio(loop_scope="module"),
-    pytest.mark.xdist_group("alerts"),
-    pytest.mark.skipif(PROMETHEUS is None, reason="needs the program prometheus (Debian's package of that name)"),
-]
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("alerts"), PROMETHEUS.mark]
 
 
 class Watched(NamedTuple):
@@ -97,11 +92,11 @@ async def running(tmp_path_factory):
         for agent in cluster.agents:
             agent.arguments += ["--application-exec", f"sh {folder / 'hook.sh'}"]
             agent.command_prefix += [sys.executable, "-m", "integration.slow_disk_agent", str(folder / "sync_s")]
-        if can_mount():
+        if USER_NAMESPACES.is_met:
             use_small_volume(cluster.agents[0], "64m")
         network.connect(cluster.agents)
         ports = {agent.name: network.way("prometheus", agent.name, agent.http_port) for agent in cluster.agents}
-        async with network, cluster, PrometheusServer(PROMETHEUS, folder, ports, rules()) as prometheus:
+        async with network, cluster, PrometheusServer("prometheus", folder, ports, rules()) as prometheus:
             yield Watched(cluster, kube, workload, LocalHolder(kube), network, prometheus, folder)
 
 
@@ -188,8 +183,7 @@ async def throttle(pid):
 
 @fires("RaftqVolumeFillingUp")
 async def something_else_fills_the_disk(watched, repair, left_bytes=16 << 20):
-    if not can_mount():
-        pytest.skip("this machine does not allow mounting a small file system")
+    USER_NAMESPACES.require()
     fill(watched.cluster.agents[0], left_bytes)
     repair.callback(free_space, watched.cluster.agents[0])
 

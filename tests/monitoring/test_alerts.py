@@ -1,7 +1,6 @@
 """When each alert fires and when it stays quiet, evaluated by promtool."""
 
 import json
-import subprocess
 from pathlib import Path
 from typing import NamedTuple
 
@@ -9,9 +8,10 @@ import pytest
 import yaml
 from prometheus_server import ALERTS
 
-from prometheus_targets import needs_promtool
+from tests.support import processes
+from tests.support.prerequisites import PROMETHEUS
 
-pytestmark = needs_promtool
+pytestmark = PROMETHEUS.mark
 
 RULES = {rule["alert"]: rule for rule in yaml.safe_load(ALERTS.read_text())["groups"][0]["rules"]}
 
@@ -404,7 +404,7 @@ CASES = [
 
 
 def promtool(*words: str | Path) -> None:
-    done = subprocess.run(["promtool", *words], capture_output=True, text=True, check=False)
+    done = processes.run(["promtool", *words], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 
 

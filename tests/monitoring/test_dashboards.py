@@ -3,7 +3,6 @@
 import asyncio
 import json
 import re
-import shutil
 import time
 from contextlib import suppress
 from itertools import count
@@ -18,18 +17,14 @@ from labelled_cluster import labelled_cluster
 from local_holder import LocalHolder
 from local_workload import LocalWorkload
 from raftq_k8s.client.http import NoResponse, RequestNotSent
+from tests.support.prerequisites import PROMETHEUS
 
-PROMETHEUS = shutil.which("prometheus")
 DEPLOY = Path(__file__).parents[2] / "deploy"
 FAILOVERS = 3
 LARGE_BYTES = 1_000_000
 """An agent takes a snapshot after writes of 16 MiB."""
 
-pytestmark = [
-    pytest.mark.asyncio(loop_scope="module"),
-    pytest.mark.xdist_group("monitoring"),
-    pytest.mark.skipif(PROMETHEUS is None, reason="needs the program prometheus (Debian's package of that name)"),
-]
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("monitoring"), PROMETHEUS.mark]
 
 DASHBOARDS = {path.stem: json.loads(path.read_text()) for path in sorted((DEPLOY / "grafana").glob("*.json"))}
 QUERIES = {
@@ -46,7 +41,7 @@ async def prometheus(tmp_path_factory):
     folder = tmp_path_factory.mktemp("monitoring")
     async with (
         labelled_cluster(folder, "--leader-services", "test", "--release-leases", "test/operator") as (cluster, kube),
-        PrometheusServer(PROMETHEUS, folder, ports(cluster), alert_rules()) as server,
+        PrometheusServer("prometheus", folder, ports(cluster), alert_rules()) as server,
     ):
         workload = LocalWorkload(kube)
         await workload.start()

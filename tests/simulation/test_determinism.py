@@ -1,13 +1,13 @@
 """A seed gives the same history in every process, whatever the hash seed of its dictionaries and sets is."""
 
 import os
-import subprocess
 import sys
 from pathlib import Path
 
 from simulator.determinism import SimulationRng
 from simulator.faults import swarm_plan
 from simulator.simulation import simulate
+from tests.support import processes
 
 SEED = 5
 DURATION = 4000.0
@@ -21,7 +21,7 @@ def digest_in_new_process(hash_seed: str) -> str:
     root = str(Path(__file__).parents[2])
     path = os.pathsep.join(filter(None, [root, os.environ.get("PYTHONPATH")]))
     environment = {**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": path}
-    done = subprocess.run(
+    done = processes.run(
         [sys.executable, "-c", PRINT_DIGEST], env=environment, capture_output=True, text=True, check=True
     )
     return done.stdout

@@ -7,7 +7,7 @@ from simulator.cluster import SimulatedCluster
 from simulator.faults import scripted_plan
 from simulator.simulation import Simulation
 
-SEEDS = range(2)
+SEEDS = [0, pytest.param(1, marks=pytest.mark.long)]
 DURATION = 16_000.0
 
 

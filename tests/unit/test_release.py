@@ -1,36 +1,34 @@
 import re
 import shutil
-import subprocess
 import sys
 import zipfile
 from pathlib import Path
 
 import pytest
 
+from committed_copy import COMMIT_TEMPLATE, git
 from raftq_k8s.release import VERSION, commit, describe_release, find_commit, release
+from tests.support import processes
 
 ROOT = Path(__file__).parents[2]
-
-
-def git(folder: Path, *arguments: str) -> str:
-    user = ("-c", "user.name=raftq", "-c", "user.email=raftq@example.org", "-c", "commit.gpgsign=false")
-    command = ["git", "-C", str(folder), *user, *arguments]
-    return subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip()
 
 
 @pytest.fixture
 def checkout(tmp_path: Path) -> Path:
     """A repository with one commit, that has this one's template for the commit."""
-    if shutil.which("git") is None:
-        pytest.skip("git is not installed")
     folder = tmp_path / "checkout"
-    for name in (".gitattributes", "src/raftq_k8s/commit.txt"):
-        (folder / name).parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(ROOT / name, folder / name)
+    (folder / "src/raftq_k8s").mkdir(parents=True)
+    (folder / "src/raftq_k8s/commit.txt").write_text(COMMIT_TEMPLATE)
+    shutil.copy(ROOT / ".gitattributes", folder)
     git(folder, "init", "--quiet", "--initial-branch", "main")
     git(folder, "add", ".")
     git(folder, "commit", "--quiet", "--message", "first")
     return folder
+
+
+def test_commit_file_holds_the_template_or_the_commit_of_an_archive() -> None:
+    text = (ROOT / "src/raftq_k8s/commit.txt").read_text()
+    assert text == COMMIT_TEMPLATE or re.fullmatch("[0-9a-f]{40}\n", text)
 
 
 def commit_of(folder: Path) -> str | None:
@@ -72,7 +70,7 @@ def test_commit_is_unknown_without_a_repository(tmp_path: Path, checkout: Path) 
 
 def test_wheel_names_the_commit_of_its_checkout(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", str(tmp_path)]
-    built = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
+    built = processes.run(command, cwd=ROOT, capture_output=True, text=True)
     assert built.returncode == 0, built.stderr
     (wheel,) = tmp_path.glob(f"raftq_k8s-{VERSION}-*.whl")
     with zipfile.ZipFile(wheel) as files:

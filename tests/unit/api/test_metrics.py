@@ -1,8 +1,6 @@
 """The metrics page, parsed as Prometheus does."""
 
 import asyncio
-import shutil
-import subprocess
 import threading
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -33,6 +31,8 @@ from raftq_k8s.api.metrics import METRICS, AgentParts
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.raft.types import Term
+from tests.support import processes
+from tests.support.prerequisites import PROMETHEUS
 
 OPENMETRICS = {"Accept": "application/openmetrics-text;version=1.0.0"}
 
@@ -189,13 +189,13 @@ async def request_everything(http: ClientSession, api: HttpApi) -> None:
             await http.request(route.method, route.path, allow_redirects=False)
 
 
-@pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is not installed")
+@PROMETHEUS.mark
 async def test_promtool_finds_nothing_to_improve(http: ClientSession, api: HttpApi) -> None:
     await request_everything(http, api)
     async with http.get("/metrics") as response:
         page = await response.read()
     command = ["promtool", "check", "metrics"]
-    checked = await asyncio.to_thread(subprocess.run, command, input=page, capture_output=True, check=False)
+    checked = await asyncio.to_thread(processes.run, command, input=page, capture_output=True, check=False)
     assert (checked.returncode, checked.stdout + checked.stderr) == (0, b"")
 
 

@@ -110,9 +110,12 @@ INVALID = [
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("method", "path", "mode"), VALID + INVALID)
-def test_server_responds_as_documented(schema: BaseSchema, method: str, path: str, mode: GenerationMode) -> None:
+@pytest.mark.parametrize("examples", [5, pytest.param(15, marks=pytest.mark.long)])
+def test_server_responds_as_documented(
+    schema: BaseSchema, method: str, path: str, mode: GenerationMode, examples: int
+) -> None:
     @settings(
-        max_examples=15,
+        max_examples=examples,
         deadline=None,
         derandomize=True,
         phases=[Phase.explicit, Phase.generate],

@@ -2,19 +2,20 @@
 
 import os
 import re
-import subprocess
 import sys
 import time
 
 from deadlines import eventually
 from program_reports import PROGRAM, Reports, Run, overlaps
 
+from tests.support import processes
+
 
 def test_program_is_seen_from_its_first_moment_until_its_end() -> None:
     with Reports("127.0.0.1") as reports:
         began = time.monotonic()
         environment = {**os.environ, "LISTENER": reports.listener, "HOSTNAME": "raftq-1", "RAFTQ_TERM": "7"}
-        with subprocess.Popen([sys.executable, PROGRAM], env=environment) as program:
+        with processes.Popen([sys.executable, PROGRAM], env=environment) as program:
             try:
                 run = eventually("a report", lambda: reports.next_after(began, "raftq"), 30)
                 assert run[:3] == ("raftq-1", program.pid, 7)

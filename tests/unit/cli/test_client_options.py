@@ -9,6 +9,7 @@ import pytest
 
 from raftq_k8s.cli import client_options
 from raftq_k8s.client import Client
+from tests.support import processes
 
 
 def test_invalid_unicode_is_a_usage_error(raftq):
@@ -74,7 +75,7 @@ def test_signal_ends_a_command_that_waits_for_its_reader(number):
     output, writer = os.pipe()
     size = fcntl.fcntl(writer, fcntl.F_GETPIPE_SZ)
     command = [sys.executable, "-c", PRINTS_TO_A_FULL_PIPE, str(size)]
-    with subprocess.Popen(command, stdout=writer, stderr=subprocess.PIPE) as process:
+    with processes.Popen(command, stdout=writer, stderr=subprocess.PIPE) as process:
         os.close(writer)
         try:
             assert process.stderr.readline() == b"ready\n"
@@ -89,7 +90,7 @@ def test_command_in_the_background_of_a_script_ignores_ctrl_c():
     output, writer = os.pipe()
     size = fcntl.fcntl(writer, fcntl.F_GETPIPE_SZ)
     command = ["sh", "-c", 'trap "" INT; exec "$@"', "sh", sys.executable, "-c", PRINTS_TO_A_FULL_PIPE, str(size)]
-    with subprocess.Popen(command, stdout=writer, stderr=subprocess.PIPE) as process, os.fdopen(output, "rb") as reader:
+    with processes.Popen(command, stdout=writer, stderr=subprocess.PIPE) as process, os.fdopen(output, "rb") as reader:
         os.close(writer)
         assert process.stderr.readline() == b"ready\n"
         process.send_signal(signal.SIGINT)

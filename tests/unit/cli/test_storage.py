@@ -18,6 +18,7 @@ from raftq_k8s.state.commands import ReplaceDocument, encode
 from raftq_k8s.state.machine import StateMachine
 from raftq_k8s.storage import integrity
 from raftq_k8s.storage.sqlite import SqliteVolume
+from tests.support import processes
 
 HEADING = BackupHeader(ClusterId("old"), Index(70), Term(5))
 
@@ -138,6 +139,6 @@ def test_snapshot_is_saved_and_does_not_replace_a_file(raftq, tmp_path):
 
 def test_standard_output_by_its_name_gets_the_snapshot_alone(node, tmp_path):
     command = [sys.executable, "-m", "raftq_k8s.cli.main", "snapshot", "save", "/dev/stdout", "--server", node.url]
-    (tmp_path / "backup").write_bytes(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
+    (tmp_path / "backup").write_bytes(processes.run(command, stdout=subprocess.PIPE, check=True).stdout)
     assert run(["snapshot", "show", str(tmp_path / "backup")]) == 0
     assert b"up to revision" not in (tmp_path / "backup").read_bytes()

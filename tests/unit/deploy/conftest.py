@@ -1,32 +1,33 @@
 """Renders the chart with helm, and the manifests with kubectl.
 
-These are the programs named by RAFTQ_HELM and RAFTQ_KUBECTL, else those in this Python environment (`make` puts them
-there), else those on the PATH.
+These are the programs that RAFTQ_HELM and RAFTQ_KUBECTL specify, or else those that `make tools` has installed, or else
+those on the PATH.
 """
 
 import json
 import os
 import pickle
 import shutil
-import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
 from rendered_chart import CHART, MANIFESTS, REPOSITORY, Deployment, Objects, Refused, parse
 
+from tests.support import processes
+from tests.support.prerequisites import HELM, KUBECTL, Prerequisite
 
-def find_program(name: str) -> str:
-    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    program = os.environ.get(f"RAFTQ_{name.upper()}") or shutil.which(name, path=path)
-    assert program, f"no {name}: run the tests by `make test`, or put helm (3 or 4) and kubectl on the PATH"
-    return program
+
+def find_program(name: str, installed: Prerequisite) -> str:
+    if chosen := os.environ.get(f"RAFTQ_{name.upper()}"):
+        return chosen
+    installed.require()
+    return str(shutil.which(name))
 
 
 @pytest.fixture(scope="session")
 def helm() -> str:
-    return find_program("helm")
+    return find_program("helm", HELM)
 
 
 @pytest.fixture(scope="session")
@@ -38,7 +39,7 @@ def rendered() -> dict[tuple[str | Path, ...], bytes]:
 @pytest.fixture
 def deployment(helm: str, tmp_path: Path, rendered: dict[tuple[str | Path, ...], bytes]) -> Deployment:
     def run(*words: str | Path, **environment: str) -> str:
-        done = subprocess.run(
+        done = processes.run(
             [str(word) for word in words],
             capture_output=True,
             text=True,
@@ -82,7 +83,7 @@ def deployment(helm: str, tmp_path: Path, rendered: dict[tuple[str | Path, ...],
         return parse(run(MANIFESTS / "render.sh", "-", PATH=f"{tmp_path}:{os.environ['PATH']}"))
 
     def customize(overlay: Path) -> Objects:
-        return parse(run(find_program("kubectl"), "kustomize", overlay))
+        return parse(run(find_program("kubectl", KUBECTL), "kustomize", overlay))
 
     def lint(values: Path) -> None:
         run(helm, "lint", "--strict", CHART, "--values", values)

@@ -4,7 +4,6 @@ import gzip
 import json
 import re
 import shutil
-import subprocess
 import sys
 from base64 import b64encode
 from pathlib import Path
@@ -16,8 +15,10 @@ from rendered_chart import CHART, REPOSITORY, Deployment, Object, Refused
 from test_chart import allowed
 
 from deploy.monitoring import without_operator
-from prometheus_targets import needs_promtool, scraped
+from prometheus_targets import scraped
 from raftq_k8s.api.metrics import METRICS
+from tests.support import processes
+from tests.support.prerequisites import PROMETHEUS
 
 ALERTS = sorted((CHART / "alerts").glob("*.yaml"))
 ALL_ON = {"podMonitor": {"enabled": True}, "prometheusRule": {"enabled": True}, "grafanaDashboard": {"create": True}}
@@ -30,7 +31,7 @@ def rules(deployment: Deployment, **values: Any) -> dict[str, Object]:
     return {rule["alert"]: rule for rule in group["rules"]}
 
 
-@needs_promtool
+@PROMETHEUS.mark
 def test_each_pod_is_scraped_once_also_with_an_application_in_it(deployment: Deployment, tmp_path: Path) -> None:
     application = {"name": "application", "image": "x", "ports": [{"name": "web", "containerPort": 80}]}
     chart = deployment.template(release="orders", monitoring=ALL_ON, extraContainers=[application], tests=True)
@@ -137,5 +138,5 @@ def test_release_record_of_helm_fits_into_its_secret(deployment: Deployment) -> 
 
 def test_plain_files_are_what_the_chart_gives_to_the_operator(helm: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(Path(helm).parent), prepend=":")
-    checked = subprocess.run([sys.executable, without_operator.__file__, "--check"], check=False)
+    checked = processes.run([sys.executable, without_operator.__file__, "--check"], check=False)
     assert checked.returncode == 0, "run `make manifests`, and commit deploy/monitoring"

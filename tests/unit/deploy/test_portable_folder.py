@@ -3,12 +3,12 @@
 import platform
 import re
 import signal
-import subprocess
 from pathlib import Path
 
 import pytest
 
 from deploy.portable_folder import PLACE, launcher
+from tests.support import processes
 
 
 def test_launcher_says_where_its_folder_must_be(tmp_path):
@@ -17,7 +17,7 @@ def test_launcher_says_where_its_folder_must_be(tmp_path):
     file = Path(tmp_path / "raftq")
     file.write_bytes(program)
     file.chmod(0o755)
-    done = subprocess.run([file, "run"], capture_output=True, text=True, check=False)
+    done = processes.run([file, "run"], capture_output=True, text=True, check=False)
     assert done.returncode == 127
     assert done.stderr.startswith("raftq: /raftq/bin/python3 cannot be executed: copy or mount the whole folder")
 
@@ -32,7 +32,7 @@ def test_launcher_blocks_signals_until_they_are_handled(tmp_path):
     file = Path(tmp_path / "raftq")
     file.write_bytes(program)
     file.chmod(0o755)
-    status = subprocess.run([file], capture_output=True, text=True, check=True).stdout
+    status = processes.run([file], capture_output=True, text=True, check=True).stdout
     blocked = int(re.search(r"SigBlk:\s(\w+)", status)[1], 16)
     assert {signal.SIGTERM, signal.SIGINT, signal.SIGRTMAX} <= {
         number + 1 for number in range(64) if blocked >> number & 1

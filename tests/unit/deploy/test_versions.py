@@ -1,8 +1,6 @@
 """The chart on every supported version: the same objects with Helm 3 and 4, valid for each release of Kubernetes."""
 
-import shutil
 import subprocess
-import sys
 from functools import cache
 from pathlib import Path
 
@@ -10,27 +8,22 @@ import kubernetes_validate
 import pytest
 from rendered_chart import CHART, Objects, parse
 
+from tests.support import processes
+from tests.support.prerequisites import HELM_3
+
 ALL_VALUES = sorted((CHART / "ci").glob("*-values.yaml"))
-
-
-@pytest.fixture(scope="session")
-def helm_3() -> str:
-    """Beside Helm 4 in this Python environment; `make` puts both there."""
-    program = shutil.which("helm3", path=Path(sys.executable).parent)
-    if program is None:
-        pytest.skip("no helm3 for this platform")
-    return program
 
 
 @cache
 def render(program: str, values: Path) -> Objects:
     command = [program, "template", "raftq", CHART, "--namespace", "here", "--values", values]
-    return parse(subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout)
+    return parse(processes.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout)
 
 
+@HELM_3.mark
 @pytest.mark.parametrize("values", ALL_VALUES, ids=lambda path: path.stem)
-def test_helm_3_and_4_render_the_same(helm: str, helm_3: str, values: Path) -> None:
-    assert render(helm, values) == render(helm_3, values)
+def test_helm_3_and_4_render_the_same(helm: str, values: Path) -> None:
+    assert render(helm, values) == render("helm3", values)
 
 
 @pytest.mark.parametrize("version", [f"1.{minor}" for minor in range(28, 38)])

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import gc
 import threading
 
 import pytest
@@ -10,6 +11,14 @@ from fake_kube_api import FakeKubeApi
 
 from raftq_k8s.kube.client import KubeClientConfig
 from raftq_k8s.kube.object_watch import ObjectWatch, WatchedKind
+
+
+@pytest.fixture(autouse=True, scope="module")
+def collect_failed_tasks():
+    """kopf leaves failed tasks behind, which log a traceback when they are collected. In Python 3.11, that raises a
+    SystemError in a later test if it happens during `ast.parse` (python/cpython#106905)."""
+    yield
+    gc.collect()
 
 
 @pytest.fixture(autouse=True)

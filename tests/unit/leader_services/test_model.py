@@ -385,13 +385,13 @@ def test_race_notices_a_missing_rule(monkeypatch, rule, broken):
 
 @pytest.mark.parametrize("network", NETWORKS)
 def test_working_pod_leads_soon(network):
-    search(network, range(60))
+    search(network, range(30))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("network", NETWORKS)
 def test_working_pod_leads_soon_in_many_histories(network):
-    search(network, range(60, 500))
+    search(network, range(30, 500))
 
 
 @pytest.mark.parametrize(

@@ -320,7 +320,7 @@ def test_no_lease_is_released_whose_holder_lives():
     assert search(range(40)) > 20
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_no_lease_is_released_whose_holder_lives_in_many_histories():
     search(range(40, 500))
 

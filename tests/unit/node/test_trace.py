@@ -2,7 +2,6 @@
 
 import inspect
 import os
-import subprocess
 import sys
 from collections.abc import Callable
 from io import BytesIO
@@ -30,6 +29,7 @@ from raftq_k8s.state.commands import PutKey, encode
 from raftq_k8s.state.machine import StateMachine
 from raftq_k8s.storage.volume import DiskSpace, MemoryVolume
 from simulator.replay import TraceReader, TraceReplay, TraceUnreadable
+from tests.support import processes
 
 ROOT = Path(__file__).parents[3]
 ABC = ("a", "b", "c")
@@ -167,7 +167,7 @@ def test_replay_does_not_depend_on_hash_seed(monkeypatch: pytest.MonkeyPatch, tm
     for hash_seed in ("1", "4711"):
         command = [sys.executable, "-m", "simulator", "--replay", str(tmp_path / "a.trace")]
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
-        done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True)
+        done = processes.run(command, cwd=ROOT, env=environment, capture_output=True, text=True)
         assert (done.returncode, "all outputs are equal" in done.stdout) == (0, True), done.stdout + done.stderr
 
 

@@ -313,7 +313,7 @@ def longest_lease(monkeypatch):
     [
         (Bounds(starts=2, elections=1), 10_000),
         (Bounds(starts=3, crashes=1), 10_000),
-        pytest.param(Bounds(starts=2, elections=1, crashes=1, losses=1), 50_000, marks=pytest.mark.slow),
+        pytest.param(Bounds(starts=2, elections=1, crashes=1, losses=1), 50_000, marks=pytest.mark.long),
     ],
 )
 def test_no_history_has_two_programs(bounds, states):

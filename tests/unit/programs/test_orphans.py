@@ -1,9 +1,10 @@
 """Orphans of a process that adopts them, as process 1 of a container does."""
 
-import subprocess
 import sys
 
 import pytest
+
+from tests.support import processes
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has subreapers")
 
@@ -37,4 +38,4 @@ uvloop.run(main())
 @pytest.mark.parametrize("tasks", ["/proc/self/task", "/nowhere"])
 def test_orphans_are_reaped(tasks: str) -> None:
     """Also by kernels that keep no list of children."""
-    subprocess.run([sys.executable, "-c", ADOPTER, tasks], check=True)
+    processes.run([sys.executable, "-c", ADOPTER, tasks], check=True)

@@ -1,10 +1,11 @@
 """The last line of `.ci/run` must tell the truth about every run that it sums up."""
 
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+from tests.support import processes
 
 PROGRAM = Path(__file__).parents[3] / ".ci" / "closing_line.py"
 
@@ -18,7 +19,7 @@ def report(folder: Path, name: str, **counts: float) -> str:
 
 def close(*arguments: str) -> tuple[int, list[str]]:
     """Exit code, and the lines printed."""
-    done = subprocess.run([sys.executable, PROGRAM, *arguments], capture_output=True, text=True, check=False)
+    done = processes.run([sys.executable, PROGRAM, *arguments], capture_output=True, text=True, check=False)
     return done.returncode, [line.strip("= ") for line in done.stdout.splitlines()]
 
 
@@ -55,7 +56,7 @@ def test_a_report_that_pytest_writes_is_understood(tmp_path: Path) -> None:
         "def test_bad(): assert False, 'the reason'\n"
         "def test_not_here(): pytest.skip('elsewhere')\n"
     )
-    subprocess.run(
+    processes.run(
         [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "--junitxml=it.xml", "test_three.py"],
         cwd=tmp_path,
         capture_output=True,

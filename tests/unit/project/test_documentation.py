@@ -1,7 +1,6 @@
 """The documentation says what the code says, and its links lead somewhere."""
 
 import re
-import subprocess
 import sys
 from pathlib import Path
 
@@ -9,6 +8,7 @@ import pytest
 
 from documented_commands import EXCEPTIONS, NEED_A_CLUSTER, TESTED_ELSEWHERE, blocks, command_blocks
 from raftq_k8s.api.metrics import METRICS
+from tests.support import processes
 
 ROOT = Path(__file__).parents[3]
 PAGES = [
@@ -19,7 +19,7 @@ _CODE_BLOCK = re.compile(r"^```.*?^```", re.MULTILINE | re.DOTALL)
 
 
 def test_the_generated_tables_are_up_to_date() -> None:
-    checked = subprocess.run([sys.executable, ROOT / "docs" / "generate.py", "--check"], check=False)
+    checked = processes.run([sys.executable, ROOT / "docs" / "generate.py", "--check"], check=False)
     assert checked.returncode == 0, "run `make docs`, and commit docs/"
 
 
@@ -49,6 +49,18 @@ def test_every_make_target_that_the_pages_name_is_there() -> None:
     targets = set(re.findall(r"^([a-z0-9]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
     named = {name for page in PAGES for name in re.findall(r"(?:^|`)make ([a-z0-9]+)", page.read_text(), re.MULTILINE)}
     assert named <= targets
+
+
+UNPUBLISHED = re.compile(r"ghcr\.io|oci://|\bOWNER\b|krew install|\b(?:pipx?|uv \w+) install\W+raftq")
+
+
+def test_only_the_page_for_maintainers_mentions_published_artifacts() -> None:
+    """Nothing is published, and somebody else could register the name of the package."""
+    folders = ("src", "examples", "deploy/helm", "deploy/manifests", "deploy/install")
+    texts = [path for folder in folders for path in (ROOT / folder).rglob("*") if path.is_file()]
+    texts = [path for path in texts if path.suffix in ("", ".py", ".sh", ".tpl", ".txt", ".yaml")]
+    found = {path for path in (*PAGES, *texts) if UNPUBLISHED.search(path.read_text(errors="replace"))}
+    assert found == {ROOT / "docs" / "releasing.md"}
 
 
 def test_the_page_about_http_names_every_request_and_no_other() -> None:

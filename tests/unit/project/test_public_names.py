@@ -3,7 +3,6 @@
 import ast
 import inspect
 import re
-import subprocess
 import sys
 from pathlib import Path
 
@@ -11,6 +10,7 @@ import pytest
 
 import raftq_k8s
 from raftq_k8s import client
+from tests.support import processes
 
 ROOT = Path(__file__).parents[3]
 PUBLIC = {"raftq_k8s": raftq_k8s.__all__, "raftq_k8s.client": client.__all__}
@@ -47,5 +47,5 @@ def test_documentation_and_examples_use_public_names_only(path: Path) -> None:
 
 def test_package_loads_its_names_at_their_first_use() -> None:
     program = "import sys, raftq_k8s; print([name for name in sys.modules if name.startswith('raftq_k8s.')])"
-    ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    ran = processes.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert ran.stdout == "[]\n"

@@ -108,9 +108,11 @@ def deliver_one(cluster: Cluster, rng: Random) -> None:
 
 @pytest.mark.parametrize("acts", [ACTS, LAGGARDS], ids=["faults", "laggards"])
 @pytest.mark.parametrize("size", [1, 2, 3, 5])
-def test_committed_entries_survive_random_faults(size: int, acts: dict[str, float]) -> None:
+@pytest.mark.parametrize("members", [20, pytest.param(60, marks=pytest.mark.long)])
+def test_committed_entries_survive_random_faults(size: int, acts: dict[str, float], members: int) -> None:
+    """`members`: of all histories together, so that small and large clusters take about the same time."""
     led = committed = installed = 0
-    for seed in range(60 // size):
+    for seed in range(members // size):
         rng = Random(f"{size}/{seed}")
         settings = RaftConfig(
             max_inflight=rng.choice([1, 4, 64]),
@@ -143,6 +145,6 @@ def test_committed_entries_survive_random_faults(size: int, acts: dict[str, floa
         assert len(logs) == 1, f"seed {seed}: the nodes differ"
         assert cluster.nodes[leader].commands[-1] == b"last"
     # The histories must contain enough leaders, conflicts and snapshots to prove anything.
-    assert led > 60 // size
-    assert committed > 10 * (60 // size)
-    assert acts is ACTS or size < 3 or installed > 10
+    assert led > members // size
+    assert committed > 10 * (members // size)
+    assert acts is ACTS or size < 3 or installed > members // 6

@@ -222,7 +222,7 @@ def leadership_can_be_transferred(cluster: Cluster, seed: int) -> None:
             return
 
 
-@pytest.mark.parametrize("part", range(4))
+@pytest.mark.parametrize("part", [0, *(pytest.param(part, marks=pytest.mark.long) for part in (1, 2, 3))])
 def test_cancelled_transfer_elects_nobody_during_lease(part: int) -> None:
     """Short histories: a transfer is cancelled, the lease starts again, voters restart, and the old leader does not
     hear what its late `TimeoutNow` causes."""

@@ -3,7 +3,6 @@
 import json
 import os
 import signal
-import subprocess
 import sys
 
 import pytest
@@ -11,6 +10,7 @@ import pytest
 from raftq_k8s.run import command as run
 from raftq_k8s.run.image_variables import VARIABLE
 from raftq_k8s.run.wrapper import KEEPS_MS
+from tests.support import processes
 
 
 @pytest.fixture
@@ -49,7 +49,7 @@ command.main(["--name", "raftq-0", "--", "true"])
 """
     found = tmp_path / "found"
     command = ["sh", "-c", f'exec "$@" {closed}', "sh", sys.executable, "-c", code, found]
-    subprocess.run(command, check=True, capture_output=True, input=b"")
+    processes.run(command, check=True, capture_output=True, input=b"")
     assert found.read_text() == f"{closed.count('&-')} [True, True, True]"
 
 

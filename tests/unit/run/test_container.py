@@ -6,14 +6,14 @@ import sys
 from pathlib import Path
 
 import pytest
-from kubelet_container import can_run_containers, pod_uid, prefix
+from kubelet_container import pod_uid, prefix
 
 from raftq_k8s.run.container import claim_container, container_in, container_of_watchdog
+from tests.support import processes
+from tests.support.prerequisites import USER_NAMESPACES
 
 POD = "08f3a1c2-5b1e-4a53-9a54-2d1f0f5f8f11"
 LOG = f"/kubelet/pods/{POD}/containers/worker/3f1c9b02"
-
-needs_containers = pytest.mark.skipif(not can_run_containers(), reason="needs user namespaces")
 
 
 @pytest.mark.parametrize(
@@ -62,7 +62,7 @@ class Instance:
     def __init__(self, folder, first=("setsid",)):
         command = [*prefix(folder, first), sys.executable, "-c", WATCHDOG, CONTROLLER, LOOK]
         pipe = subprocess.PIPE
-        self._process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
+        self._process = processes.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
         self.identity, self.held_by_controller = json.loads(self._process.stdout.readline())
         self.seen_by_program, self.held_by_program = json.loads(self._process.stdout.readline())
 
@@ -71,7 +71,7 @@ class Instance:
         return self._process.communicate(timeout=60)[1]
 
 
-@needs_containers
+@USER_NAMESPACES.mark
 @pytest.mark.parametrize(
     "first",
     [
@@ -84,7 +84,7 @@ def test_only_process_1_of_a_container_is_a_witness(tmp_path, first):
     assert (instance.identity, instance.end()) == ("", "")
 
 
-@needs_containers
+@USER_NAMESPACES.mark
 def test_next_instance_has_the_same_identity_once_the_last_one_has_ended(tmp_path):
     network = Path("/proc/self/ns/net").stat().st_ino
     for _ in range(2):
@@ -92,7 +92,7 @@ def test_next_instance_has_the_same_identity_once_the_last_one_has_ended(tmp_pat
         assert (instance.identity, instance.end()) == (f"{pod_uid(tmp_path)}/worker/{network}", "")
 
 
-@needs_containers
+@USER_NAMESPACES.mark
 def test_instance_beside_another_one_proves_nothing(tmp_path):
     first, second = Instance(tmp_path), Instance(tmp_path)
     assert first.identity != second.identity == ""
@@ -100,7 +100,7 @@ def test_instance_beside_another_one_proves_nothing(tmp_path):
     first.end()
 
 
-@needs_containers
+@USER_NAMESPACES.mark
 def test_nobody_inherits_what_an_instance_holds(tmp_path):
     """Otherwise its name would be held after its end. The program is not told its identity, either."""
     instance = Instance(tmp_path)
@@ -111,7 +111,7 @@ def test_nobody_inherits_what_an_instance_holds(tmp_path):
 
 def test_longest_name_of_a_container_fits():
     code = "from raftq_k8s.run.container import hold_name; print(hold_name('raftq ' + 36 * 'u' + '/' + 63 * 'c'))"
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=True)
+    done = processes.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=True)
     assert done.stdout == "True\n"
 
 

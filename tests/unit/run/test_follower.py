@@ -5,7 +5,6 @@ import json
 import os
 import signal
 import socket
-import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -18,6 +17,7 @@ from raftq_k8s.release import VERSION
 from raftq_k8s.run.agent_address import authorization
 from raftq_k8s.run.follower import AgentUnavailable, ApplicationClient, RunFollower
 from raftq_k8s.run.watchdog import PACKET_BYTES
+from tests.support import processes
 
 SLOW_S = 0.05
 REPORTED_S = 60.0
@@ -252,7 +252,7 @@ def test_follower_goes_on_while_nobody_reads_its_errors():
     with watchdog, theirs, socket.create_server(("127.0.0.1", 0)) as agent:
         url = f"http://127.0.0.1:{agent.getsockname()[1]}"
         command = [sys.executable, "-m", "raftq_k8s.run.follower", url, "", str(theirs.fileno())]
-        follower = subprocess.Popen(command, stderr=full, pass_fds=[theirs.fileno()])
+        follower = processes.Popen(command, stderr=full, pass_fds=[theirs.fileno()])
         try:
             for _ in range(2):
                 agent.accept()[0].close()  # an error each time, and the second request only if the first was reported
@@ -268,5 +268,5 @@ def test_follower_goes_on_while_nobody_reads_its_errors():
 def test_follower_loads_no_consensus():
     """It starts within a tenth of a second, and its memory is needed in every pod."""
     code = "import sys, raftq_k8s.run.follower; print([name for name in sys.modules if 'raftq_k8s.raft' in name])"
-    ended = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
+    ended = processes.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert ended.stdout.strip() == "[]"

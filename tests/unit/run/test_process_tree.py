@@ -8,6 +8,7 @@ import pytest
 
 from raftq_k8s.run import process_tree
 from raftq_k8s.run.process_tree import NotExecuted, ProcessTree, children
+from tests.support import processes
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 
@@ -19,7 +20,7 @@ def kernel(request, monkeypatch, tmp_path):
 
 
 def test_children_are_found_until_they_are_waited_for(kernel):
-    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
+    with processes.Popen(["cat"], stdin=subprocess.PIPE) as child:
         assert child.pid in children()
         child.stdin.close()
         os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)

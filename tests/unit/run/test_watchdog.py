@@ -19,6 +19,7 @@ from raftq_k8s.run import watchdog
 from raftq_k8s.run.watchdog import Watchdog
 from raftq_k8s.run.watchdog_state import Order, WatchdogState
 from running_process import alive
+from tests.support import processes
 
 COMMAND = "setsid sleep 60 & echo $$ $! > {pids}; wait"
 SOURCE = """
@@ -63,12 +64,8 @@ def family(tmp_path):
     """A watchdog, what it watches over, and its child, which has left the group."""
     pids = tmp_path / "pids"
     command = ["sh", "-c", COMMAND.format(pids=pids)]
-    process = subprocess.Popen(
-        watchdog_command(command, SOURCE),
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.DEVNULL,
-        process_group=0,
+    process = processes.Popen(
+        watchdog_command(command, SOURCE), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
     )
     until(lambda: pids.exists() and len(pids.read_text().split()) == 2)
     yield process, [int(pid) for pid in pids.read_text().split()]
@@ -150,7 +147,7 @@ class Run:
     """A watchdog whose controller is the test. Lines are what COMMAND prints, and reports."""
 
     def __init__(self, *command, **options):
-        self.process = subprocess.Popen(
+        self.process = processes.Popen(
             watchdog_command(command, RELAY), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, **options
         )
         self.line("controller: ready")
@@ -234,10 +231,9 @@ def test_interrupt_from_a_terminal_reaches_command_once(run):
     ours, terminal = os.openpty()
 
     def control_terminal():
-        os.setsid()
         fcntl.ioctl(terminal, termios.TIOCSCTTY, 0)
 
-    watched = run(sys.executable, "-c", COUNTING, preexec_fn=control_terminal)
+    watched = run(sys.executable, "-c", COUNTING, start_new_session=True, preexec_fn=control_terminal)
     watched.start()
     watched.line("COMMAND: ready")
     os.write(ours, b"\x03")
@@ -254,7 +250,7 @@ def test_signal_before_the_watchdog_handles_any_is_not_lost():
         os.kill(os.getpid(), signal.SIGTERM)
 
     command = watchdog_command(["true"], "import signal; signal.pause()")
-    assert subprocess.run(command, preexec_fn=receive_sigterm, timeout=60).returncode == 128 + signal.SIGTERM
+    assert processes.run(command, preexec_fn=receive_sigterm, timeout=60).returncode == 128 + signal.SIGTERM
 
 
 def test_command_inherits_ignored_signals_and_no_blocked_ones(run):
@@ -358,7 +354,7 @@ def test_watchdog_goes_on_while_nobody_reads_its_errors(tmp_path):
     reader, full = os.pipe()
     os.write(full, b"x" * fcntl.fcntl(full, fcntl.F_GETPIPE_SZ))
     try:
-        done = subprocess.run(
+        done = processes.run(
             watchdog_command([str(command)], ORDER_ONE_START), stdout=subprocess.PIPE, stderr=full, timeout=60
         )
     finally:
@@ -370,5 +366,5 @@ def test_watchdog_goes_on_while_nobody_reads_its_errors(tmp_path):
 
 def test_child_dies_if_its_parent_is_already_gone():
     code = f"from raftq_k8s.run.watchdog import die_with_parent; die_with_parent({os.getppid()})(); print('lives')"
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, timeout=30)
+    done = processes.run([sys.executable, "-c", code], capture_output=True, timeout=30)
     assert (done.returncode, done.stdout) == (-signal.SIGKILL, b"")

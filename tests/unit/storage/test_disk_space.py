@@ -3,7 +3,6 @@
 import errno
 import os
 import sqlite3
-import subprocess
 import sys
 import textwrap
 import time
@@ -22,6 +21,8 @@ from raftq_k8s.storage import disk_space, schema, sqlite
 from raftq_k8s.storage.database import Database
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import DiskFull, DiskSpace, VolumeUnusable, WriteFailed
+from tests.support import processes
+from tests.support.prerequisites import USER_NAMESPACES
 
 RESERVE = 1 << 20
 
@@ -205,10 +206,9 @@ def test_53_full_real_file_system(tmp_path: Path) -> None:
     script.write_text(FILL_REAL_DISK)
     mounted = f"mount -t tmpfs -o size=12m tmpfs {tmp_path}/small && exec {sys.executable} {script} {tmp_path}/small"
     (tmp_path / "small").mkdir()
-    if subprocess.run(["unshare", "-Urm", "true"], capture_output=True, check=False).returncode != 0:
-        pytest.skip("this machine does not allow mounting a small file system")
+    USER_NAMESPACES.require()
     path = os.pathsep.join([str(Path(__file__).parent), *filter(None, sys.path)])
-    ran = subprocess.run(
+    ran = processes.run(
         ["unshare", "-Urm", "sh", "-c", mounted],
         capture_output=True,
         text=True,

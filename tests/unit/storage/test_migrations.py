@@ -1,7 +1,6 @@
 """A volume of 8fbebe1 is migrated whole, or stays as it was."""
 
 import sqlite3
-import subprocess
 import sys
 from contextlib import closing
 from pathlib import Path
@@ -14,6 +13,7 @@ from raftq_k8s.storage import schema
 from raftq_k8s.storage.offline import archive_volume, inspect_volume, owner_of_volume
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import VolumeUnusable
+from tests.support import processes
 
 
 @pytest.fixture
@@ -81,7 +81,7 @@ def test_volume_opens_after_a_crash_in_its_migration(volume: Path, fatal: str) -
         "    return connection\n"
         "schema.connect = traced; sqlite.SqliteVolume(Path(directory), member).open()\n"
     )
-    crashed = subprocess.run([sys.executable, "-c", program, volume, MEMBER, fatal], timeout=60)
+    crashed = processes.run([sys.executable, "-c", program, volume, MEMBER, fatal], timeout=60)
     assert crashed.returncode == 9
     assert (volume / "raftq.mark").exists()
     open_volume(volume)

@@ -3,7 +3,6 @@
 import os
 import shutil
 import sqlite3
-import subprocess
 import sys
 from collections.abc import Callable
 from contextlib import closing
@@ -20,6 +19,7 @@ from raftq_k8s.storage import integrity, offline, schema
 from raftq_k8s.storage.offline import inspect_volume
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import VolumeUnusable
+from tests.support import processes
 
 
 def files(directory: Path) -> dict[str, bytes]:
@@ -106,7 +106,7 @@ def test_inspection_of_open_volume_is_refused(tmp_path: Path) -> None:
         killed_volume.open()
         look = "import sys; from pathlib import Path; from raftq_k8s.storage.offline import inspect_volume; "
         command = [sys.executable, "-c", f"{look}inspect_volume(Path(sys.argv[1]))", str(tmp_path)]
-        ran = subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
+        ran = processes.run(command, capture_output=True, text=True, timeout=30, check=False)
         assert "VolumeUnusable" in ran.stderr
         assert "held by another process" in ran.stderr
         killed_volume.write(log(1, 1)).result(timeout=10)

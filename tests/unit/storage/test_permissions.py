@@ -14,6 +14,7 @@ from raftq_k8s.storage.offline import archive_volume, copy_to_archive, inspect_v
 from raftq_k8s.storage.permissions import VolumeAccessDenied, check_access
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import VolumeUnusable
+from tests.support.prerequisites import needs_root
 
 GROUP = 20001
 
@@ -97,7 +98,7 @@ def pod_volume() -> Iterator[Path]:
     shutil.rmtree(directory)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
+@needs_root
 def test_another_user_of_the_group_continues(pod_volume: Path) -> None:
     with running_as(10001):
         write(pod_volume, log(1, 1))
@@ -110,7 +111,7 @@ def test_another_user_of_the_group_continues(pod_volume: Path) -> None:
     assert restored(pod_volume / "archive" / "first").entries == [*entries(1, 2)]
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
+@needs_root
 def test_private_files_of_another_user_are_refused(pod_volume: Path) -> None:
     write(pod_volume, log(1, 1))
     (pod_volume / "raftq.sqlite").chmod(0o600)

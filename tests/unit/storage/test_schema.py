@@ -13,6 +13,7 @@ from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import VERSION
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import VolumeUnusable
+from tests.support import processes
 
 
 def files(directory: Path) -> dict[str, bytes]:
@@ -36,7 +37,7 @@ def write_and_kill(directory: Path) -> None:
         "volume = SqliteVolume(Path(sys.argv[1]), MEMBER); volume.open()\n"
         "volume.write(log(1, 1)).result(10); os._exit(0)\n"
     )
-    subprocess.run([sys.executable, "-c", program, directory, Path(__file__).parent], check=True, timeout=60)
+    processes.run([sys.executable, "-c", program, directory, Path(__file__).parent], check=True, timeout=60)
     assert (directory / "raftq.sqlite-wal").stat().st_size > 0
 
 
@@ -125,7 +126,7 @@ def test_volume_open_in_another_process_is_refused(tmp_path: Path) -> None:
         "from pathlib import Path; from volume_contents import *\n"
         "volume = SqliteVolume(Path(sys.argv[1]), MEMBER); volume.open(); print('held', flush=True); sys.stdin.read()\n"
     )
-    with subprocess.Popen(
+    with processes.Popen(
         [sys.executable, "-c", program, tmp_path, Path(__file__).parent], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     ) as holder:
         assert holder.stdout is not None

@@ -5,7 +5,6 @@ import base64
 import contextlib
 import hashlib
 import logging
-import socket
 import time
 
 import aiohttp
@@ -38,6 +37,7 @@ from raftq_k8s.transport.crash_detection import AnsweredDial
 from raftq_k8s.transport.dialer import HostPort
 from raftq_k8s.transport.frames import CloseCode
 from raftq_k8s.transport.websocket import WebsocketTransport
+from tests.support.prerequisites import IPV6
 
 
 async def test_messages_of_one_iteration_arrive_in_order_in_one_frame(start_node: StartNode) -> None:
@@ -549,10 +549,7 @@ async def test_port_in_use(start_node: StartNode) -> None:
 
 
 async def test_ipv6_address_is_dialed(start_node: StartNode) -> None:
-    try:
-        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
-    except OSError:
-        pytest.skip("no IPv6 on this machine")
+    IPV6.require()
     b = SimulatedNode(B)
     b.transport = WebsocketTransport(B, "::1", 0)
     await b.start()

@@ -21,6 +21,7 @@ from raftq_k8s.raft.membership import Hello, Identity, Rejection
 from raftq_k8s.raft.types import BootId, ClusterId, Generation, Incarnation, MemberId
 from raftq_k8s.transport import frames
 from raftq_k8s.transport.websocket import WebsocketTransport
+from tests.support import processes
 
 A, B, C = MemberId("raftq-a"), MemberId("raftq-b"), MemberId("raftq-c")
 DEADLINE_S = 10.0
@@ -181,7 +182,7 @@ async def started_process(a: SimulatedNode) -> AsyncIterator[PeerProcess]:
         "asyncio.run(main())\n"
     )
     path = os.pathsep.join([str(Path(__file__).parent), os.environ.get("PYTHONPATH", "")])
-    process = await asyncio.create_subprocess_exec(
+    process = await processes.create_subprocess_exec(
         *(sys.executable, "-c", script, str(a.transport.port)), env=os.environ | {"PYTHONPATH": path}, stdout=PIPE
     )
     assert process.stdout is not None

@@ -83,7 +83,8 @@ async def count_requests(work, world):
 @pytest.mark.parametrize("after", [adopt, remove], ids=["adopt again", "remove"])
 @pytest.mark.parametrize("answered", [False, True], ids=["before the request", "after it"])
 @pytest.mark.parametrize("work", [adopt, remove], ids=["adopt", "remove"])
-async def test_interruption_at_any_request_can_be_finished_or_undone(work, answered, after):
+@pytest.mark.parametrize("step", [3, pytest.param(1, marks=pytest.mark.long)], ids=["every third", "every"])
+async def test_interruption_at_any_request_can_be_finished_or_undone(work, answered, after, step):
     async def begin():
         world = DeploymentWorld(deployment())
         if work is remove:
@@ -92,7 +93,7 @@ async def test_interruption_at_any_request_can_be_finished_or_undone(work, answe
 
     requests = await count_requests(work, await begin())
     assert requests > 10
-    for number in range(1, requests + 1):
+    for number in range(1, requests + 1, step):
         world = await begin()
         fault = interrupt(world.requests + number)
         setattr(world, "after_request" if answered else "before_request", fault)

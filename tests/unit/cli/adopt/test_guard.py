@@ -22,6 +22,7 @@ from raftq_k8s.cli.adopt.guard import (
     remove_guard,
 )
 from raftq_k8s.cli.adopt.patches import merge
+from raftq_k8s.release import VERSION
 from raftq_k8s.run.program_health import parse_health_check
 
 AGENTS = Agents("http://raftq.raftq:7480", "localhost/raftq:0.2.0", "IfNotPresent")
@@ -170,7 +171,7 @@ def test_manual_has_the_same_manifest():
     pods = {"metadata": {"labels": {"app": "jobs"}}, "spec": {"containers": [jobs]}}
     spec = {"replicas": 1, "selector": {"matchLabels": {"app": "jobs"}}, "template": pods}
     plain = {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "jobs"}, "spec": spec}
-    agents = Agents("http://raftq.raftq:7480", "localhost/raftq:0.2.0")
+    agents = Agents("http://raftq.raftq:7480", f"localhost/raftq:{VERSION}")
     assert merge(plain, guard_patch(plain, Program("jobs"), agents)) == written
 
 

@@ -1,0 +1,194 @@
+"""The commands of the README and of the quick start, in their order, in a copy of the repository.
+
+The image is really built, by buildah. kind is a stand-in that loads the image into the nodes of the test cluster.
+Commands are changed only where they would collide with other users of this machine: namespace, registry and local port.
+"""
+
+import json
+import os
+import pty
+import re
+import secrets
+import shlex
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+from cluster_access import Access, helm, kubectl
+from cluster_faults import Faults
+from raftq_release import MEMBERS, RECOVERY_TIMEOUT_S, Release
+
+from committed_copy import committed_copy
+from documented_commands import command_blocks
+from free_ports import first_of_free_ports
+from tests.support import processes
+
+pytestmark = pytest.mark.disruptive  # building an image takes all processors
+
+REGISTRY = "registry.example.org"
+NOT_RUN = re.compile(r"^make test|^kind |podMonitor\.enabled")
+"""`make test` itself, and what needs kind or the Prometheus Operator."""
+READY_LINES = {"port-forward": "Forwarding from", "ARGS=--ui": "http://"}
+"""Commands that run until Ctrl-C, and what they print when they are ready."""
+KIND = """#!/bin/sh
+case "$1 $2" in
+    "get clusters") echo kind ;;
+    "load image-archive") exec {cluster} load "$3" ;;
+    *) exit 1 ;;
+esac
+"""
+
+
+class Terminal:
+    """A user's shell in a copy of the repository. The user confirms the deployment to a cluster that is not local."""
+
+    def __init__(self, folder: Path, release: Release, faults: Faults, running: ExitStack) -> None:
+        self.release, self.clone, self._running = release, committed_copy(folder / "clone"), running
+        self._registry = f"{faults.registry()}/{release.namespace}"
+        self._port = first_of_free_ports([0])
+        self._assignments = ""
+        # The copy borrows the packages of these tests, instead of installing them again.
+        (self.clone / ".venv/bin").mkdir(parents=True)
+        for program in ("python", "raftq"):
+            script(self.clone / ".venv/bin" / program, f'#!/bin/sh\nexec {Path(sys.prefix, "bin", program)} "$@"\n')
+        for stamp in ("created-by-python3", "demo.stamp", "cli.stamp"):
+            (self.clone / ".venv" / stamp).touch()
+        script(folder / "kind", KIND.format(cluster=faults.program))
+        script(folder / "buildah", f'#!/bin/sh\nexec {shlex.join(faults.buildah)} "$@"\n')
+        for other_builder in ("docker", "podman"):
+            script(folder / other_builder, "#!/bin/sh\nexit 1\n")
+        self._as_kind = folder / "kubeconfig"
+        self._as_kind.write_text(kubectl("config", "view", "--raw"))
+        context = kubectl("config", "current-context").strip()
+        kubectl("--kubeconfig", self._as_kind, "config", "rename-context", context, "kind-kind")
+        inherited = {key: value for key, value in os.environ.items() if not re.match("MAKE|ARGS$|PYTHON$|IMAGE$", key)}
+        self._environment = inherited | {
+            "PATH": f"{folder}:{os.environ['PATH']}",
+            "NAMESPACE": release.namespace,
+            "BUILD_ARGS": shlex.join(faults.build_options),
+            "PLAIN_HTTP": "1",
+        }
+
+    def run(self, command: str) -> str:
+        """Run a command of the documentation, and return its output. Shell variables stay set."""
+        command = re.sub(r"namespace raftq\b", f"namespace {self.release.namespace}", command)
+        command = command.replace(REGISTRY, self._registry).replace("localhost:7480", f"localhost:{self._port}")
+        command = re.sub(r"(port-forward \S+) 7480", rf"\1 {self._port}:7480", command)
+        environment = self._environment | ({} if "IMAGE=" in command else {"KUBECONFIG": str(self._as_kind)})
+        words = ["bash", "-e", "-o", "pipefail", "-c", self._assignments + command]
+        options = {"cwd": self.clone, "env": environment, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+        if ready := next((line for marker, line in READY_LINES.items() if marker in command), None):
+            return self._start(processes.Popen(words, text=True, **options), ready)
+        keyboard, stdin = pty.openpty()
+        with os.fdopen(keyboard, "wb", buffering=0) as keys, os.fdopen(stdin, "rb") as terminal:
+            keys.write(b"y\n" if "IMAGE=" in command else b"\n")
+            done = processes.run(words, stdin=terminal, text=True, timeout=400, **options)
+        print(f"$ {command}\n{done.stdout}")
+        assert done.returncode == 0, command
+        if re.match(r"\w+=", command):
+            self._assignments += f"{command}\n"
+        return str(done.stdout)
+
+    def _start(self, process: processes.Popen, ready: str) -> str:
+        self._running.enter_context(process)
+        self._running.callback(os.killpg, process.pid, signal.SIGINT)
+        line = process.stdout.readline()
+        assert ready in line, line
+        return str(line)
+
+    def press_ctrl_c(self) -> None:
+        self._running.close()
+
+
+def script(path: Path, text: str) -> None:
+    path.write_text(text)
+    path.chmod(0o755)
+
+
+@pytest.fixture
+def terminal(access: Access, faults: Faults, tmp_path: Path) -> Iterator[Terminal]:
+    name = f"e2e-first-steps-{secrets.token_hex(3)}"  # `make deploy` creates it
+    try:
+        with Release(access, name) as release, ExitStack() as running:
+            yield Terminal(tmp_path, release, faults, running)
+            release.assert_never_two_leaders()
+    finally:
+        kubectl("delete", "namespace", name, "--wait=false", "--ignore-not-found")
+
+
+def follow(page: str, terminal: Terminal) -> dict[str, str]:
+    """Run the commands of a page, and return the last output of each. Like a reader, wait for the pods in between."""
+    outputs = {}
+    for block in command_blocks():
+        for line in block.commands.replace("\\\n", " ").splitlines() if block.page == page else ():
+            command = " ".join(line.partition("  # ")[0].split())
+            if NOT_RUN.search(command):
+                continue
+            if command.startswith("helm uninstall"):
+                terminal.press_ctrl_c()
+            before = terminal.release.wait_settled() if "delete pod" in command else None
+            outputs[command] = terminal.run(command)
+            if before:
+                terminal.release.wait_elected(before, 60)
+            if before or command.startswith("make deploy"):
+                terminal.release.wait_settled(RECOVERY_TIMEOUT_S)
+    return outputs
+
+
+def output_of(outputs: dict[str, str], part: str) -> str:
+    [output] = [text for command, text in outputs.items() if part in command]
+    return output
+
+
+def roles(output: str) -> list[str]:
+    """Return the last column of a table of pods, sorted."""
+    return sorted(re.findall(r"^raftq-\d .* (\w+)$", output, re.MULTILINE))
+
+
+ONE_LEADER = ["follower", "follower", "leader"]
+
+
+def test_commands_of_the_readme_work(terminal: Terminal) -> None:
+    outputs = follow("README.md", terminal)
+    assert {"make demo", "make deploy", "make demo ARGS=--ui"} <= outputs.keys()
+    assert roles(outputs["make deploy"]) == ONE_LEADER
+    assert roles(output_of(outputs, "get pods")) == ONE_LEADER
+
+
+@pytest.mark.timeout(600)
+def test_commands_of_the_quick_start_work(terminal: Terminal) -> None:
+    outputs = follow("docs/quick-start.md", terminal)
+    assert "[y/N]" not in outputs["make deploy"]
+    assert "[y/N]" in output_of(outputs, "IMAGE=")
+    assert roles(output_of(outputs, "IMAGE=")) == ONE_LEADER
+    assert roles(output_of(outputs, "get pods")) == ONE_LEADER
+    assert output_of(outputs, "endpointslices").split()[-1] in MEMBERS
+    assert outputs["curl --silent http://localhost:7480/v1/data/colour"].strip() == '"blue"'
+    assert {*re.findall(r"^raftq_\w+", output_of(outputs, "/metrics"), re.MULTILINE)} == {"raftq_term", "raftq_role"}
+    assert terminal.release.namespace not in kubectl("get", "namespaces")
+
+
+@pytest.mark.timeout(600)
+def test_deploying_again_rolls_out_changed_code_and_keeps_the_values(terminal: Terminal) -> None:
+    release, command = terminal.release, f"make deploy IMAGE={REGISTRY}/raftq"
+
+    def pod_ids() -> set[str]:
+        return set(release.kubectl("get", "pods", "--output", "jsonpath={.items[*].metadata.uid}").split())
+
+    terminal.run(f"{command} ARGS='--set podLabels.kept=yes'")
+    first = pod_ids()
+    terminal.run(command)
+    assert pod_ids() == first, "unchanged code must not restart the pods"
+
+    with (terminal.clone / "src/raftq_k8s/release.py").open("a") as module:
+        module.write('EDITED = "not committed"\n')
+    assert roles(terminal.run(command)) == ONE_LEADER
+    for member in MEMBERS:
+        program = "from raftq_k8s.release import EDITED; print(EDITED)"
+        assert release.kubectl("exec", member, "--", "python", "-c", program) == "not committed\n"
+    values = json.loads(helm("get", "values", "raftq", "--namespace", release.namespace, "--output", "json"))
+    assert values["podLabels"] == {"kept": "yes"}

@@ -1,0 +1,94 @@
+"""What some tests need beyond Linux, Python and make, and the command that provides it.
+
+A test whose prerequisite is missing is skipped. `skips.py` prints each reason once, at the end of the run.
+"""
+
+import os
+import shutil
+import socket
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+
+import pytest
+
+from tests.support import processes
+
+# `make tools` links Helm and kubectl into the virtual environment, which need not be activated.
+os.environ["PATH"] = os.pathsep.join((str(Path(sys.executable).parent), os.environ.get("PATH", os.defpath)))
+
+
+@dataclass
+class Prerequisite:
+    problem: str
+    remedy: str
+    check: Callable[[], object]
+
+    @cached_property
+    def is_met(self) -> bool:
+        return bool(self.check())
+
+    @property
+    def reason(self) -> str:
+        return f"{self.problem}. Fix: {self.remedy}"
+
+    @property
+    def mark(self) -> pytest.MarkDecorator:
+        """The decorator of a test that needs this."""
+        return pytest.mark.skipif(not self.is_met, reason=self.reason)
+
+    def require(self) -> None:
+        """Skip the running test or fixture unless this prerequisite is met."""
+        if not self.is_met:
+            pytest.skip(self.reason)
+
+
+def _on_path(*programs: str) -> Callable[[], bool]:
+    return lambda: all(map(shutil.which, programs))
+
+
+def _succeeds(*command: str) -> bool:
+    return shutil.which(command[0]) is not None and processes.run(command, capture_output=True).returncode == 0
+
+
+def _has_ipv6() -> bool:
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        return False
+    return True
+
+
+_MAKE_TOOLS = "make tools"
+HELM = Prerequisite("helm is not installed", _MAKE_TOOLS, _on_path("helm"))
+HELM_3 = Prerequisite("helm3 (Helm 3, to compare it with Helm 4) is not installed", _MAKE_TOOLS, _on_path("helm3"))
+KUBECTL = Prerequisite("kubectl is not installed", _MAKE_TOOLS, _on_path("kubectl"))
+GIT = Prerequisite("git is not installed", "sudo apt-get install git", _on_path("git"))
+CURL = Prerequisite("curl is not installed", "sudo apt-get install curl", _on_path("curl"))
+CHROMIUM = Prerequisite("chromium is not installed", "sudo apt-get install chromium", _on_path("chromium"))
+PROMETHEUS = Prerequisite(
+    "prometheus or promtool is not installed", "sudo apt-get install prometheus", _on_path("prometheus", "promtool")
+)
+HISTORY = Prerequisite(
+    "this copy lacks the released commits",
+    "git fetch --unshallow (a source archive has no history: use git clone)",
+    lambda: _succeeds("git", "-C", str(Path(__file__).parent), "cat-file", "-e", "8fbebe1^{commit}"),
+)
+ROOT_USER = Prerequisite(
+    "only root can change users and use chroot",
+    "sudo .venv/bin/pytest -m needs_root",
+    lambda: os.geteuid() == 0 and _succeeds("unshare", "--mount", "true"),
+)
+USER_NAMESPACES = Prerequisite(
+    "user namespaces are not allowed",
+    "sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0 (Ubuntu), or run outside a container",
+    lambda: _succeeds("unshare", "-Urpfm", "--mount-proc", "mount", "-t", "tmpfs", "tmpfs", "/dev"),
+)
+IPV6 = Prerequisite("the address ::1 is missing", "sudo sysctl net.ipv6.conf.lo.disable_ipv6=0", _has_ipv6)
+
+
+def needs_root(test: Callable[..., object]) -> Callable[..., object]:
+    """Skip a test for ordinary users, and mark it so that they need not run all tests as root."""
+    return pytest.mark.needs_root(ROOT_USER.mark(test))

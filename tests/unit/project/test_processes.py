@@ -1,0 +1,50 @@
+"""A subprocess of a test cannot outlive its timeout, and neither can the processes that it has started."""
+
+import asyncio
+import subprocess
+import sys
+import time
+
+import pytest
+
+from running_process import alive
+from tests.support import processes
+
+pytestmark = pytest.mark.slow
+SCRIPTS = pytest.mark.parametrize(
+    "script", ["sleep 600 & echo $!; wait", "sleep 600 & echo $!"], ids=["parent waits", "parent exits"]
+)
+
+
+def assert_exits(pid):
+    deadline = time.monotonic() + 60
+    while alive(int(pid)):
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+
+
+@SCRIPTS
+def test_run_kills_the_grandchild_at_its_timeout(script):
+    with pytest.raises(subprocess.TimeoutExpired) as expired:
+        processes.run(["sh", "-c", script], capture_output=True, timeout=3)
+    assert_exits(expired.value.stdout)
+
+
+@SCRIPTS
+def test_popen_kills_the_grandchild_at_its_timeout(script):
+    with processes.Popen(["sh", "-c", script], stdout=subprocess.PIPE, timeout=3) as process:
+        pid = process.stdout.readline()
+    assert_exits(pid)
+
+
+@SCRIPTS
+async def test_asynchronous_process_loses_its_grandchild_at_its_timeout(script):
+    process = await processes.create_subprocess_exec("sh", "-c", script, stdout=subprocess.PIPE, timeout_s=3)
+    pid, _ = await asyncio.wait_for(process.communicate(), 60)
+    assert_exits(pid)
+
+
+def test_process_is_killed_when_the_tests_exit():
+    start = "processes.Popen(['sleep', '600'], stdout=subprocess.DEVNULL)"
+    program = f"import subprocess; from tests.support import processes; print({start}.pid)"
+    assert_exits(processes.run([sys.executable, "-c", program], stdout=subprocess.PIPE, check=True).stdout)
