@@ -1,13 +1,12 @@
 """`make deploy`: builds the image, makes it available to the cluster, and installs or upgrades the chart.
 
 docs/install.md describes the variables. Everything that can be checked is checked before the image is built, and
-nothing is changed in a cluster that is not local unless the user confirms it.
+nothing outside this machine is changed unless the user confirms it.
 """
 
 import os
 import shutil
 import sys
-from pathlib import Path
 
 from deploy.commands import Refused, find_builder
 from deploy.install import image
@@ -15,7 +14,6 @@ from deploy.install.cluster import Context, LocalCluster, check_reachable, curre
 from deploy.install.helm_release import NAME, check_helm_version, install_or_upgrade
 from deploy.install.options import ImageName, Options
 
-REPOSITORY = Path(__file__).parents[2]
 _INSTRUCTIONS = {"kubectl": "https://kubernetes.io/docs/tasks/tools/", "helm": "https://helm.sh/docs/intro/install/"}
 
 
@@ -30,19 +28,18 @@ def deploy(options: Options) -> None:
     print(f"Helm release:    {NAME} in the namespace {options.namespace}")
     print(f"Image:           {options.image}", flush=True)
     check_reachable(context)
-    local = context.looks_like if context.looks_like and context.looks_like.exists() else None
-    if local is None and not options.image.in_registry:
-        raise Refused(_why_not_loadable(context))
+    local = None if options.image.in_registry else _local_cluster(context)
     builder = find_builder(needs_buildx=False)
     if local is None and not options.confirmed:
-        _ask_for_confirmation(context)
+        _ask_for_confirmation(context, options.image)
 
     _step(1, f"Building the image with {builder}")
-    unique = image.build(builder, REPOSITORY, options.image, node_architectures(context), options.builder_options)
-    _deliver(builder, options, unique, None if options.image.in_registry else local)
+    unique = image.build(builder, options.image, node_architectures(context), options.builder_options)
+    _deliver(builder, options, unique, local)
     _step(3, f"Installing or upgrading the chart with the image {unique}")
     release = install_or_upgrade(context, options.namespace, unique, options.helm_options)
     _step(4, "Waiting for the pods")
+    release.replace_stuck_pods()
     release.wait_for_rollout()
     print(f"\n{release.pods_with_roles()}\n{release.next_steps()}")
 
@@ -59,21 +56,22 @@ def _deliver(builder: str, options: Options, unique: ImageName, load_into: Local
             image.push(builder, name, plain_http=options.plain_http)
 
 
-def _why_not_loadable(context: Context) -> str:
-    use_registry = "specify a registry that its nodes can pull from: make deploy IMAGE=registry.example.org/raftq"
+def _local_cluster(context: Context) -> LocalCluster:
+    """Return the cluster into which an image without a registry is loaded. Raises `Refused` if it is not local."""
+    use_registry = "specify a registry that the nodes can pull from: make deploy IMAGE=registry.example.org/raftq"
     if context.looks_like is None:
-        return f"the context {context.name} is not a kind, minikube or k3d cluster, so {use_registry}"
-    tool, name = context.looks_like
-    if shutil.which(tool) is None:
-        return f"{tool} is not on the PATH: install it to load the image into {context.name}, or {use_registry}"
-    return f"{tool} runs no cluster called {name} on this machine, so {use_registry}"
+        raise Refused(f"the context {context.name} is not a kind, minikube or k3d cluster, so {use_registry}")
+    if problem := context.looks_like.check(context.server):
+        raise Refused(f"{problem}, and the image cannot be loaded: install or repair that, or {use_registry}")
+    return context.looks_like
 
 
-def _ask_for_confirmation(context: Context) -> None:
+def _ask_for_confirmation(context: Context, name: ImageName) -> None:
+    """Ask even for a local cluster: a variable IMAGE that was left in the shell must not overwrite another image."""
     if not sys.stdin.isatty():
-        raise Refused(f"the context {context.name} is not a local cluster: add YES=1 to deploy to it without a prompt")
+        raise Refused(f"there is no terminal to ask on: add YES=1 to push {name} and deploy it to {context.name}")
     try:
-        answer = input(f"\nThe context {context.name} is not a local cluster. Deploy to it? [y/N] ")
+        answer = input(f"\nPush {name}, and deploy it to the context {context.name}? [y/N] ")
     except EOFError:
         answer = ""
     if answer.strip().lower() not in ("y", "yes"):

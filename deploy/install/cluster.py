@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from deploy.commands import Refused, run, succeeds
+from deploy.commands import Refused, run
 
 _REQUEST_TIMEOUT = "--request-timeout=15s"
 
@@ -16,16 +16,21 @@ class LocalCluster(NamedTuple):
     """`kind`, `minikube` or `k3d`."""
     name: str
 
-    def exists(self) -> bool:
-        """Ask the tool whether it runs this cluster: a remote cluster's context can have any name."""
+    def check(self, server: str) -> str | None:
+        """Return why this cluster is not the one at `server`, or `None` if it is. Any context can have its name."""
         if shutil.which(self.tool) is None:
-            return False
-        if self.tool == "kind":
-            listed = subprocess.run(["kind", "get", "clusters"], capture_output=True, text=True, check=False)
-            return self.name in listed.stdout.splitlines()
-        if self.tool == "k3d":
-            return succeeds("k3d", "cluster", "list", self.name)
-        return succeeds("minikube", "status", "--profile", self.name)
+            return f"{self.tool} is not on the PATH"
+        commands = {
+            "kind": ("get", "kubeconfig", "--name"),
+            "k3d": ("kubeconfig", "get"),
+            "minikube": ("status", "--profile"),  # also fails if the kubeconfig has another address for it
+        }
+        answer = _capture(self.tool, *commands[self.tool], self.name)
+        if answer.returncode:
+            return f"{self.tool} does not find the cluster {self.name} ({_last_line(answer.stderr or answer.stdout)})"
+        if self.tool != "minikube" and server not in answer.stdout.split():
+            return f"the {self.tool} cluster {self.name} is not the one at {server}"
+        return None
 
     def load(self, archive: Path) -> None:
         """Load an image archive into every node. Raises `Refused`."""

@@ -6,7 +6,7 @@ import shlex
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -18,7 +18,7 @@ NAME = "raftq"
 CHART = Path(__file__).parents[1] / "helm" / "raftq"
 OLDEST_HELM = (3, 14)
 """The first version with `--reset-then-reuse-values`."""
-DIAGNOSE_AFTER_S, ROLLOUT_TIMEOUT_S, LABEL_TIMEOUT_S = 90, 300, 30
+DIAGNOSE_AFTER_S, ROLLOUT_TIMEOUT_S, POLL_TIMEOUT_S = 90, 300, 30
 
 
 def check_helm_version() -> None:
@@ -37,6 +37,30 @@ class HelmRelease(NamedTuple):
     statefulset: str
     spec: dict[str, Any]
     """The `spec` of the StatefulSet."""
+
+    def replace_stuck_pods(self) -> None:
+        """Delete the pods of earlier revisions whose agent does not run, for example because of a wrong image.
+
+        The rollout would wait forever for its first new pod, which cannot become ready without the others. Deleting
+        these pods cannot cost the quorum, because they are not part of it.
+        """
+        revision = self._updated_revision()
+        stuck = [
+            pod["metadata"]["name"]
+            for pod in self._pods()
+            if revision and pod["metadata"]["labels"]["controller-revision-hash"] != revision and not _runs_agent(pod)
+        ]
+        if stuck:
+            print(f"Replacing {', '.join(stuck)}, where the earlier revision does not run.", flush=True)
+            _output(*self._kubectl, "delete", "pod", *stuck, "--ignore-not-found", "--wait=false")
+
+    def _updated_revision(self) -> str | None:
+        """Wait until the StatefulSet controller has seen the upgrade. Return `None` if it does not in time."""
+        for _ in _polls():
+            found = json.loads(_output(*self._kubectl, "get", "statefulset", self.statefulset, "--output", "json"))
+            if found["status"].get("observedGeneration") == found["metadata"]["generation"]:
+                return str(found["status"]["updateRevision"])
+        return None
 
     def wait_for_rollout(self) -> None:
         """Show the progress of the rollout until all pods are ready. Raises `Refused` if they are not in time."""
@@ -65,21 +89,25 @@ class HelmRelease(NamedTuple):
 
     def _rolls_out(self, seconds: int) -> bool:
         status = ("rollout", "status", f"statefulset/{self.statefulset}", f"--timeout={seconds}s")
-        return subprocess.run([*self._kubectl, *status], stderr=subprocess.DEVNULL, check=False).returncode == 0
+        return subprocess.run([*self._kubectl, *status], check=False).returncode == 0
 
     def pods_with_roles(self) -> str:
         """Return kubectl's table of the pods, after waiting for their labels, which follow an election."""
         label = self.values["roleLabel"]
-        selector = ",".join("=".join(each) for each in self.spec["selector"]["matchLabels"].items())
-        get_pods = (*self._kubectl, "get", "pods", "--selector", selector)
-        deadline = time.monotonic() + LABEL_TIMEOUT_S
-        while self.spec["replicas"] and time.monotonic() < deadline:
-            pods = json.loads(_output(*get_pods, "--output", "json"))["items"]
-            roles = [pod["metadata"]["labels"].get(label) for pod in pods]
-            if "leader" in roles and all(roles):
+        for _ in _polls():
+            roles = [pod["metadata"]["labels"].get(label) for pod in self._pods()]
+            if all(roles) and ("leader" in roles or not roles):
                 break
-            time.sleep(0.5)
-        return _output(*get_pods, "--label-columns", label)
+        return self._get_pods("--label-columns", label)
+
+    def _pods(self) -> list[dict[str, Any]]:
+        """Return the pods of the StatefulSet. Others, such as that of `helm test`, can match its selector too."""
+        pods = json.loads(self._get_pods("--output", "json"))["items"]
+        return [pod for pod in pods if "controller-revision-hash" in pod["metadata"]["labels"]]
+
+    def _get_pods(self, *options: str) -> str:
+        selector = ",".join("=".join(each) for each in self.spec["selector"]["matchLabels"].items())
+        return _output(*self._kubectl, "get", "pods", "--selector", selector, *options)
 
     def next_steps(self) -> str:
         """Return commands that the user can copy."""
@@ -115,16 +143,39 @@ def install_or_upgrade(context: Context, namespace: str, image: ImageName, optio
     upgrade = ["upgrade", NAME, str(CHART), "--install", "--reset-then-reuse-values", *create]
     # A digest that was set earlier would override the tag.
     image_values = f"image.repository={image.repository},image.tag={image.tag},image.digest="
-    _output("helm", *upgrade, *options, *target, "--set-string", image_values)
+    try:
+        _output("helm", *upgrade, *options, *target, "--set-string", image_values)
+    except Refused as refused:
+        if succeeds(*context.kubectl, "--namespace", namespace, "auth", "can-i", "create", "endpointslices"):
+            raise
+        remedy = 'if it is about permissions for EndpointSlices, add ARGS="--set directRoute.enabled=false"'
+        raise Refused(f"{refused}: {remedy}") from None
     values = json.loads(_output("helm", "get", "values", NAME, *target, "--all", "--output", "json"))
     name = values.get("fullnameOverride") or NAME
     statefulset = _output(*context.kubectl, "--namespace", namespace, "get", "statefulset", name, "--output", "json")
     return HelmRelease(context, namespace, values, name, json.loads(statefulset)["spec"])
 
 
+def _runs_agent(pod: dict[str, Any]) -> bool:
+    containers = pod["status"].get("containerStatuses", ())
+    return any(each["name"] == "agent" and "running" in each["state"] for each in containers)
+
+
+def _polls() -> Iterator[None]:
+    deadline = time.monotonic() + POLL_TIMEOUT_S
+    while time.monotonic() < deadline:
+        yield
+        time.sleep(0.5)
+
+
 def _output(*words: str) -> str:
     """Return what a program prints; its errors go to the terminal. Raises `Refused`."""
-    done = subprocess.run(words, stdout=subprocess.PIPE, text=True, check=False)
-    if done.returncode:
+    with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            output, _ = process.communicate()
+        except KeyboardInterrupt:
+            process.communicate()  # if Helm were killed now, it would leave the Helm release locked
+            raise
+    if process.returncode:
         raise Refused(f"{words[0]} failed with the error above")
-    return done.stdout
+    return output

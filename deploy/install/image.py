@@ -1,5 +1,6 @@
 """Builds the image from the working tree, including uncommitted changes, and makes it available to the nodes."""
 
+import os
 import platform
 from collections.abc import Collection, Sequence
 from pathlib import Path
@@ -10,8 +11,15 @@ from deploy.install.cluster import LocalCluster
 from deploy.install.options import ImageName
 from raftq_k8s.release import commit
 
+REPOSITORY = Path(__file__).parents[2]
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 """The names that Kubernetes has for those of `uname -m`."""
+
+
+def _temporary_folder() -> TemporaryDirectory[str]:
+    """Create it in the clone, because Docker cannot see /tmp if it is installed as a snap."""
+    (REPOSITORY / "build").mkdir(exist_ok=True)
+    return TemporaryDirectory(prefix="deploy-", dir=REPOSITORY / "build")
 
 
 def platform_options(nodes: Collection[str], machine: str) -> list[str]:
@@ -21,14 +29,22 @@ def platform_options(nodes: Collection[str], machine: str) -> list[str]:
     return ["--platform", f"linux/{next(iter(nodes))}"]
 
 
-def build(builder: str, folder: Path, name: ImageName, nodes: Collection[str], options: Sequence[str]) -> ImageName:
+def build(builder: str, name: ImageName, nodes: Collection[str], options: Sequence[str]) -> ImageName:
     """Build the image under `name`, and return its second name, which contains the image ID. Raises `Refused`."""
+    if len(nodes) != 1 and not any(option.startswith("--platform") for option in options):
+        print(
+            "The architecture of the nodes is unknown or mixed, so the image is built for that of this machine. "
+            'To choose another one, add for example BUILD_ARGS="--platform linux/amd64".',
+            flush=True,
+        )
+    # An attestation contains the time, so Docker would give unchanged code a new image ID.
+    os.environ.setdefault("BUILDX_NO_DEFAULT_ATTESTATIONS", "1")
     defaults = ["--build-arg", f"COMMIT={commit() or ''}", *platform_options(nodes, platform.machine())]
     if builder == "buildah":
         defaults.append("--layers")  # docker and podman cache layers by default
-    with TemporaryDirectory() as temporary:
+    with _temporary_folder() as temporary:
         id_file = Path(temporary, "id")
-        run(builder, "build", "--tag", str(name), "--iidfile", id_file, *defaults, *options, folder)
+        run(builder, "build", "--tag", str(name), "--iidfile", id_file, *defaults, *options, REPOSITORY)
         unique = name.with_id(id_file.read_text())
     run(builder, "tag", str(name), str(unique))
     return unique
@@ -44,10 +60,10 @@ def push(builder: str, name: ImageName, *, plain_http: bool) -> None:
 
 def load(builder: str, name: ImageName, cluster: LocalCluster) -> None:
     """Load the image into the nodes through an archive, which works with every builder. Raises `Refused`."""
-    with TemporaryDirectory() as temporary:
+    with _temporary_folder() as temporary:
         archive = Path(temporary, "raftq.tar")
-        if builder == "docker":
-            run("docker", "save", "--output", archive, str(name))
+        if builder == "buildah":
+            run("buildah", "push", "--quiet", str(name), f"docker-archive:{archive}:{name}")
         else:
-            run(builder, "push", "--quiet", str(name), f"docker-archive:{archive}:{name}")
+            run(builder, "save", "--output", archive, str(name))
         cluster.load(archive)

@@ -18,8 +18,9 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from cluster_access import Access, helm, kubectl
+from cluster_access import CHART, Access, helm, kubectl
 from cluster_faults import Faults
+from deadlines import eventually
 from raftq_release import MEMBERS, RECOVERY_TIMEOUT_S, Release
 
 from committed_copy import committed_copy
@@ -36,7 +37,7 @@ READY_LINES = {"port-forward": "Forwarding from", "ARGS=--ui": "http://"}
 """Commands that run until Ctrl-C, and what they print when they are ready."""
 KIND = """#!/bin/sh
 case "$1 $2" in
-    "get clusters") echo kind ;;
+    "get kubeconfig") exec kubectl config view ;;
     "load image-archive") exec {cluster} load "$3" ;;
     *) exit 1 ;;
 esac
@@ -79,7 +80,7 @@ class Terminal:
         command = command.replace(REGISTRY, self._registry).replace("localhost:7480", f"localhost:{self._port}")
         command = re.sub(r"(port-forward \S+) 7480", rf"\1 {self._port}:7480", command)
         environment = self._environment | ({} if "IMAGE=" in command else {"KUBECONFIG": str(self._as_kind)})
-        words = ["bash", "-e", "-o", "pipefail", "-c", self._assignments + command]
+        words = ["bash", "-e", "-o", "pipefail", "-c", self._assignments + command if "$" in command else command]
         options = {"cwd": self.clone, "env": environment, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
         if ready := next((line for marker, line in READY_LINES.items() if marker in command), None):
             return self._start(processes.Popen(words, text=True, **options), ready)
@@ -173,13 +174,18 @@ def test_commands_of_the_quick_start_work(terminal: Terminal) -> None:
 
 
 @pytest.mark.timeout(600)
-def test_deploying_again_rolls_out_changed_code_and_keeps_the_values(terminal: Terminal) -> None:
+def test_deploying_again_repairs_a_failed_attempt_and_rolls_out_changed_code(terminal: Terminal) -> None:
     release, command = terminal.release, f"make deploy IMAGE={REGISTRY}/raftq"
 
     def pod_ids() -> set[str]:
         return set(release.kubectl("get", "pods", "--output", "jsonpath={.items[*].metadata.uid}").split())
 
-    terminal.run(f"{command} ARGS='--set podLabels.kept=yes'")
+    # An earlier attempt has left pods whose image cannot be pulled.
+    missing = ("--set", "image.tag=missing", "--set", "podLabels.kept=yes")
+    helm("install", "raftq", CHART, "--namespace", release.namespace, "--create-namespace", *missing)
+    eventually("the pods of the failed attempt", lambda: len(pod_ids()) == len(MEMBERS), 60)
+
+    assert roles(terminal.run(command)) == ONE_LEADER
     first = pod_ids()
     terminal.run(command)
     assert pod_ids() == first, "unchanged code must not restart the pods"

@@ -16,17 +16,18 @@ from raftq_k8s.release import VERSION
 
 IMAGE_ID = "0123456789ab"
 REMOTE = "registry.example.org/raftq"
+SERVER = "https://127.0.0.1:6443"
 ANSWERS = {
     "docker": {"build*": f'while [ "$1" != --iidfile ]; do shift; done; printf sha256:{IMAGE_ID}cdef > "$2"'},
-    "kind": {"get clusters": "echo other; echo dev"},
-    "k3d": {"cluster list*": '[ "$3" = dev ]'},
+    "kind": {"get kubeconfig*": f'[ "$4" = dev ] && echo "server: {SERVER}"'},
+    "k3d": {"kubeconfig get*": f'[ "$3" = dev ] && echo "server: {SERVER}"'},
     "minikube": {},
     "helm": {"version*": "echo v4.2.0+g3e5ed4b", "get values*": 'printf %s "$VALUES"'},
     "kubectl": {
         "config view*": 'printf %s "$KUBECONFIG_JSON"',
         "*get namespace*": "exit 1",
         "*get statefulset*": 'printf %s "$STATEFULSET"',
-        "*get pods*json": """echo '{"items": [{"metadata": {"labels": {"role": "leader"}}}]}'""",
+        "*get pods*json": 'printf %s "$PODS"',
         "*get pods*": "echo raftq-0 leader",
     },
 }
@@ -36,6 +37,17 @@ SPEC = {
     "updateStrategy": {"type": "RollingUpdate"},
     "selector": {"matchLabels": {"app.kubernetes.io/instance": "raftq"}},
 }
+STATEFULSET = {
+    "metadata": {"generation": 2},
+    "spec": SPEC,
+    "status": {"observedGeneration": 2, "updateRevision": "new"},
+}
+
+
+def pod(name, revision, state):
+    labels = {"role": "leader", "controller-revision-hash": revision}
+    containers = [{"name": "web", "state": {"running": {}}}, {"name": "agent", "state": {state: {}}}]
+    return {"metadata": {"name": name, "labels": labels}, "status": {"containerStatuses": containers} if state else {}}
 
 
 class Machine:
@@ -46,7 +58,9 @@ class Machine:
         (folder / "calls").touch()
         for program in ANSWERS:
             self.install(program)
-        variables = {"PATH": str(folder), "VALUES": json.dumps(VALUES), "STATEFULSET": json.dumps({"spec": SPEC})}
+        variables = {"PATH": str(folder), "VALUES": json.dumps(VALUES), "STATEFULSET": json.dumps(STATEFULSET)}
+        variables |= {"PODS": json.dumps({"items": [pod("raftq-0", "new", "running")]})}
+        variables |= {"BUILDX_NO_DEFAULT_ATTESTATIONS": "1"}  # so that it is removed after the test
         for name, value in variables.items():
             monkeypatch.setenv(name, value)
         self.use_context("kind-dev")
@@ -63,11 +77,11 @@ class Machine:
     def remove(self, program):
         (self._folder / program).unlink()
 
-    def use_context(self, name, **fields):
+    def use_context(self, name, server=SERVER, **fields):
         kubeconfig = {
             "current-context": name,
             "contexts": [{"name": name, "context": {"cluster": "c", **fields}}] if name else None,
-            "clusters": [{"name": "c", "cluster": {"server": "https://api.example.org"}}],
+            "clusters": [{"name": "c", "cluster": {"server": server}}],
         }
         self._monkeypatch.setenv("KUBECONFIG_JSON", json.dumps(kubeconfig))
 
@@ -120,7 +134,7 @@ def test_chart_gets_the_unique_tag_and_keeps_earlier_values(machine, capsys):
     assert " --install --reset-then-reuse-values --create-namespace --set profile=steady " in upgrade
     assert upgrade.endswith(f"image.repository=localhost/raftq,image.tag={VERSION}-{IMAGE_ID},image.digest=")
     printed = capsys.readouterr().out
-    assert "kind-dev (https://api.example.org)" in printed.splitlines()[0]
+    assert f"kind-dev ({SERVER})" in printed.splitlines()[0]
     assert "raftq-0 leader" in printed
     assert "kubectl --namespace shop delete pod --selector app.kubernetes.io/instance=raftq,role=leader" in printed
 
@@ -138,27 +152,29 @@ def test_existing_namespace_is_not_created(machine):
 
 
 def test_image_in_a_registry_is_pushed_even_for_a_local_cluster(machine):
-    make_deploy(IMAGE=REMOTE, PLAIN_HTTP="1")
+    make_deploy(IMAGE=REMOTE, PLAIN_HTTP="1", YES="1")
     assert machine.calls("docker push") == [f"docker push {REMOTE}:{VERSION}{end}" for end in (f"-{IMAGE_ID}", "")]
     assert machine.calls("kind load") == []
 
 
-@pytest.mark.parametrize("builder", ["podman", "buildah"])
-def test_other_builders_are_used_if_docker_does_not_work(machine, builder):
+@pytest.mark.parametrize(
+    ("builder", "save"),
+    [("podman", "save --output {archive} {name}"), ("buildah", "push --quiet {name} docker-archive:{archive}:{name}")],
+)
+def test_other_builders_are_used_if_docker_does_not_work(machine, builder, save):
     machine.install("docker", {"info": "exit 1"})
     machine.install(builder, like="docker")
     make_deploy(BUILD_ARGS="--no-cache")
-    make_deploy(IMAGE=f"{REMOTE}:1", PLAIN_HTTP="1")
+    make_deploy(IMAGE=f"{REMOTE}:1", PLAIN_HTTP="1", YES="1")
     assert " --no-cache " in machine.calls(f"{builder} build")[0]
-    _, archived, _, pushed = machine.calls(f"{builder} push")
-    archive = machine.calls("kind load")[-1].split()[3]
-    assert archived.endswith(f" docker-archive:{archive}:localhost/raftq:{VERSION}")
-    assert pushed == f"{builder} push --tls-verify=false {REMOTE}:1"
+    archive, name = machine.calls("kind load")[-1].split()[3], f"localhost/raftq:{VERSION}"
+    assert f"{builder} {save.format(archive=archive, name=name)}" in machine.calls()
+    assert machine.calls(f"{builder} push")[-1] == f"{builder} push --tls-verify=false {REMOTE}:1"
 
 
-@pytest.mark.parametrize("context", ["production", "kind-of-production", "k3d-production"])
+@pytest.mark.parametrize("context", ["production", "kind-dev"])
 @pytest.mark.parametrize("typed", [None, "", "\n", "n\n", "yesterday\n"])
-def test_other_cluster_is_not_touched_without_confirmation(machine, context, typed):
+def test_registry_and_cluster_are_not_touched_without_confirmation(machine, context, typed):
     machine.use_context(context)
     machine.type(typed)
     with pytest.raises(Refused, match="YES=1" if typed is None else "cancelled"):
@@ -185,6 +201,8 @@ def test_other_cluster_is_deployed_to_after_confirmation(machine, typed, yes):
         (lambda machine: machine.use_context(""), "kind create cluster"),
         (lambda machine: machine.use_context("production"), "production .* IMAGE="),
         (lambda machine: machine.use_context("kind-gone"), "gone .* IMAGE="),
+        (lambda machine: machine.use_context("k3d-gone"), "gone .* IMAGE="),
+        (lambda machine: machine.use_context("kind-dev", "https://api.example.org"), "api.example.org.* IMAGE="),
         (lambda machine: machine.install("kubectl", {"config*": "echo bad yaml >&2; exit 1"}), "bad yaml.*KUBECONFIG"),
         (
             lambda machine: machine.install("kubectl", {"*--raw*": "echo noise >&2; echo refused >&2; exit 1"}),
@@ -204,8 +222,26 @@ def test_missing_prerequisite_gets_one_sentence_before_anything_is_built(machine
 def test_chart_is_not_applied_if_the_image_fails(machine, step):
     machine.install("docker", {f"{step}*": "exit 1"})
     with pytest.raises(Refused, match="docker failed"):
-        make_deploy(IMAGE=REMOTE)
+        make_deploy(IMAGE=REMOTE, YES="1")
     assert machine.calls("helm upgrade") == []
+
+
+def test_only_outdated_pods_without_a_running_agent_are_replaced(machine, monkeypatch):
+    states = [("old", "running"), ("old", "waiting"), ("old", ""), ("new", "waiting")]
+    pods = [pod(f"raftq-{ordinal}", *state) for ordinal, state in enumerate(states)]
+    monkeypatch.setenv("PODS", json.dumps({"items": pods}))
+    make_deploy()
+    [deleted] = [call for call in machine.calls() if " delete " in call]
+    assert " delete pod raftq-1 raftq-2 --" in deleted
+
+
+@pytest.mark.parametrize(("can_i", "is_advised"), [("exit 1", True), ("true", False)])
+def test_administrator_of_a_namespace_is_told_which_value_to_set(machine, can_i, is_advised):
+    machine.install("helm", {"upgrade*": "exit 1"})
+    machine.install("kubectl", {"*can-i*": can_i})
+    with pytest.raises(Refused) as refused:
+        make_deploy()
+    assert ("directRoute.enabled=false" in str(refused.value)) == is_advised
 
 
 def test_stuck_rollout_is_diagnosed_and_fails(machine, monkeypatch, tmp_path):
