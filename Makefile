@@ -32,7 +32,7 @@ deploy: .venv/cli.stamp ## build the image, load it into kind, minikube or k3d o
 check: lint unit ## lint, types and unit tests: before each commit, 90 seconds, the first time also the installation
 
 test: PER_PROCESSOR = 3
-test: lint ## all tests that need no cluster: before each push, six minutes on two cores
+test: lint ## all tests that need no cluster: before each push, seven minutes on two cores
 	$(PYTEST_PARALLEL) $(ARGS)
 
 tools: $(CREATED) ## install Helm 4, Helm 3 and kubectl from conda-forge into .venv (needs micromamba, mamba or conda)
@@ -132,4 +132,6 @@ $(CREATED):
 	@echo "installing what the tests need into .venv (once)"
 	@sed '1,/^# development/d; /^# kubectl/,$$d' constraints.txt > .venv/development.txt
 	@$(PIP_INSTALL) --no-build-isolation --require-hashes --requirement .venv/development.txt
+	@# Compile the tests once, or every parallel process of the first run would. That run reports any errors.
+	@$(PYTEST) --collect-only >/dev/null 2>&1 || true
 	@touch $@

@@ -6,7 +6,11 @@ import pytest
 from hypothesis import settings
 from hypothesis.internal.conjecture import providers
 
+from tests.support import processes
+
 pytest_plugins = ["tests.support.skips"]
+
+gc.set_threshold(20_000)  # imports, models and simulations create millions of objects, and hardly any cycles
 
 # The same examples in each run, so that a failing test keeps failing until it is fixed. To search for new ones:
 # pytest --hypothesis-profile=search. Hypothesis also tries constants of the modules that are imported by then; without
@@ -21,12 +25,12 @@ settings.load_profile("same-everywhere")
 for _number, _handler in ((signal.SIGINT, signal.default_int_handler), (signal.SIGQUIT, signal.SIG_DFL)):
     if signal.getsignal(_number) == signal.SIG_IGN:
         signal.signal(_number, _handler)
+processes.kill_groups_on(signal.SIGTERM, signal.SIGHUP)
 
 
 def pytest_collection_finish() -> None:
     """Tests live until the end: without this, the garbage collector looks at thousands of them again and again."""
     gc.freeze()
-    gc.set_threshold(20_000)  # the models and simulations create millions of objects, and hardly any cycles
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
@@ -39,6 +43,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def caplog(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
     """Without messages about what earlier tests left open: the garbage collector has found it before."""
     gc.collect()
+    gc.freeze()  # so that the next collection does not look at the survivors again
     return caplog
 
 

@@ -30,7 +30,7 @@ jobs:
       - uses: actions/setup-python@e797f83bcb11b83ae66e0230d6156d7c80228e7c # v6.0.0
         with:
           python-version: ${{ matrix.python }}
-      - run: make test PYTHON=python
+      - run: make tools test PYTHON=python ARGS=--long # the runner brings conda
 
   coverage:
     runs-on: ubuntu-24.04

@@ -212,6 +212,7 @@ async def test_program_that_ignores_sigterm_is_killed_when_its_time_is_over(agen
 @pytest.fixture(scope="module")
 def other_image(tmp_path_factory):
     """Root directory with nothing but the folder for other images."""
+    USER_NAMESPACES.require()  # a container that forbids them does not let root create a mount namespace either
     root = tmp_path_factory.mktemp("image")
     command = [sys.executable, "deploy/portable_folder.py", root / "raftq"]
     processes.run(command, check=True)

@@ -50,6 +50,7 @@ EVERY_S = 0.25
 """Between two looks at Prometheus, which scrapes and evaluates each half second."""
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("alerts"), PROMETHEUS.mark]
+pytestmark.append(pytest.mark.long)  # test_alerts.py is the short variant, with recorded series instead of agents
 
 
 class Watched(NamedTuple):

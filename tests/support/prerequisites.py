@@ -77,13 +77,13 @@ HISTORY = Prerequisite(
     lambda: _succeeds("git", "-C", str(Path(__file__).parent), "cat-file", "-e", "8fbebe1^{commit}"),
 )
 ROOT_USER = Prerequisite(
-    "only root can change users and use chroot",
-    "sudo .venv/bin/pytest -m needs_root",
-    lambda: os.geteuid() == 0 and _succeeds("unshare", "--mount", "true"),
+    "only root can become another user",
+    "sudo .venv/bin/python -B -m pytest -p no:cacheprovider -m needs_root",
+    lambda: os.geteuid() == 0,
 )
 USER_NAMESPACES = Prerequisite(
     "user namespaces are not allowed",
-    "sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0 (Ubuntu), or run outside a container",
+    "sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0 (Ubuntu), or run outside of a container",
     lambda: _succeeds("unshare", "-Urpfm", "--mount-proc", "mount", "-t", "tmpfs", "tmpfs", "/dev"),
 )
 IPV6 = Prerequisite("the address ::1 is missing", "sudo sysctl net.ipv6.conf.lo.disable_ipv6=0", _has_ipv6)

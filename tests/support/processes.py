@@ -10,7 +10,7 @@ import atexit
 import signal
 import subprocess
 import threading
-from os import killpg  # not as attributes of their modules, which tests replace
+from os import getpid, killpg  # not as attributes of their modules, which tests replace
 from time import monotonic, sleep
 from typing import Any, Protocol
 
@@ -30,6 +30,8 @@ class Child(Protocol):
 
 
 _deadlines: dict[Child, float] = {}
+_running: set[Child] = set()
+"""The processes that `run` waits for."""
 _watchdog: threading.Thread | None = None
 _lock = threading.Lock()
 
@@ -67,8 +69,23 @@ def _watch() -> None:
 
 
 def _kill_remaining() -> None:
-    for leader in list(_deadlines):
+    for leader in [*_deadlines, *_running]:
         _signal_group(leader, signal.SIGKILL)
+
+
+def kill_groups_on(*numbers: int) -> None:
+    """Kill the remaining process groups before one of these signals terminates this process."""
+    own = getpid()
+
+    def terminate(number: int, frame: object) -> None:
+        if getpid() == own:  # and not a fork
+            _kill_remaining()
+        signal.signal(number, signal.SIG_DFL)
+        signal.raise_signal(number)
+
+    for number in numbers:
+        if signal.getsignal(number) == signal.SIG_DFL:
+            signal.signal(number, terminate)
 
 
 def _in_own_group(options: dict[str, Any]) -> dict[str, Any]:
@@ -110,11 +127,14 @@ def run(
     if input is not None:
         options["stdin"] = subprocess.PIPE
     with subprocess.Popen(command, **_in_own_group(options)) as process:
+        _running.add(process)
         try:
             output, errors = process.communicate(input, timeout)
         except BaseException:
             _signal_group(process, signal.SIGKILL)
             raise
+        finally:
+            _running.discard(process)
     done = subprocess.CompletedProcess(command, process.returncode, output, errors)
     if check:
         done.check_returncode()

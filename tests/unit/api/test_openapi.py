@@ -110,12 +110,9 @@ INVALID = [
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("method", "path", "mode"), VALID + INVALID)
-@pytest.mark.parametrize("examples", [5, pytest.param(15, marks=pytest.mark.long)])
-def test_server_responds_as_documented(
-    schema: BaseSchema, method: str, path: str, mode: GenerationMode, examples: int
-) -> None:
+def test_server_responds_as_documented(schema: BaseSchema, method: str, path: str, mode: GenerationMode) -> None:
     @settings(
-        max_examples=examples,
+        max_examples=15,
         deadline=None,
         derandomize=True,
         phases=[Phase.explicit, Phase.generate],

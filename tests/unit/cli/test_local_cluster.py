@@ -3,6 +3,9 @@ import socket
 import pytest
 
 from raftq_k8s.cli.local_cluster import HOST, ClusterFailed, LocalCluster, free_ports
+from shared_agents import forked_agents, own_ports
+
+__all__ = ["forked_agents", "own_ports"]
 
 
 def test_free_ports_are_distinct_and_without_listener():

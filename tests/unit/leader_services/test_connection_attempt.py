@@ -6,6 +6,7 @@ import pytest
 
 from raftq_k8s.leader_services.connection_attempt import attempt
 from raftq_k8s.leader_services.port_evidence import Attempt
+from tests.support.prerequisites import IPV6
 
 
 @pytest.fixture
@@ -50,6 +51,7 @@ async def test_full_queue_is_silent():
         assert await attempt("127.0.0.1", server.getsockname()[1], 0.05) is Attempt.SILENT
 
 
+@IPV6.mark
 async def test_ipv6(listener):
     with socket.create_server(("::1", 0), family=socket.AF_INET6) as server:
         assert await attempt("::1", server.getsockname()[1], 5.0) is Attempt.ANSWERED

@@ -139,7 +139,8 @@ async def test_only_the_leader_of_the_agents_writes(api, holder, leases):
     await looked()
     assert not api.patches
     leases._node.quorum = True
-    await looked()
+    holder.show_pod()  # a read that was under way may already release the Lease, and then no further one follows
+    await api.until(lambda: api.patches)
     await api.until(lambda: holder.terms["holderIdentity"] == "")
 
 

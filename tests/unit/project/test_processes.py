@@ -1,6 +1,7 @@
 """A subprocess of a test cannot outlive its timeout, and neither can the processes that it has started."""
 
 import asyncio
+import signal
 import subprocess
 import sys
 import time
@@ -44,7 +45,12 @@ async def test_asynchronous_process_loses_its_grandchild_at_its_timeout(script):
     assert_exits(pid)
 
 
-def test_process_is_killed_when_the_tests_exit():
-    start = "processes.Popen(['sleep', '600'], stdout=subprocess.DEVNULL)"
-    program = f"import subprocess; from tests.support import processes; print({start}.pid)"
-    assert_exits(processes.run([sys.executable, "-c", program], stdout=subprocess.PIPE, check=True).stdout)
+@pytest.mark.parametrize(("end", "code"), [("pass", 0), ("signal.raise_signal(signal.SIGTERM)", -signal.SIGTERM)])
+def test_process_is_killed_when_the_tests_exit(end, code):
+    program = (
+        "import signal, subprocess; from tests.support import processes; processes.kill_groups_on(signal.SIGTERM)\n"
+        f"print(processes.Popen(['sleep', '600'], stdout=subprocess.DEVNULL).pid, flush=True); {end}"
+    )
+    done = processes.run([sys.executable, "-c", program], stdout=subprocess.PIPE)
+    assert done.returncode == code
+    assert_exits(done.stdout)

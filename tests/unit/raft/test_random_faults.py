@@ -108,8 +108,10 @@ def deliver_one(cluster: Cluster, rng: Random) -> None:
 
 @pytest.mark.parametrize("acts", [ACTS, LAGGARDS], ids=["faults", "laggards"])
 @pytest.mark.parametrize("size", [1, 2, 3, 5])
-@pytest.mark.parametrize("members", [20, pytest.param(60, marks=pytest.mark.long)])
-def test_committed_entries_survive_random_faults(size: int, acts: dict[str, float], members: int) -> None:
+@pytest.mark.parametrize(("members", "snapshots"), [(30, 4), pytest.param(60, 10, marks=pytest.mark.long)])
+def test_committed_entries_survive_random_faults(
+    size: int, acts: dict[str, float], members: int, snapshots: int
+) -> None:
     """`members`: of all histories together, so that small and large clusters take about the same time."""
     led = committed = installed = 0
     for seed in range(members // size):
@@ -147,4 +149,4 @@ def test_committed_entries_survive_random_faults(size: int, acts: dict[str, floa
     # The histories must contain enough leaders, conflicts and snapshots to prove anything.
     assert led > members // size
     assert committed > 10 * (members // size)
-    assert acts is ACTS or size < 3 or installed > members // 6
+    assert acts is ACTS or size < 3 or installed > snapshots
