@@ -123,7 +123,7 @@ $(CREATED):
 	@touch $@
 
 .venv/cli.stamp: .venv/demo.stamp
-	@echo "installing what the raftq command needs to reach a cluster into .venv (once)"
+	@echo "installing the Kubernetes client into .venv (once)"
 	@sed '1,/^# kubectl/d' constraints.txt > .venv/kubectl.txt
 	@$(PIP_INSTALL) --no-build-isolation --require-hashes --requirement .venv/kubectl.txt
 	@touch $@

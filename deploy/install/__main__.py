@@ -5,6 +5,7 @@ nothing outside this machine is changed unless the user confirms it.
 """
 
 import os
+import shlex
 import shutil
 import sys
 
@@ -26,12 +27,14 @@ def deploy(options: Options) -> None:
     context = current_context()
     print(f"kubectl context: {context.name} ({context.server})")
     print(f"Helm release:    {NAME} in the namespace {options.namespace}")
+    if options.helm_options:
+        print(f"Helm options:    {shlex.join(options.helm_options)}")
     print(f"Image:           {options.image}", flush=True)
     check_reachable(context)
     local = None if options.image.in_registry else _local_cluster(context)
     builder = find_builder(needs_buildx=False)
     if local is None and not options.confirmed:
-        _ask_for_confirmation(context, options.image)
+        _ask_for_confirmation(context, options)
 
     _step(1, f"Building the image with {builder}")
     unique = image.build(builder, options.image, node_architectures(context), options.builder_options)
@@ -66,12 +69,13 @@ def _local_cluster(context: Context) -> LocalCluster:
     return context.looks_like
 
 
-def _ask_for_confirmation(context: Context, name: ImageName) -> None:
+def _ask_for_confirmation(context: Context, options: Options) -> None:
     """Ask even for a local cluster: a variable IMAGE that was left in the shell must not overwrite another image."""
+    plan = f"{options.image}, and deploy it to the namespace {options.namespace} of the context {context.name}"
     if not sys.stdin.isatty():
-        raise Refused(f"there is no terminal to ask on: add YES=1 to push {name} and deploy it to {context.name}")
+        raise Refused(f"there is no terminal to ask on: add YES=1 to push {plan}")
     try:
-        answer = input(f"\nPush {name}, and deploy it to the context {context.name}? [y/N] ")
+        answer = input(f"\nPush {plan}? [y/N] ")
     except EOFError:
         answer = ""
     if answer.strip().lower() not in ("y", "yes"):

@@ -80,7 +80,8 @@ class HelmRelease(NamedTuple):
             "doctor",
         )
         subprocess.run([sys.executable, "-m", "raftq_k8s.cli.main", *doctor], check=False)
-        print("\nStill waiting. Ctrl-C stops the waiting, but not the rollout.", flush=True)
+        print("\nIf a command above contains CHART, replace that with deploy/helm/raftq.")
+        print("Still waiting. Ctrl-C stops the waiting, but not the rollout.", flush=True)
         if not self._rolls_out(ROLLOUT_TIMEOUT_S - DIAGNOSE_AFTER_S):
             raise Refused(
                 f"the rollout did not finish within {ROLLOUT_TIMEOUT_S // 60} minutes: "
@@ -125,10 +126,13 @@ The Service {name}-leader routes to the pod with the label {label}=leader. Try t
   # Open the web UI at http://localhost:{port}/ui.
   {kubectl} port-forward service/{service} {port}
 
+  # Check the health of the agents.
+  .venv/bin/raftq --namespace {self.namespace} doctor
+
   # Show the addresses of the Services, and any warnings about your values.
   helm --namespace {self.namespace} get notes {NAME}
 
-docs/quick-start.md continues from here. After a code change, run the same command again."""
+docs/quick-start.md continues with "Watch a failover". After a code change, run make deploy again."""
 
     @property
     def _kubectl(self) -> tuple[str, ...]:

@@ -86,7 +86,7 @@ def test_changed_claims_are_refused_with_the_steps(
 ) -> None:
     said = refusal(deployment, installed(deployment), persistence=persistence)
     assert sentence in said
-    assert "kubectl delete statefulset raftq --cascade=orphan" in said
+    assert "kubectl delete statefulset raftq --cascade=orphan --namespace here" in said
 
 
 @pytest.mark.parametrize("replicas", [0, 1, 5])

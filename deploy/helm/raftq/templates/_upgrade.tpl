@@ -55,7 +55,7 @@ Running members keep what they have, because the storage may have given them mor
 {{- $claim := first (index . 1).spec.volumeClaimTemplates -}}
 {{- $size := $claim.spec.resources.requests.storage -}}
 {{- $class := hasKey $claim.spec "storageClassName" | ternary ($claim.spec.storageClassName | default "-") "" -}}
-{{- $steps := printf "Change the existing claims by kubectl, run `kubectl delete statefulset %s --cascade=orphan`, which stops no pod, and repeat this upgrade" $name -}}
+{{- $steps := printf "Change the existing claims by kubectl, run `kubectl delete statefulset %s --cascade=orphan --namespace %s`, which stops no pod, and repeat this upgrade" $name (index . 0).Release.Namespace -}}
 {{- $wanted := include "raftq.text" $values.size -}}
 {{- $growth := sub (include "raftq.bytes" $wanted | int64) (include "raftq.bytes" $size | int64) -}}
 {{- if lt $growth 0 -}}
@@ -65,7 +65,7 @@ Running members keep what they have, because the storage may have given them mor
 {{- fail (printf "persistence.size %s: the volumes were created with %s, and Kubernetes does not resize them by an upgrade. %s. For each claim: kubectl patch pvc data-%s-0 --patch '%s'" $wanted $size $steps $name $patch) -}}
 {{- end -}}
 {{- if ne $class ($values.storageClass | default "") -}}
-{{- fail (printf "persistence.storageClass %q: the volumes were created with %q, and stay there. For new volumes only: run `kubectl delete statefulset %s --cascade=orphan`, which stops no pod, and repeat this upgrade" ($values.storageClass | default "") $class $name) -}}
+{{- fail (printf "persistence.storageClass %q: the volumes were created with %q, and stay there. For new volumes only: run `kubectl delete statefulset %s --cascade=orphan --namespace %s`, which stops no pod, and repeat this upgrade. If the claims are still Pending, they hold no data: delete them and their pods too" ($values.storageClass | default "") $class $name (index . 0).Release.Namespace) -}}
 {{- end -}}
 {{- if or (ne (first $claim.spec.accessModes) $values.accessMode) (ne (toJson ($claim.metadata.annotations | default dict)) (toJson ($values.annotations | default dict))) -}}
 {{- fail (printf "persistence: accessMode or annotations differ from those of the claims, which an upgrade cannot change. %s" $steps) -}}
