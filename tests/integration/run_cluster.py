@@ -55,17 +55,24 @@ class Journal:
     def __init__(self, path: Path) -> None:
         self.path = path
         path.touch()
+        self._seen: dict[int, Execution] = {}
+        self._read_bytes = 0
 
     def executions(self) -> list[Execution]:
-        seen: dict[int, Execution] = {}
-        for line in self.path.read_text().splitlines():
-            with contextlib.suppress(ValueError):  # an incomplete last line
+        """Parse only the complete lines that are new: tests poll this, and a program writes 200 lines a second."""
+        with self.path.open("rb") as file:
+            file.seek(self._read_bytes)
+            new = file.read()
+        new = new[: new.rfind(b"\n") + 1]
+        for line in new.decode().splitlines():
+            with contextlib.suppress(ValueError):  # the writer was killed in the middle of a line
                 term, role, pid, moment, member = line.split()
                 assert role == "leader"
-                known = seen.get(int(pid))
+                known = self._seen.get(int(pid))
                 first = known.first if known else float(moment)
-                seen[int(pid)] = Execution(int(term), int(pid), first, float(moment), member)
-        return sorted(seen.values(), key=lambda execution: execution.first)
+                self._seen[int(pid)] = Execution(int(term), int(pid), first, float(moment), member)
+        self._read_bytes += len(new)
+        return sorted(self._seen.values(), key=lambda execution: execution.first)
 
     def assert_one_at_a_time(self) -> None:
         executions = self.executions()
