@@ -7,7 +7,7 @@ import pytest
 from acknowledged_writes import AcknowledgedWrites
 from cluster_faults import Faults
 from deadlines import eventually
-from raftq_release import NAME, Leader, Release
+from raftq_release import NAME, RECOVERY_TIMEOUT_S, Leader, Release
 from route_history import Listed, leaders, states
 
 pytestmark = pytest.mark.disruptive
@@ -35,7 +35,8 @@ def test_leader_is_replaced_during_an_api_outage_and_labelled_afterwards(
     leader = release.wait_correctly_labelled(20)
     figures.append(f"API back after {action} to the right label: {time.monotonic() - back:.2f} s")
     assert leader.term > old.term
-    release.wait_settled(60)
+    # Kubernetes updates the EndpointSlice of NAME-leader, and its controller can take over a minute to reconnect.
+    release.wait_settled(RECOVERY_TIMEOUT_S)
     figures.append(f"API {action}: {gap(release, since=start, old=old)}")
 
 
