@@ -78,16 +78,16 @@ e2e: .venv/dev.stamp ## tests on the Kubernetes cluster of KUBECONFIG; its nodes
 	fi
 
 soak-cluster: .venv/dev.stamp ## random faults on the Kubernetes cluster of `make e2e`, as long as you say (MINUTES=10)
-	.venv/bin/python tests/e2e/soak_cluster.py --minutes $(MINUTES) $(ARGS)
+	.venv/bin/python -m tests.soak.soak_cluster --minutes $(MINUTES) $(ARGS)
 
 soak-programs: .venv/dev.stamp ## 1,000 faults on the same cluster, at programs that must run once (25 minutes)
-	.venv/bin/python tests/e2e/soak_programs.py $(ARGS)
+	.venv/bin/python -m tests.soak.soak_programs $(ARGS)
 
 soak-services: .venv/dev.stamp ## random faults on the same cluster, at Deployments with leader Services (MINUTES=10)
-	.venv/bin/python tests/e2e/soak_services.py --minutes $(MINUTES) $(ARGS)
+	.venv/bin/python -m tests.soak.soak_services --minutes $(MINUTES) $(ARGS)
 
 soak-leases: .venv/dev.stamp ## 1,000 faults on the same cluster, at programs whose Leases are released (15 minutes)
-	.venv/bin/python tests/e2e/soak_leases.py $(ARGS)
+	.venv/bin/python -m tests.soak.soak_leases $(ARGS)
 
 bench: .venv/dev.stamp ## measure puts and gets beside etcd, failover, transfer, memory, restart (25 minutes)
 	.venv/bin/python -m benchmarks $(ARGS)

@@ -9,12 +9,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
 
-from cluster_access import REPOSITORY, Image, Place
-from cluster_faults import Faults
-from deadlines import eventually
-from program_reports import PROGRAM, Reports, overlaps
 from prometheus_client.parser import text_string_to_metric_families
-from raftq_release import NAME, RECOVERY_TIMEOUT_S, Release
+
+from tests.support.cluster.cluster_access import Image, Place
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.program_reports import PROGRAM, Reports, overlaps
+from tests.support.cluster.raftq_release import NAME, RECOVERY_TIMEOUT_S, Release
+from tests.support.paths import REPOSITORY
+from tests.support.waiting import eventually
 
 _EXAMPLE = REPOSITORY / "examples" / "kubernetes"
 

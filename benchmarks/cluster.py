@@ -16,24 +16,32 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple, TypeVar
 
-import cluster_access
-import cluster_faults
 import msgspec
-from acknowledged_writes import AcknowledgedWrites
-from cluster_access import CHART, Access, Image, Object, Place, helm
-from cluster_faults import Faults
-from deadlines import eventually
-from elected_workload import elected
-from leasing_workload import LeasingWorkload, releasing
-from led_workload import LedWorkload
-from program_reports import Run
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
-from raftq_release import BY_LABEL, DIRECT, NAME, RECOVERY_TIMEOUT_S, STEADY, Release, namespace, serving
-from request_load import RequestLoad
-from route_history import labelled_at
 
 from benchmarks import application, elections, leader_services, leases
+from tests.support.cluster import cluster_access, cluster_faults
+from tests.support.cluster.acknowledged_writes import AcknowledgedWrites
+from tests.support.cluster.cluster_access import CHART, Access, Image, Object, Place, helm
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.elected_workload import elected
+from tests.support.cluster.leasing_workload import LeasingWorkload, releasing
+from tests.support.cluster.led_workload import LedWorkload
+from tests.support.cluster.program_reports import Run
+from tests.support.cluster.raftq_release import (
+    BY_LABEL,
+    DIRECT,
+    NAME,
+    RECOVERY_TIMEOUT_S,
+    STEADY,
+    Release,
+    namespace,
+    serving,
+)
+from tests.support.cluster.request_load import RequestLoad
+from tests.support.cluster.route_history import labelled_at
+from tests.support.waiting import eventually
 
 _CALM_S = 2.0
 """kube-proxy applies changes once a second. The return of the killed pod must not delay the next round."""

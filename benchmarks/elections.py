@@ -8,12 +8,13 @@ from functools import partial
 from itertools import pairwise
 
 import aiohttp
-from cluster_access import Place
-from cluster_faults import Faults
-from deadlines import eventually
-from deployed_pods import Pod
-from elected_workload import ElectedWorkload
-from program_reports import Reports, Run, overlaps
+
+from tests.support.cluster.cluster_access import Place
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.deployed_pods import Pod
+from tests.support.cluster.elected_workload import ElectedWorkload
+from tests.support.cluster.program_reports import Reports, Run, overlaps
+from tests.support.waiting import eventually
 
 CANDIDATES_PER_ELECTION = 3
 _FROZEN = "wrapper frozen"

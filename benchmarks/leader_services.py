@@ -5,11 +5,11 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
-from cluster_access import Access, Image
-from cluster_faults import Faults
-from deadlines import eventually
-from led_workload import ConnectionLoad, LedWorkload
-from raftq_release import RECOVERY_TIMEOUT_S, Release, namespace, serving
+from tests.support.cluster.cluster_access import Access, Image
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.led_workload import ConnectionLoad, LedWorkload
+from tests.support.cluster.raftq_release import RECOVERY_TIMEOUT_S, Release, namespace, serving
+from tests.support.waiting import eventually
 
 _CALM_S = 2.0
 """kube-proxy applies changes once a second."""

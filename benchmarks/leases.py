@@ -13,9 +13,9 @@ import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from cluster_access import Object
-from cluster_faults import Faults
-from leasing_workload import Held, LeasingWorkload
+from tests.support.cluster.cluster_access import Object
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.leasing_workload import Held, LeasingWorkload
 
 _RETRY_S = 2.0
 """Between two looks of a program at its Lease."""

@@ -45,4 +45,4 @@ jobs:
           python-version: ${{ matrix.python }}
       - run: pip install ".[kubectl]"
       - run: raftq --version
-      - run: python tests/unit/cli/laptop_commands.py
+      - run: python -m tests.support.cli.laptop_commands

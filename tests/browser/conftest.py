@@ -5,8 +5,8 @@ import shutil
 import pytest
 import pytest_asyncio
 
-from labelled_cluster import labelled_cluster
-from shared_agents import LONG_TIMEOUTS, forked_agents, own_ports, repaired
+from tests.support.agents.labelled_cluster import labelled_cluster
+from tests.support.agents.shared_agents import LONG_TIMEOUTS, forked_agents, own_ports, repaired
 from tests.support.prerequisites import CHROMIUM
 
 __all__ = ["forked_agents", "own_ports"]

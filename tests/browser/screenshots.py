@@ -1,6 +1,6 @@
 """Pictures of the live page for the documentation: the minute after which all is well again.
 
-    PYTHONPATH=src:tests:tests/unit/kube:tests/unit/leader_services:tests/browser python tests/browser/screenshots.py
+    python -m tests.browser.screenshots
 
 writes `page-light.png` and `page-dark.png` to docs/images, down to the members. They show real agents with a fake
 Kubernetes API. Afterwards: `pngquant --force --ext .png 200 docs/images/page-*.png`.
@@ -14,14 +14,14 @@ import shutil
 import tempfile
 from pathlib import Path
 
-from browser_cluster import page_of
-from fake_kube_api import FakeKubeApi
 from playwright.async_api import Page, async_playwright
 
-from labelled_cluster import create_pods
-from local_workload import LocalWorkload
 from raftq_k8s.cli.local_cluster import LocalCluster
 from raftq_k8s.client.http import NoResponse, RequestNotSent
+from tests.support.agents.browser_cluster import page_of
+from tests.support.agents.labelled_cluster import create_pods
+from tests.support.agents.local_workload import LocalWorkload
+from tests.support.kube.fake_kube_api import FakeKubeApi
 
 FOLDER = Path("docs/images")
 THEMES = ("light", "dark")

@@ -5,9 +5,9 @@ import json
 
 import pytest
 from aiohttp import ClientSession, web
-from browser_cluster import page_of
 
-from labelled_cluster import labelled_cluster
+from tests.support.agents.browser_cluster import page_of
+from tests.support.agents.labelled_cluster import labelled_cluster
 
 playwright = pytest.importorskip("playwright.async_api")
 axe = pytest.importorskip("axe_playwright_python.async_playwright")

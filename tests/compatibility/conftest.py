@@ -1,5 +1,5 @@
 """Fixtures for tests with agents of released mains."""
 
-from shared_agents import forked_agents, own_ports
+from tests.support.agents.shared_agents import forked_agents, own_ports
 
 __all__ = ["forked_agents", "own_ports"]

@@ -10,12 +10,12 @@ from typing import NamedTuple
 
 import pytest
 import pytest_asyncio
-from agent_process import run_command
 from aiohttp import ClientSession
-from released_main import MIXED, WITH_ELECTIONS, environment_of, run_by
 
 from raftq_k8s.cli.local_cluster import HOST, LocalAgent, LocalCluster
 from tests.support import processes
+from tests.support.agents.agent_process import run_command
+from tests.support.releases.released_main import MIXED, WITH_ELECTIONS, environment_of, run_by
 
 WAIT_S = 120.0
 

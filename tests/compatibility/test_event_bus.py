@@ -10,14 +10,14 @@ from pathlib import Path
 from typing import Any, get_args
 
 import pytest
-from event_bus_applications import EventBusApplications
-from event_bus_messages import MESSAGES, B, sender_of
-from released_main import RELEASED, in_clusters
 
 from raftq_k8s import RaftNode
 from raftq_k8s.eventbus.codec import EventBusMessage, decode, encode
 from raftq_k8s.node.transport import ForwardResponse, ProposalOutcome
 from raftq_k8s.raft.types import Term
+from tests.support.releases.event_bus_applications import EventBusApplications
+from tests.support.releases.event_bus_messages import MESSAGES, B, sender_of
+from tests.support.releases.released_main import RELEASED, in_clusters
 
 FIRST_RELEASE = "8fbebe1"
 

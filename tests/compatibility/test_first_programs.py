@@ -7,7 +7,6 @@ from collections.abc import AsyncIterator
 
 import pytest
 import pytest_asyncio
-from released_main import RELEASED, source_of
 
 from raftq_k8s import Raftq, RaftqOptions, RaftRole
 from raftq_k8s import client as api
@@ -17,6 +16,7 @@ from raftq_k8s.raft import consensus, membership
 from raftq_k8s.state import commands, journal
 from raftq_k8s.storage import memory
 from tests.support import processes
+from tests.support.releases.released_main import RELEASED, source_of
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")
 

@@ -1,16 +1,16 @@
 """What members store and send has the format that was released under its number."""
 
 import pytest
-from recorded_formats import FIELDS, FOLDER, FORMATS, SIDES, proof, sample
 
 from raftq_k8s.node.transport import ForwardResponse
 from raftq_k8s.transport import frames
+from tests.support.releases.recorded_formats import FIELDS, FOLDER, FORMATS, SIDES, proof, sample
 
 
 @pytest.mark.parametrize("name", FORMATS)
 def test_format_has_not_changed_under_its_number(name):
     file = FOLDER / name
-    assert file.exists(), f"a new format: write {file.name} by tests/compatibility/recorded_formats.py"
+    assert file.exists(), f"a new format: write {file.name} by tests/support/releases/recorded_formats.py"
     change = "this is stored or sent in another way than before: give the format a new number and a migration"
     assert [*FORMATS[name]()] == file.read_text().splitlines(), change
 

@@ -10,11 +10,11 @@ from typing import Any, NamedTuple
 import pytest
 import pytest_asyncio
 from aiohttp import ClientSession
-from released_main import RELEASED, run_by, source_of
 
 from raftq_k8s.api.metrics import METRICS
 from raftq_k8s.cli.local_cluster import HOST, LocalAgent, LocalCluster
 from raftq_k8s.client.http import HttpResponse
+from tests.support.releases.released_main import RELEASED, run_by, source_of
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("agents-of-two-releases")]
 

@@ -8,9 +8,10 @@ import asyncio
 from functools import cache
 from pathlib import Path
 
-import public_names
 import pytest
-from released_main import RELEASED
+
+from tests.support.releases import public_names
+from tests.support.releases.released_main import RELEASED
 
 NAMES = Path(__file__).parent / "names"
 NOT_KEPT = NAMES / "not-kept.txt"

@@ -5,13 +5,13 @@ import sys
 
 import msgspec
 import pytest
-from released_main import RELEASED, source_of
 
 from raftq_k8s.raft.types import Index
 from raftq_k8s.state import commands as c
 from raftq_k8s.state.earlier_tags import TODAYS_TAGS, retagged, with_todays_replies
 from raftq_k8s.state.machine import StateMachine
 from tests.support import processes
+from tests.support.releases.released_main import RELEASED, source_of
 
 LIMIT_BYTES = 260
 KEYS = ("", "a", "colour", "é\U0001f511", "a/b", "constructor")

@@ -7,13 +7,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from released_main import WITH_ELECTIONS, in_clusters, run_by
-from run_cluster import Execution, children
-from wrappers import Wrappers
 
 from raftq_k8s.cli.local_cluster import LocalCluster
-from running_process import alive
 from tests.support import processes
+from tests.support.agents.run_cluster import Execution, children
+from tests.support.releases.released_main import WITH_ELECTIONS, in_clusters, run_by
+from tests.support.releases.wrappers import Wrappers
+from tests.support.running_process import alive
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="another process's children are read from /proc")
 

@@ -8,12 +8,12 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
-from released_main import MIXED, in_clusters, long_timeouts, run_by
-from run_cluster import children, eventually
-from wrappers import Wrappers
 
 from raftq_k8s.cli.local_cluster import LocalCluster
-from running_process import alive
+from tests.support.agents.run_cluster import children, eventually
+from tests.support.releases.released_main import MIXED, in_clusters, long_timeouts, run_by
+from tests.support.releases.wrappers import Wrappers
+from tests.support.running_process import alive
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="another process's children are read from /proc")
 

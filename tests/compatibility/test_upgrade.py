@@ -9,13 +9,13 @@ import json
 import random
 
 import pytest
-from one_way_network import OneWayNetwork
-from released_main import RELEASED, in_clusters, long_timeouts, run_by
-from torture import Torture
-from torture_faults import Disks, FaultInjector
-from torture_history import History
 
 from raftq_k8s.cli.local_cluster import LocalCluster
+from tests.soak.torture import Torture
+from tests.soak.torture_faults import Disks, FaultInjector
+from tests.soak.torture_history import History
+from tests.support.agents.one_way_network import OneWayNetwork
+from tests.support.releases.released_main import RELEASED, in_clusters, long_timeouts, run_by
 
 pytestmark = pytest.mark.timeout(600)
 

@@ -5,8 +5,6 @@ import sys
 from asyncio.subprocess import PIPE
 
 import pytest
-from released_main import RELEASED, WITH_ELECTIONS, source_of
-from stored_data import KEYS, MEMBER, STORED, unpack_volume
 
 from raftq_k8s import Raftq, RaftqOptions
 from raftq_k8s.node.offline_recovery import read_backup
@@ -15,6 +13,8 @@ from raftq_k8s.state.machine import SnapshotDamaged
 from raftq_k8s.storage.offline import inspect_volume
 from raftq_k8s.storage.sqlite import SqliteVolume
 from tests.support import processes
+from tests.support.releases.released_main import RELEASED, WITH_ELECTIONS, source_of
+from tests.support.releases.stored_data import KEYS, MEMBER, STORED, unpack_volume
 
 WITH_SESSION = ("8fbebe1", "530d61d", "dc6910b")
 """Mains whose volume holds a session."""

@@ -11,13 +11,13 @@ import re
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
-import cluster_access
-import cluster_faults
 import pytest
-from acknowledged_writes import AcknowledgedWrites
-from cluster_access import Access, Image
-from cluster_faults import Faults
-from raftq_release import RECOVERY_TIMEOUT_S, Release, namespace, serving
+
+from tests.support.cluster import cluster_access, cluster_faults
+from tests.support.cluster.acknowledged_writes import AcknowledgedWrites
+from tests.support.cluster.cluster_access import Access, Image
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.raftq_release import RECOVERY_TIMEOUT_S, Release, namespace, serving
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -15,9 +15,10 @@ from urllib.request import Request, urlopen
 
 import pytest
 import yaml
-from cluster_access import MANIFESTS, kubectl
-from deadlines import eventually
-from raftq_release import DIRECT, NAME, Release
+
+from tests.support.cluster.cluster_access import MANIFESTS, kubectl
+from tests.support.cluster.raftq_release import DIRECT, NAME, Release
+from tests.support.waiting import eventually
 
 VALUES = ("--set", "leaderServices.enabled=true")
 WRITER, PEER = f"{NAME}-1", f"{NAME}-2"

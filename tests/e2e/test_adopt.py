@@ -13,16 +13,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster_access import Access, CommandFailed, Image, Object, helm
-from cluster_faults import Faults
-from deadlines import eventually
-from deployed_pods import CPU_REQUEST
-from elected_workload import ElectedWorkload
-from program_reports import PROGRAM, Reports, overlaps
-from raftq_release import NAME, STEADY, Release
 
 from raftq_k8s.cli.adopt.patches import merge
 from tests.support import processes
+from tests.support.cluster.cluster_access import Access, CommandFailed, Image, Object, helm
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.deployed_pods import CPU_REQUEST
+from tests.support.cluster.elected_workload import ElectedWorkload
+from tests.support.cluster.program_reports import PROGRAM, Reports, overlaps
+from tests.support.cluster.raftq_release import NAME, STEADY, Release
+from tests.support.waiting import eventually
 
 VALUES = STEADY
 SERVED = """

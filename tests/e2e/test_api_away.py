@@ -4,11 +4,12 @@ import time
 from collections.abc import Callable
 
 import pytest
-from acknowledged_writes import AcknowledgedWrites
-from cluster_faults import Faults
-from deadlines import eventually
-from raftq_release import NAME, RECOVERY_TIMEOUT_S, Leader, Release
-from route_history import Listed, leaders, states
+
+from tests.support.cluster.acknowledged_writes import AcknowledgedWrites
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.raftq_release import NAME, RECOVERY_TIMEOUT_S, Leader, Release
+from tests.support.cluster.route_history import Listed, leaders, states
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.disruptive
 

@@ -5,10 +5,11 @@ from functools import partial
 from itertools import combinations
 
 import pytest
-from cluster_access import Image, kubectl
-from cluster_faults import Faults
-from deadlines import eventually
-from raftq_release import MEMBERS, NAME, Release
+
+from tests.support.cluster.cluster_access import Image, kubectl
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.raftq_release import MEMBERS, NAME, Release
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.disruptive
 

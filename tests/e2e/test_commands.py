@@ -6,11 +6,11 @@ from collections.abc import Iterator
 from functools import partial
 
 import pytest
-from cluster_access import Image, run
-from deadlines import eventually
-from raftq_release import MEMBERS, STEADY, Release
 
-from documented_commands import command_blocks
+from tests.support.cluster.cluster_access import Image, run
+from tests.support.cluster.raftq_release import MEMBERS, STEADY, Release
+from tests.support.documented_commands import command_blocks
+from tests.support.waiting import eventually
 
 VALUES = STEADY
 

@@ -8,11 +8,12 @@ from contextlib import ExitStack
 from functools import partial
 
 import pytest
-from cluster_access import CHART, CommandFailed, Object, helm
-from cluster_faults import Faults
-from deadlines import eventually
-from raftq_release import BY_LABEL, DIRECT, NAME, STEADY, Release
-from request_load import RequestLoad
+
+from tests.support.cluster.cluster_access import CHART, CommandFailed, Object, helm
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.raftq_release import BY_LABEL, DIRECT, NAME, STEADY, Release
+from tests.support.cluster.request_load import RequestLoad
+from tests.support.waiting import eventually
 
 VALUES = STEADY
 

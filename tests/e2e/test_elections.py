@@ -3,18 +3,19 @@
 import json
 import time
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster_access import REPOSITORY, Access, CommandFailed, Image
-from cluster_faults import Faults
-from deadlines import eventually
-from deployed_pods import CPU_REQUEST
-from elected_workload import ElectedWorkload, let_agents_read_pods
-from led_workload import LedWorkload
-from program_reports import Reports, overlaps
-from raftq_release import NAME, STEADY, Release, namespace
+
+from tests.support.cluster.cluster_access import Access, CommandFailed, Image
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.deployed_pods import CPU_REQUEST
+from tests.support.cluster.elected_workload import ElectedWorkload, let_agents_read_pods
+from tests.support.cluster.led_workload import LedWorkload
+from tests.support.cluster.program_reports import Reports, overlaps
+from tests.support.cluster.raftq_release import NAME, STEADY, Release, namespace
+from tests.support.paths import REPOSITORY, SUPPORT
+from tests.support.waiting import eventually
 
 SERVES_SHOP = True
 VALUES = STEADY
@@ -213,7 +214,7 @@ def stand_in(workload: ElectedWorkload, image: Image) -> str:
         "template"
     ]
     security = template["spec"]["securityContext"], template["spec"]["containers"][0]["securityContext"]
-    program = (Path(__file__).parent / "stand_in.py").read_text()
+    program = (SUPPORT / "cluster" / "stand_in.py").read_text()
     container = {
         "name": "main",
         "image": image.name,

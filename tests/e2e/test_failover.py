@@ -4,11 +4,12 @@ import time
 from collections.abc import Mapping
 
 import pytest
-from acknowledged_writes import AcknowledgedWrites
-from cluster_faults import Faults
-from deadlines import eventually
-from raftq_release import MEMBERS, SELECTOR, Release
-from route_history import Pod
+
+from tests.support.cluster.acknowledged_writes import AcknowledgedWrites
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.raftq_release import MEMBERS, SELECTOR, Release
+from tests.support.cluster.route_history import Pod
+from tests.support.waiting import eventually
 
 
 def test_deleted_leader_pod_moves_label_and_traffic(

@@ -7,13 +7,14 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from cluster_access import Image, Object, kubectl
-from cluster_faults import Faults
-from deadlines import eventually
-from deployed_pods import CPU_REQUEST
-from raftq_release import NAME, STEADY, Release, namespace
 
 from tests.support import processes
+from tests.support.cluster.cluster_access import Image, Object, kubectl
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.deployed_pods import CPU_REQUEST
+from tests.support.cluster.raftq_release import NAME, STEADY, Release, namespace
+from tests.support.paths import SUPPORT
+from tests.support.waiting import eventually
 
 VALUES = STEADY
 PROGRAMS = {
@@ -27,7 +28,7 @@ PROGRAMS = {
 @pytest.fixture(scope="module")
 def programs(faults: Faults, image: Image) -> str:
     """Image with all of them."""
-    folder = Path(__file__).parent / "finishing_programs"
+    folder = SUPPORT / "cluster" / "finishing_programs"
     return faults.build(folder, "finishing:1", "--build-arg", f"RAFTQ_IMAGE={image.repository}:{image.tag}")
 
 

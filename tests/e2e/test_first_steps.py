@@ -18,15 +18,15 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from cluster_access import CHART, Access, helm, kubectl
-from cluster_faults import Faults
-from deadlines import eventually
-from raftq_release import MEMBERS, RECOVERY_TIMEOUT_S, Release
 
-from committed_copy import committed_copy
-from documented_commands import command_blocks
-from free_ports import first_of_free_ports
 from tests.support import processes
+from tests.support.cluster.cluster_access import CHART, Access, helm, kubectl
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.raftq_release import MEMBERS, RECOVERY_TIMEOUT_S, Release
+from tests.support.committed_copy import committed_copy
+from tests.support.documented_commands import command_blocks
+from tests.support.free_ports import first_of_free_ports
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.disruptive  # building an image takes all processors
 

@@ -13,11 +13,11 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from cluster_access import CommandFailed, kubectl
-from deadlines import eventually
-from raftq_release import MEMBERS, STEADY, Release
 
 from tests.support import processes
+from tests.support.cluster.cluster_access import CommandFailed, kubectl
+from tests.support.cluster.raftq_release import MEMBERS, STEADY, Release
+from tests.support.waiting import eventually
 
 VALUES = STEADY
 Command = Callable[..., subprocess.CompletedProcess[str]]

@@ -7,14 +7,15 @@ from collections.abc import Iterator
 from functools import partial
 
 import pytest
-from cluster_access import REPOSITORY, Access, Image
-from cluster_faults import Faults
-from deadlines import eventually
-from led_workload import LedWorkload
-from raftq_release import STEADY, Release
 
 from raftq_k8s.leader_services.decision import CALM_S
 from raftq_k8s.release import VERSION
+from tests.support.cluster.cluster_access import Access, Image
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.led_workload import LedWorkload
+from tests.support.cluster.raftq_release import STEADY, Release
+from tests.support.paths import REPOSITORY
+from tests.support.waiting import eventually
 
 SERVES_SHOP = True
 VALUES = STEADY

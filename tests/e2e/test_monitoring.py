@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 import yaml
-from cluster_access import Access, CommandFailed, Place, helm, kubectl
-from deadlines import eventually
-from raftq_release import MEMBERS, NAME, Release
 
 from deploy.monitoring.without_operator import scrape_config
-from prometheus_targets import scraped
+from tests.support.cluster.cluster_access import Access, CommandFailed, Place, helm, kubectl
+from tests.support.cluster.raftq_release import MEMBERS, NAME, Release
+from tests.support.deploy.prometheus_targets import scraped
 from tests.support.prerequisites import PROMETHEUS
+from tests.support.waiting import eventually
 
 VALUES = [
     word

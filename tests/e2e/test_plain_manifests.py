@@ -6,9 +6,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from cluster_access import MANIFESTS, Access, Image
-from deadlines import eventually
-from raftq_release import BY_LABEL, Release
+
+from tests.support.cluster.cluster_access import MANIFESTS, Access, Image
+from tests.support.cluster.raftq_release import BY_LABEL, Release
+from tests.support.waiting import eventually
 
 
 @pytest.fixture(scope="module")

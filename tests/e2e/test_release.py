@@ -6,10 +6,11 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from cluster_access import CHART, CommandFailed, Image, Object, helm, kubectl
-from deadlines import eventually
-from raftq_release import BY_LABEL, MEMBERS, NAME, STEADY, Release
-from route_history import leaders
+
+from tests.support.cluster.cluster_access import CHART, CommandFailed, Image, Object, helm, kubectl
+from tests.support.cluster.raftq_release import BY_LABEL, MEMBERS, NAME, STEADY, Release
+from tests.support.cluster.route_history import leaders
+from tests.support.waiting import eventually
 
 VALUES = STEADY
 STILL_S = 35.0

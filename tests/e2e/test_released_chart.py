@@ -12,15 +12,15 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
-from cluster_access import Access, exchange, helm
-from cluster_faults import Faults
-from deadlines import eventually
-from raftq_release import MEMBERS, NAME, Release
 
-from committed_copy import committed_copy, make_release
 from deploy.release.archive import unpack
 from raftq_k8s.release import VERSION
 from tests.support import processes
+from tests.support.cluster.cluster_access import Access, exchange, helm
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.raftq_release import MEMBERS, NAME, Release
+from tests.support.committed_copy import committed_copy, make_release
+from tests.support.waiting import eventually
 
 EARLIER = "0.0.9"
 VERSIONED = {

@@ -3,11 +3,12 @@
 from collections.abc import Iterator
 
 import pytest
-from cluster_access import Access, Image
-from cluster_faults import Faults
-from deadlines import eventually
-from leasing_workload import LEASE, LeasingWorkload, worker
-from raftq_release import STEADY, Release
+
+from tests.support.cluster.cluster_access import Access, Image
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.leasing_workload import LEASE, LeasingWorkload, worker
+from tests.support.cluster.raftq_release import STEADY, Release
+from tests.support.waiting import eventually
 
 LONG_BEFORE_S = 10.0
 """A Lease of 15 s that was just renewed runs out no earlier than 13 s after a crash."""

@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster_access import Image, run
-from deadlines import eventually
-from raftq_release import BY_LABEL, MEMBERS, Release
 
-from documented_commands import blocks
 from raftq_k8s.release import VERSION
+from tests.support.cluster.cluster_access import Image, run
+from tests.support.cluster.raftq_release import BY_LABEL, MEMBERS, Release
+from tests.support.documented_commands import blocks
+from tests.support.waiting import eventually
 
 PAGE, IMAGE = "docs/backup.md", f"localhost/raftq:{VERSION}"
 OTHER_CLUSTER = re.compile("belongs to cluster|different clusters")

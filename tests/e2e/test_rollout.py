@@ -2,9 +2,9 @@
 
 import time
 
-from cluster_access import Image
-from deadlines import eventually
-from raftq_release import MEMBERS, NAME, Release
+from tests.support.cluster.cluster_access import Image
+from tests.support.cluster.raftq_release import MEMBERS, NAME, Release
+from tests.support.waiting import eventually
 
 LAST = MEMBERS[-1]
 """The first pod that a rollout replaces."""

@@ -6,9 +6,10 @@ The tests that upgrade come first: after `kubectl scale` the chart rejects anoth
 import time
 
 import pytest
-from acknowledged_writes import AcknowledgedWrites
-from cluster_access import CommandFailed, Image
-from raftq_release import MEMBERS, NAME, Release, names
+
+from tests.support.cluster.acknowledged_writes import AcknowledgedWrites
+from tests.support.cluster.cluster_access import CommandFailed, Image
+from tests.support.cluster.raftq_release import MEMBERS, NAME, Release, names
 
 
 def test_upgrade_changes_the_number_and_restarts_no_pod(release: Release, image: Image) -> None:

@@ -1,9 +1,8 @@
 """Programs that must run once, under random faults of many kinds for a minute. `soak_programs.py` has more of them."""
 
 import pytest
-from cluster_access import Access, Image
-from cluster_faults import Faults
-from program_faults import (
+
+from tests.soak.program_faults import (
     OWN_FAULTS,
     crash_node,
     install_agents_again,
@@ -12,7 +11,9 @@ from program_faults import (
     partition_from_agents,
     stop_api_server,
 )
-from soak_programs import staged
+from tests.soak.soak_programs import staged
+from tests.support.cluster.cluster_access import Access, Image
+from tests.support.cluster.cluster_faults import Faults
 
 pytestmark = [pytest.mark.disruptive, pytest.mark.cluster_faults]
 

@@ -4,11 +4,10 @@ import json
 import os
 import sys
 
-from cluster_access import CHART, Access, Image, helm, kubectl, run
-from deadlines import eventually
-from raftq_release import NAME, namespace
-
 from tests.support import processes
+from tests.support.cluster.cluster_access import CHART, Access, Image, helm, kubectl, run
+from tests.support.cluster.raftq_release import NAME, namespace
+from tests.support.waiting import eventually
 
 Finding = dict[str, str]
 

@@ -35,12 +35,13 @@ from http.client import HTTPConnection, HTTPException
 from itertools import combinations
 
 import pytest
-from acknowledged_writes import AcknowledgedWrites
-from cluster_access import Answer
-from cluster_faults import Faults
-from deadlines import Unanswered, eventually
-from raftq_release import BY_LABEL, MEMBERS, NAME, SELECTOR, STEADY, Leader, Release
-from route_history import leaders
+
+from tests.support.cluster.acknowledged_writes import AcknowledgedWrites
+from tests.support.cluster.cluster_access import Answer
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.raftq_release import BY_LABEL, MEMBERS, NAME, SELECTOR, STEADY, Leader, Release
+from tests.support.cluster.route_history import leaders
+from tests.support.waiting import Unanswered, eventually
 
 pytestmark = [pytest.mark.cluster_faults, pytest.mark.disruptive]
 VALUES = STEADY

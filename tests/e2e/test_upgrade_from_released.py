@@ -12,11 +12,12 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from checked_clients import CheckedClients
-from cluster_access import Access, CommandFailed, Image
-from deadlines import eventually
-from raftq_release import NAME, Release, namespace
-from released_main import RELEASED, source_of
+
+from tests.soak.checked_clients import CheckedClients
+from tests.support.cluster.cluster_access import Access, CommandFailed, Image
+from tests.support.cluster.raftq_release import NAME, Release, namespace
+from tests.support.releases.released_main import RELEASED, source_of
+from tests.support.waiting import eventually
 
 
 def on_request(main: str) -> object:

@@ -2,7 +2,7 @@
 
 import pytest_asyncio
 
-from shared_agents import forked_agents, own_ports, repaired
+from tests.support.agents.shared_agents import forked_agents, own_ports, repaired
 
 __all__ = ["forked_agents", "own_ports"]
 

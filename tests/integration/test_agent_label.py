@@ -8,7 +8,6 @@ from base64 import b64decode
 import msgspec
 import pytest
 from aiohttp import ClientSession
-from fake_kube_api import FakeKubeApi
 
 from raftq_k8s.agent import agent as agent_module
 from raftq_k8s.agent import pod_controllers
@@ -17,6 +16,7 @@ from raftq_k8s.agent.config import AgentConfig, ConfigError, resolve
 from raftq_k8s.agent.process import MemberLogFilter
 from raftq_k8s.cli.local_cluster import free_ports
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from tests.support.kube.fake_kube_api import FakeKubeApi
 
 POD = "raftq-0"
 CONFIG_MAP = "raftq-bootstrap"

@@ -12,14 +12,14 @@ import time
 from pathlib import Path
 
 import pytest
-from agent_process import fails_to_start, has, put
 
 from raftq_k8s.cli.local_cluster import ClusterFailed, LocalCluster, free_ports
 from raftq_k8s.client.http import NoResponse, RequestNotSent
 from raftq_k8s.release import release
 from raftq_k8s.storage.sqlite import SqliteVolume
-from running_process import alive
 from tests.support import processes
+from tests.support.agents.agent_process import fails_to_start, has, put
+from tests.support.running_process import alive
 
 ROOT = Path(__file__).parents[2]
 

@@ -9,11 +9,11 @@ import time
 
 import pytest
 import pytest_asyncio
-from agent_process import REJOIN_S, fails_to_start, has, put, status_of
 
 from raftq_k8s.cli.demo_workload import Ledger, audit, first_accepting_agent, revision_of, write_continuously
 from raftq_k8s.cli.local_cluster import LocalCluster, free_ports
 from raftq_k8s.node.status import RaftRole
+from tests.support.agents.agent_process import REJOIN_S, fails_to_start, has, put, status_of
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("agents")]
 

@@ -4,10 +4,9 @@ import asyncio
 import json
 import time
 
-from agent_process import status_of
-
 from raftq_k8s.cli.local_cluster import LocalCluster
 from raftq_k8s.client.http import NoResponse, RequestNotSent
+from tests.support.agents.agent_process import status_of
 
 SETTLE = ("--profile", "steady", "--endpoint-settle-ms", "400", "--quorum-wait-ms", "30000")
 

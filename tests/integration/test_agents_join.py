@@ -2,9 +2,8 @@
 
 import json
 
-from agent_process import status_of
-
 from raftq_k8s.cli.local_cluster import LocalCluster
+from tests.support.agents.agent_process import status_of
 
 OF_WHOM_THREE_VOTE = (
     *("--profile", "fast", "--initial-cluster-size", "3"),

@@ -5,7 +5,6 @@ import json
 import shutil
 
 import pytest_asyncio
-from agent_process import REJOIN_S, run_command, status_of
 
 from raftq_k8s.agent.recovery import LEADERLESS_ELECTION_TIMEOUTS
 from raftq_k8s.agent.startup_tasks import read_recovery_record
@@ -14,6 +13,7 @@ from raftq_k8s.kube.bootstrap_record import RecoveryRecord
 from raftq_k8s.raft.bootstrap import TERM_MARGIN
 from raftq_k8s.storage import offline
 from raftq_k8s.storage.offline import ARCHIVE_FOLDER
+from tests.support.agents.agent_process import REJOIN_S, run_command, status_of
 
 MAXIMUM_ELECTION_TIMEOUT_MS = 1200
 """Long, so that a busy machine causes no elections."""

@@ -10,16 +10,16 @@ import sys
 from typing import NamedTuple
 
 import pytest
-from agent_process import run_command, status_of
 from aiohttp import web
-from kubelet_container import prefix
-from run_cluster import SETTINGS, SINGLETON, Journal, children, eventually, frozen
 
 from raftq_k8s.cli.local_cluster import LocalCluster
 from raftq_k8s.run.watchdog import die_with_parent
-from running_process import alive
 from tests.support import processes
+from tests.support.agents.agent_process import run_command, status_of
+from tests.support.agents.kubelet_container import prefix
+from tests.support.agents.run_cluster import SETTINGS, SINGLETON, Journal, children, eventually, frozen
 from tests.support.prerequisites import USER_NAMESPACES
+from tests.support.running_process import alive
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="another process's children are read from /proc")
 

@@ -10,13 +10,12 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from urllib.request import urlopen
 
-from run_cluster import children
-
-from free_ports import first_of_free_ports
 from raftq_k8s.cli.local_cluster import LocalCluster, free_ports
 from raftq_k8s.run.watchdog import die_with_parent
-from running_process import alive
 from tests.support import processes
+from tests.support.agents.run_cluster import children
+from tests.support.free_ports import first_of_free_ports
+from tests.support.running_process import alive
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 STOP_TIMEOUT_S = 5.0

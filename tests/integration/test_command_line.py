@@ -9,11 +9,11 @@ import sys
 
 import pytest
 import pytest_asyncio
-from agent_process import run_command, status_of
 
 from raftq_k8s.cli.local_cluster import LocalCluster
 from raftq_k8s.client import Change, ChangeSet, Client, PreconditionFailed
 from tests.support import processes
+from tests.support.agents.agent_process import run_command, status_of
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("commands")]
 

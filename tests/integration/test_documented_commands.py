@@ -12,10 +12,11 @@ from threading import Thread
 import pytest
 import pytest_asyncio
 
-from documented_commands import EXCEPTIONS, ROOT, blocks, command_blocks
 from raftq_k8s.cli.local_cluster import HOST, LocalCluster, free_ports
 from raftq_k8s.client import Client
 from tests.support import processes
+from tests.support.documented_commands import EXCEPTIONS, blocks, command_blocks
+from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import CURL, HELM
 
 SCRIPTS: dict[str, str] = {}
@@ -36,7 +37,9 @@ def test_the_chart_accepts_the_values_in_documented_commands() -> None:
     for given in values:
         arguments = [word for value in given for word in shlex.split(value)]
         rendered = processes.run(
-            ["helm", "template", "raftq", ROOT / "deploy/helm/raftq", *arguments], capture_output=True, check=False
+            ["helm", "template", "raftq", REPOSITORY / "deploy/helm/raftq", *arguments],
+            capture_output=True,
+            check=False,
         )
         assert rendered.returncode == 0, (given, rendered.stderr.decode())
 
@@ -93,7 +96,7 @@ async def test_commands_of_the_page_work(page, cluster, tmp_path):
     if page == "docs/install.md":  # starts agents of its own
         ports = dict(zip((7400, 7401, 7402, 7480, 7481, 7482), free_ports(6), strict=True))
     for name in (".venv", "examples", "deploy"):
-        (tmp_path / name).symlink_to(ROOT / name)
+        (tmp_path / name).symlink_to(REPOSITORY / name)
     script = PRELUDE + PREPARED.get(page, "") + "\n" + SCRIPTS[page]
     for example, value in EXAMPLES.get(page, {}).items():
         assert example in script

@@ -12,9 +12,9 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from free_ports import first_of_free_ports
 from raftq_k8s.cli import local_cluster
 from tests.support import processes
+from tests.support.free_ports import first_of_free_ports
 
 MAIN = Path(__file__).parents[2] / "examples" / "four_nodes" / "main.py"
 WITHIN_S = 60

@@ -4,9 +4,9 @@ import json
 
 import pytest
 import pytest_asyncio
-from small_volumes import fill, free_space, use_small_volume
 
 from raftq_k8s.cli.local_cluster import LocalCluster
+from tests.support.agents.small_volumes import fill, free_space, use_small_volume
 from tests.support.prerequisites import USER_NAMESPACES
 
 VALUE = json.dumps("x" * 30_000).encode()

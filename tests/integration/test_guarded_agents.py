@@ -5,10 +5,10 @@ import json
 import random
 
 import pytest
-from agent_process import ONE_LEADER, create_certificates, status_of, use_tls
-from malformed_input import send
 
 from raftq_k8s.cli.local_cluster import LocalCluster
+from tests.support.agents.agent_process import ONE_LEADER, create_certificates, status_of, use_tls
+from tests.support.agents.malformed_input import send
 
 
 async def metric(agent, name):

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from committed_copy import committed_copy
 from tests.support import processes
+from tests.support.committed_copy import committed_copy
 
 pytestmark = pytest.mark.xdist_group("installation")  # installed once
 

@@ -4,7 +4,6 @@ import random
 import struct
 
 import msgspec
-from malformed_input import CONNECTIONS, leader_under_load, metrics, send_malformed
 
 from raftq_k8s.node.transport import ForwardRequest, ForwardResponse, ProposalRejected
 from raftq_k8s.raft.membership import Hello, Identity
@@ -18,6 +17,7 @@ from raftq_k8s.raft.messages import (
     VoteResponse,
 )
 from raftq_k8s.raft.types import BootId, Generation, Incarnation, Index, MemberId, Term, TransferId
+from tests.support.agents.malformed_input import CONNECTIONS, leader_under_load, metrics, send_malformed
 
 SEED = 7
 UNKNOWN_MEMBER = MemberId("raftq-9")

@@ -2,7 +2,7 @@
 
 import random
 
-from malformed_input import CONNECTIONS, leader_under_load, metrics, send_malformed
+from tests.support.agents.malformed_input import CONNECTIONS, leader_under_load, metrics, send_malformed
 
 SEED = 11
 

@@ -8,15 +8,15 @@ import sys
 from asyncio.subprocess import PIPE, STDOUT
 from pathlib import Path
 
-import laptop_commands
-from agent_process import run_command
-
 from tests.support import processes
+from tests.support.agents.agent_process import run_command
+from tests.support.cli import laptop_commands
+from tests.support.paths import SUPPORT
 
 
 def pretending(platform):
     """Variables for a process."""
-    folder = Path(__file__).parent / "pretended_system"
+    folder = SUPPORT / "agents" / "pretended_system"
     return {"PYTHONPATH": str(folder), "PRETENDED_PLATFORM": platform}
 
 

@@ -2,9 +2,8 @@
 
 import tarfile
 
-from agent_process import run_command
-
 from raftq_k8s.cli.local_cluster import LocalCluster
+from tests.support.agents.agent_process import run_command
 
 TOKEN, PEERS, HOOK, KEY, VALUE = (f"planted-{kind}-4711" for kind in ("token", "peers", "hook", "key", "value"))
 

@@ -8,15 +8,15 @@ import sys
 from pathlib import Path
 
 import pytest
-from agent_process import run_command, status_of
-from kubelet_container import prefix
-from run_cluster import RunCluster, children, eventually, frozen
 
 from raftq_k8s.cli.local_cluster import free_ports
 from raftq_k8s.release import release
-from running_process import alive
 from tests.support import processes
+from tests.support.agents.agent_process import run_command, status_of
+from tests.support.agents.kubelet_container import prefix
+from tests.support.agents.run_cluster import RunCluster, children, eventually, frozen
 from tests.support.prerequisites import USER_NAMESPACES
+from tests.support.running_process import alive
 
 ALONE = ("--name", "raftq-0", "--peers", "raftq-0=127.0.0.1:7400", "--data", "nowhere")
 

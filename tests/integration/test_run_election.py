@@ -9,17 +9,17 @@ import signal
 import sys
 
 import pytest
-from kubelet_container import prefix
-from run_cluster import SINGLETON, Journal, children, eventually
 
 from raftq_k8s.boottime import boottime
 from raftq_k8s.cli import local_cluster
 from raftq_k8s.cli.local_cluster import LocalCluster, free_ports
 from raftq_k8s.run.program_health import INTERVAL_S, TRIES
 from raftq_k8s.run.termination_log import named_start
-from running_process import alive
 from tests.support import processes
+from tests.support.agents.kubelet_container import prefix
+from tests.support.agents.run_cluster import SINGLETON, Journal, children, eventually
 from tests.support.prerequisites import USER_NAMESPACES, needs_root
+from tests.support.running_process import alive
 
 LEASE_S = 5.0
 STOP_TIMEOUT_S = 1.0

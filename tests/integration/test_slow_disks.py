@@ -1,14 +1,14 @@
 """Three real agents whose disks become slow while they run."""
 
 import sys
-from pathlib import Path
 
 import pytest_asyncio
-from agent_process import put, run_command
 
 from raftq_k8s.cli.local_cluster import LocalCluster
+from tests.support.agents.agent_process import put, run_command
+from tests.support.paths import SUPPORT
 
-SLOW_DISK_AGENT = Path(__file__).parent / "slow_disk_agent.py"
+SLOW_DISK_AGENT = SUPPORT / "agents" / "slow_disk_agent.py"
 SYNC_S = 1.0
 """Longer than the maximum election timeout of the profile `fast`."""
 

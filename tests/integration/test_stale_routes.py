@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from labelled_cluster import labelled_cluster
+from tests.support.agents.labelled_cluster import labelled_cluster
 
 SERVICE = "raftq-leader"
 

@@ -5,11 +5,11 @@ import re
 
 import msgspec
 import pytest
-from one_way_network import OneWayNetwork
-from torture import torture
-from torture_history import Event, History, Op, Operation, Result
 
 from raftq_k8s.cli.local_cluster import HOST, LocalCluster
+from tests.soak.torture import torture
+from tests.soak.torture_history import Event, History, Op, Operation, Result
+from tests.support.agents.one_way_network import OneWayNetwork
 
 
 @pytest.mark.timeout(600)

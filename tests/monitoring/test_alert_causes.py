@@ -12,19 +12,19 @@ from unittest.mock import patch
 
 import pytest
 import pytest_asyncio
-from agent_process import create_certificates, put, use_tls
-from fake_kube_api import FakeKubeApi
-from one_way_network import Direction, OneWayNetwork
-from prometheus_server import PrometheusServer, alert_rules
-from run_cluster import frozen
-from small_volumes import fill, free_space, use_small_volume
 
-from labelled_cluster import create_pods
-from local_holder import LocalHolder
-from local_workload import LocalWorkload
 from raftq_k8s.cli.local_cluster import LocalCluster
 from raftq_k8s.client.http import NoResponse, RequestNotSent
-from shared_agents import repaired
+from tests.support.agents.agent_process import create_certificates, put, use_tls
+from tests.support.agents.labelled_cluster import create_pods
+from tests.support.agents.local_holder import LocalHolder
+from tests.support.agents.local_workload import LocalWorkload
+from tests.support.agents.one_way_network import Direction, OneWayNetwork
+from tests.support.agents.run_cluster import frozen
+from tests.support.agents.shared_agents import repaired
+from tests.support.agents.small_volumes import fill, free_space, use_small_volume
+from tests.support.deploy.prometheus_server import PrometheusServer, alert_rules
+from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.prerequisites import PROMETHEUS, USER_NAMESPACES
 
 HEARTBEAT_S = 0.5
@@ -92,7 +92,12 @@ async def running(tmp_path_factory):
         use_tls(cluster, folder / "pki")
         for agent in cluster.agents:
             agent.arguments += ["--application-exec", f"sh {folder / 'hook.sh'}"]
-            agent.command_prefix += [sys.executable, "-m", "integration.slow_disk_agent", str(folder / "sync_s")]
+            agent.command_prefix += [
+                sys.executable,
+                "-m",
+                "tests.support.agents.slow_disk_agent",
+                str(folder / "sync_s"),
+            ]
         if USER_NAMESPACES.is_met:
             use_small_volume(cluster.agents[0], "64m")
         network.connect(cluster.agents)

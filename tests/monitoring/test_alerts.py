@@ -6,9 +6,9 @@ from typing import NamedTuple
 
 import pytest
 import yaml
-from prometheus_server import ALERTS
 
 from tests.support import processes
+from tests.support.deploy.prometheus_server import ALERTS
 from tests.support.prerequisites import PROMETHEUS
 
 pytestmark = PROMETHEUS.mark

@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 import pytest_asyncio
-from agent_process import put
-from prometheus_server import RELEASE, PrometheusServer, alert_rules
 
-from labelled_cluster import labelled_cluster
-from local_holder import LocalHolder
-from local_workload import LocalWorkload
 from raftq_k8s.client.http import NoResponse, RequestNotSent
+from tests.support.agents.agent_process import put
+from tests.support.agents.labelled_cluster import labelled_cluster
+from tests.support.agents.local_holder import LocalHolder
+from tests.support.agents.local_workload import LocalWorkload
+from tests.support.deploy.prometheus_server import RELEASE, PrometheusServer, alert_rules
 from tests.support.prerequisites import PROMETHEUS
 
 DEPLOY = Path(__file__).parents[2] / "deploy"

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from committed_copy import COMMIT_TEMPLATE, git
 from raftq_k8s.release import VERSION, commit, describe_release, find_commit, release
 from tests.support import processes
+from tests.support.committed_copy import COMMIT_TEMPLATE, git
 
 ROOT = Path(__file__).parents[2]
 

@@ -5,12 +5,12 @@ import os
 
 import msgspec
 import pytest
-from fake_leadership import FakeNode
 
 from raftq_k8s.agent import failover_log
 from raftq_k8s.agent.failover_log import FILE, MAX_BYTES, FailoverLog, Remembered, decode, encode
 from raftq_k8s.node.status import MAX_FAILOVERS, Failover
 from raftq_k8s.raft.membership import BootstrapRecord
+from tests.support.kube.fake_leadership import FakeNode
 
 ELECTED = Failover(1000.0, "raftq-1", "raftq-0", 5, "silent", 290.0)
 SEEN_AFTER_A_RESTART = Failover(1800.0, None, "raftq-0", 5, "first", 12.0)

@@ -3,8 +3,6 @@
 from types import SimpleNamespace
 
 import pytest
-from fake_kube_api import FakeKubeApi
-from fake_leadership import FakeNode
 
 from raftq_k8s.agent import pod_controllers
 from raftq_k8s.agent.config import AgentConfig, resolve
@@ -22,6 +20,8 @@ from raftq_k8s.kube.client import (
 from raftq_k8s.kube.label_protocol import AbsentPod, LeaderAnnotations, ObservedPod
 from raftq_k8s.node.status import MemberStatus
 from raftq_k8s.node.succession import MAX_SUCCESSOR_LAG
+from tests.support.kube.fake_kube_api import FakeKubeApi
+from tests.support.kube.fake_leadership import FakeNode
 
 
 def endpoint_slice(service, *pods, ready=True):

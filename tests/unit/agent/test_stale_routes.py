@@ -4,11 +4,11 @@ import asyncio
 from collections import deque
 
 import pytest
-from fake_leadership import FakeNode
 
 from raftq_k8s.agent.stale_routes import LAST_DELAY_S, PROXY_DELAY_S, REJECTED_DELAY_S, StaleRoutes
 from raftq_k8s.api.connections import ROUTE_CHANGE_S
 from raftq_k8s.kube.client import KubeForbidden, KubeUnreachable
+from tests.support.kube.fake_leadership import FakeNode
 
 AWAY, REJECTED = KubeUnreachable("no response"), KubeForbidden("403")
 

@@ -6,12 +6,12 @@ from contextlib import suppress
 
 import pytest
 from aiohttp import ClientSession
-from fake_raftq import FakeLeaderServices, FakeOperations, FakeRaftq, FakeSidecar, fake_pods
 
 from raftq_k8s.api.agent import AgentIdentity
 from raftq_k8s.api.metrics import AgentParts
 from raftq_k8s.api.server import HttpApi, HttpLimits
 from raftq_k8s.programs.election_controller import Elections
+from tests.support.api.fake_raftq import FakeLeaderServices, FakeOperations, FakeRaftq, FakeSidecar, fake_pods
 
 Exchange = Callable[[bytes], Awaitable[bytes]]
 

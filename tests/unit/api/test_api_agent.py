@@ -6,7 +6,6 @@ from typing import cast
 import msgspec
 import pytest
 from aiohttp import ClientSession
-from fake_raftq import ME, OTHER, FakeOperations, FakeRaftq, FakeSidecar, problem
 
 from raftq_k8s.api.agent import OperationRefused
 from raftq_k8s.api.http import MAX_ADMIN_BODY_BYTES
@@ -19,6 +18,7 @@ from raftq_k8s.programs.hooks import ApplicationReport, ReportRejected
 from raftq_k8s.programs.program_claim import Program
 from raftq_k8s.raft.types import Term
 from raftq_k8s.run.container import PROGRAM_HEADER
+from tests.support.api.fake_raftq import ME, OTHER, FakeOperations, FakeRaftq, FakeSidecar, problem
 
 
 async def test_status_tells_version_place_and_label(http: ClientSession) -> None:

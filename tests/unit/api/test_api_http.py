@@ -7,12 +7,12 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 
 import pytest
 from aiohttp import ClientSession
-from fake_raftq import OTHER, FakeRaftq, problem
 from yarl import URL
 
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.state.commands import PutKey
+from tests.support.api.fake_raftq import OTHER, FakeRaftq, problem
 
 LIMIT = 1 << 16
 

@@ -5,7 +5,6 @@ from pathlib import Path
 
 import pytest
 from aiohttp import ClientSession
-from fake_raftq import FakeOperations, FakeRaftq, FakeSidecar
 from multidict import CIMultiDict
 
 from raftq_k8s.api.auth import TOKEN_CHECK_INTERVAL_S, Access, Authorizer
@@ -13,6 +12,7 @@ from raftq_k8s.api.metrics import AgentParts
 from raftq_k8s.api.problems import Problem
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.reloading_file import UnusableFile
+from tests.support.api.fake_raftq import FakeOperations, FakeRaftq, FakeSidecar
 
 CHANGES = [Access.WRITE, Access.ADMINISTER]
 

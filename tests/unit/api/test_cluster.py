@@ -4,7 +4,6 @@ from pathlib import Path
 
 import pytest
 from aiohttp import ClientSession
-from fake_raftq import ME, OTHER, FakeRaftq, FakeSidecar
 
 from raftq_k8s.api import cluster
 from raftq_k8s.api.server import HttpApi
@@ -15,6 +14,7 @@ from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.membership import ChangeRejected, Member, PromoteLearner, RemoveMember
 from raftq_k8s.raft.types import ClusterId, Incarnation, Index, MemberId, Term
 from raftq_k8s.state.commands import MAX_REASON_LENGTH, PutKey
+from tests.support.api.fake_raftq import ME, OTHER, FakeRaftq, FakeSidecar
 
 READS = ["/livez", "/startupz", "/readyz", "/metrics", "/leader", "/v1/leader", "/v1/status", "/v1/data", "/v1/data/a"]
 

@@ -8,7 +8,6 @@ from pathlib import Path
 import msgspec
 import pytest
 from aiohttp import ClientSession, web
-from fake_raftq import ME, OTHER, FakeRaftq
 
 from raftq_k8s.api import cluster, cluster_view, ui
 from raftq_k8s.api.agent import AgentIdentity
@@ -17,6 +16,7 @@ from raftq_k8s.api.cluster_view import Answer, ClusterView, LabelReport, MemberV
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.node.status import Failover, MemberStatus, RaftRole
 from raftq_k8s.raft.types import Incarnation, MemberId, Term
+from tests.support.api.fake_raftq import ME, OTHER, FakeRaftq
 
 THIRD = MemberId("raftq-2")
 

@@ -9,7 +9,6 @@ from contextlib import suppress
 
 import pytest
 import uvloop
-from fake_raftq import FakeRaftq
 
 from raftq_k8s.api.connections import MAX_HEADER_BYTES, PROBE_CONNECTIONS, RESERVED_FILES, Connection, Connections
 from raftq_k8s.api.http import CHUNK_BYTES
@@ -18,6 +17,7 @@ from raftq_k8s.api.server import HttpApi, HttpLimits
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.programs.election_controller import Elections
 from raftq_k8s.state.commands import PutKey
+from tests.support.api.fake_raftq import FakeRaftq
 
 Exchange = Callable[[bytes], Awaitable[bytes]]
 Stream = tuple[asyncio.StreamReader, asyncio.StreamWriter]

@@ -5,7 +5,6 @@ import json
 
 import pytest
 from aiohttp import ClientSession
-from fake_raftq import OTHER, FakeRaftq, problem
 from yarl import URL
 
 from raftq_k8s.api.data import MAX_LARGE_READS, keys_with_revisions, whole_document
@@ -14,6 +13,7 @@ from raftq_k8s.api.server import HttpApi
 from raftq_k8s.node.errors import NoLeader, NotLeader, OutcomeUnknown, Overloaded, TooLarge, VolumeFull
 from raftq_k8s.state.commands import DeleteKey, PutKey, ReplaceDocument
 from raftq_k8s.state.cow_map import SEGMENT_KEYS, CowMap
+from tests.support.api.fake_raftq import OTHER, FakeRaftq, problem
 
 LIMIT = 1 << 16
 

@@ -2,10 +2,10 @@
 
 import pytest
 from aiohttp import ClientSession
-from fake_raftq import FakeRaftq, problem
 
 from raftq_k8s.node.errors import NoLeader, Overloaded
 from raftq_k8s.state.commands import PutKey
+from tests.support.api.fake_raftq import FakeRaftq, problem
 
 PATHS = ["/v1/data", "/v1/data/a"]
 

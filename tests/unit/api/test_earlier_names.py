@@ -4,11 +4,11 @@ from pathlib import Path
 from typing import Any
 
 from aiohttp import ClientSession
-from fake_raftq import FakeRaftq, FakeTransport, fake_pods
 
 from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.metrics import AgentParts
 from raftq_k8s.api.server import HttpApi
+from tests.support.api.fake_raftq import FakeRaftq, FakeTransport, fake_pods
 
 
 async def read(http: ClientSession, path: str) -> dict[str, Any]:

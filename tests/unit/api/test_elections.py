@@ -5,7 +5,6 @@ from types import SimpleNamespace
 
 import pytest
 from aiohttp import ClientSession
-from fake_raftq import fake_pods, problem
 
 from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.metrics import AgentParts
@@ -22,6 +21,7 @@ from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import VERSION
 from raftq_k8s.run.wrapper import KEEPS_MS
 from raftq_k8s.storage.volume import MemoryVolume
+from tests.support.api.fake_raftq import fake_pods, problem
 
 ME = MemberId("raftq-0")
 ANNA, BERT = "anna" * 8, "bert" * 8

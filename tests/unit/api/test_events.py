@@ -9,7 +9,6 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 import pytest
 from aiohttp import ClientSession
 from aiohttp.test_utils import make_mocked_request
-from fake_raftq import ME, OTHER, FakeRaftq
 
 from raftq_k8s.api import events
 from raftq_k8s.api.server import HttpApi, HttpLimits
@@ -18,6 +17,7 @@ from raftq_k8s.node.status import RaftRole
 from raftq_k8s.raft.types import Index
 from raftq_k8s.state.commands import DeleteKey, PutKey, ReplaceDocument, Transaction
 from raftq_k8s.state.document import MAX_CHANGES, ChangeHistory
+from tests.support.api.fake_raftq import ME, OTHER, FakeRaftq
 
 EventFields = dict[str, str]
 

@@ -1,9 +1,9 @@
 """Released Leases over HTTP."""
 
 from aiohttp import ClientSession
-from fake_raftq import FakeRaftq
 
 from raftq_k8s.node.status import RaftRole
+from tests.support.api.fake_raftq import FakeRaftq
 
 
 async def test_any_agent_lists_leases_with_their_problems(http: ClientSession, raftq: FakeRaftq) -> None:

@@ -8,17 +8,6 @@ from typing import TypeAlias
 
 import pytest
 from aiohttp import ClientSession
-from fake_raftq import (
-    FakeDiscovery,
-    FakeElections,
-    FakeLeaderServices,
-    FakeLoopMonitor,
-    FakeOperations,
-    FakeRaftq,
-    FakeSidecar,
-    FakeTransport,
-    fake_pods,
-)
 from msgspec.structs import replace
 from prometheus_client.metrics_core import Metric
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as openmetrics
@@ -32,6 +21,17 @@ from raftq_k8s.api.server import HttpApi
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.raft.types import Term
 from tests.support import processes
+from tests.support.api.fake_raftq import (
+    FakeDiscovery,
+    FakeElections,
+    FakeLeaderServices,
+    FakeLoopMonitor,
+    FakeOperations,
+    FakeRaftq,
+    FakeSidecar,
+    FakeTransport,
+    fake_pods,
+)
 from tests.support.prerequisites import PROMETHEUS
 
 OPENMETRICS = {"Accept": "application/openmetrics-text;version=1.0.0"}

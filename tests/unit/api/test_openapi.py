@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 import schemathesis
 from aiohttp import ClientSession
-from fake_raftq import FakeLeaderServices, FakeOperations, FakeRaftq, FakeSidecar, fake_pods
 from hypothesis import HealthCheck, Phase, assume, given, settings
 from schemathesis import GenerationMode
 from schemathesis.checks import load_all_checks
@@ -26,6 +25,7 @@ from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.programs.election_controller import Elections
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.storage.volume import MemoryVolume
+from tests.support.api.fake_raftq import FakeLeaderServices, FakeOperations, FakeRaftq, FakeSidecar, fake_pods
 
 load_all_checks()
 

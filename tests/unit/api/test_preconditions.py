@@ -2,9 +2,9 @@
 
 import pytest
 from aiohttp import ClientSession
-from fake_raftq import FakeRaftq, problem
 
 from raftq_k8s.state.commands import DeleteKey, PatchDocument, PutKey, ReplaceDocument, RevisionCondition, Transaction
+from tests.support.api.fake_raftq import FakeRaftq, problem
 
 
 @pytest.fixture(autouse=True)

@@ -1,10 +1,10 @@
 """When a member counts as ready, and what it says while it does not."""
 
 import pytest
-from fake_raftq import OTHER, FakeRaftq
 
 from raftq_k8s.api.readiness import Readiness
 from raftq_k8s.kube.client import KubeUnreachable
+from tests.support.api.fake_raftq import OTHER, FakeRaftq
 
 
 class Cluster:

@@ -6,11 +6,11 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 from aiohttp import ClientSession
-from fake_raftq import FakeRaftq, problem
 from yarl import URL
 
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.state.commands import PutKey
+from tests.support.api.fake_raftq import FakeRaftq, problem
 
 LIMIT = 1 << 16
 

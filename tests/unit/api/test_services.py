@@ -2,11 +2,11 @@
 
 import pytest
 from aiohttp import ClientSession
-from fake_raftq import OTHER, FakeLeaderServices, FakeRaftq, fake_pods, problem
 
 from raftq_k8s.api.metrics import AgentParts
 from raftq_k8s.api.server import HttpApi, HttpLimits
 from raftq_k8s.node.status import RaftRole
+from tests.support.api.fake_raftq import OTHER, FakeLeaderServices, FakeRaftq, fake_pods, problem
 
 MOVE = "/v1/services/orders-leader/move"
 

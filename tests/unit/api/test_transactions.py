@@ -4,7 +4,6 @@ import json
 
 import pytest
 from aiohttp import ClientSession
-from fake_raftq import FakeRaftq, problem
 from multidict import CIMultiDict
 
 from raftq_k8s.node.errors import ReplyForgotten, SequenceReused, SessionExpired, TooManySessions
@@ -21,6 +20,7 @@ from raftq_k8s.state.commands import (
     SessionCommand,
     Transaction,
 )
+from tests.support.api.fake_raftq import FakeRaftq, problem
 
 
 async def test_repeated_write_gets_the_first_response(http: ClientSession, raftq: FakeRaftq) -> None:

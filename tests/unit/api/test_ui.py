@@ -7,7 +7,6 @@ from pathlib import Path
 import msgspec
 import pytest
 from aiohttp import ClientSession
-from fake_raftq import ME, OTHER, FakeRaftq, problem
 
 import raftq_k8s
 from raftq_k8s.api import ui
@@ -15,6 +14,7 @@ from raftq_k8s.api.cluster_view import ClusterView
 from raftq_k8s.api.server import HttpApi, HttpLimits
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.raft.types import Term
+from tests.support.api.fake_raftq import ME, OTHER, FakeRaftq, problem
 
 FILES = Path(raftq_k8s.__file__).parent / "ui"
 

@@ -3,9 +3,9 @@
 import json
 
 from aiohttp import ClientSession
-from fake_raftq import OTHER, FakeRaftq, problem
 
 from raftq_k8s.node.status import RaftRole
+from tests.support.api.fake_raftq import OTHER, FakeRaftq, problem
 
 
 async def opened(http: ClientSession) -> str:

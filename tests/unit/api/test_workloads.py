@@ -4,7 +4,6 @@ from types import SimpleNamespace
 
 import pytest
 from aiohttp import ClientSession, web
-from fake_raftq import FakeLeaderServices, FakeRaftq, fake_pods
 
 from raftq_k8s.api import workloads
 from raftq_k8s.api.http import json_response
@@ -13,6 +12,7 @@ from raftq_k8s.api.server import HttpApi
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.programs.election_controller import Elections
 from raftq_k8s.programs.election_status import ElectionList, ElectionStatus
+from tests.support.api.fake_raftq import FakeLeaderServices, FakeRaftq, fake_pods
 
 JOBS = ElectionStatus("shop", "jobs", "jobs-1-a", True, 7, None, (), 10_000, None)
 MAIL = ElectionStatus("shop", "mail", None, False, None, None, (), None, "no program runs")

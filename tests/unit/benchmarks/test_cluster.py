@@ -3,12 +3,12 @@
 from typing import Self
 
 import pytest
-from cluster_access import Answer
-from raftq_release import Leader
 
 from benchmarks import cluster
 from benchmarks.__main__ import main
 from benchmarks.cluster import figure
+from tests.support.cluster.cluster_access import Answer
+from tests.support.cluster.raftq_release import Leader
 
 
 @pytest.mark.parametrize(

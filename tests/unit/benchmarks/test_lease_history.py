@@ -2,9 +2,9 @@
 
 import uuid
 
-from lease_history import Change, Lease, changes, wrong_releases
-from program_reports import Run
-from route_history import Changed, Listed
+from tests.soak.lease_history import Change, Lease, changes, wrong_releases
+from tests.support.cluster.program_reports import Run
+from tests.support.cluster.route_history import Changed, Listed
 
 FIRST, SECOND = (f"jobs-a_{uuid.UUID(int=number)}" for number in (1, 2))
 

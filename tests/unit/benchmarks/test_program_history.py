@@ -1,10 +1,11 @@
-"""Evidence of `tests/e2e/program_history.py`: what counts as a broken promise, and what a frozen pod excuses."""
+"""Evidence of `tests/soak/program_history.py`: what counts as a broken promise, and what a frozen pod excuses."""
 
 import itertools
 
 import pytest
-from program_history import ProgramHistory
-from program_reports import Run
+
+from tests.soak.program_history import ProgramHistory
+from tests.support.cluster.program_reports import Run
 
 
 def run(pod: str, term: int, started: float) -> Run:

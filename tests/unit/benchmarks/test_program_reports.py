@@ -1,14 +1,13 @@
-"""Evidence of `tests/e2e/program_reports.py`: reports of real processes, and two that ran at once."""
+"""Evidence of `tests/support/cluster/program_reports.py`: reports of real processes, and two that ran at once."""
 
 import os
 import re
 import sys
 import time
 
-from deadlines import eventually
-from program_reports import PROGRAM, Reports, Run, overlaps
-
 from tests.support import processes
+from tests.support.cluster.program_reports import PROGRAM, Reports, Run, overlaps
+from tests.support.waiting import eventually
 
 
 def test_program_is_seen_from_its_first_moment_until_its_end() -> None:

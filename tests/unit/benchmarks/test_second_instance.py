@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from second_instance import configuration
+from tests.support.cluster.second_instance import configuration
 
 
 def test_second_instance_has_its_own_process_group_and_termination_log() -> None:

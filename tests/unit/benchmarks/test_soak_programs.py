@@ -1,14 +1,15 @@
-"""Order of the faults of `tests/e2e/soak_programs.py`, its arguments and its result."""
+"""Order of the faults of `tests/soak/soak_programs.py`, its arguments and its result."""
 
 import random
 import threading
 from typing import Any
 
 import pytest
-from program_faults import OWN_FAULTS, RESTARTED
-from program_history import ProgramHistory
-from program_reports import Run
-from soak_programs import Deck, Election, Problem, Recovery, Soak, main, table
+
+from tests.soak.program_faults import OWN_FAULTS, RESTARTED
+from tests.soak.program_history import ProgramHistory
+from tests.soak.soak_programs import Deck, Election, Problem, Recovery, Soak, main, table
+from tests.support.cluster.program_reports import Run
 
 
 def test_each_fault_comes_once_before_any_comes_again() -> None:

@@ -2,7 +2,6 @@ import asyncio
 import threading
 
 import pytest
-from fake_raftq import FakeLeaderServices, fake_pods
 
 from raftq_k8s.api.agent import AgentIdentity
 from raftq_k8s.api.auth import Authorizer
@@ -13,6 +12,7 @@ from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.storage.volume import MemoryVolume
+from tests.support.api.fake_raftq import FakeLeaderServices, fake_pods
 
 
 class NodeInThread:

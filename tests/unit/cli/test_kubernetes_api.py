@@ -8,11 +8,11 @@ from base64 import b64encode
 from contextlib import AsyncExitStack
 
 import pytest
-from cluster_authority import ClusterAuthority
-from fake_pods_api import FakePodsApi
 
 from raftq_k8s.cli.kubeconfig import ClusterOptions, KubernetesError
 from raftq_k8s.cli.kubernetes_api import KubernetesApi
+from tests.support.cli.fake_pods_api import FakePodsApi
+from tests.support.kube.cluster_authority import ClusterAuthority
 
 PODS = "/api/v1/namespaces/shop/pods"
 SELECTOR = {"labelSelector": "app.kubernetes.io/name=raftq"}

@@ -5,13 +5,13 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-from cluster_authority import ClusterAuthority
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from raftq_k8s.cli.certs import issue_certificate, load_or_create_authority
 from raftq_k8s.cli.kubeconfig import Cluster, ClusterAccess, KubernetesError, Plugin, User
 from raftq_k8s.cli.kubernetes_credentials import Credentials
+from tests.support.kube.cluster_authority import ClusterAuthority
 
 VERSION = "client.authentication.k8s.io/v1"
 

@@ -3,7 +3,7 @@ import socket
 import pytest
 
 from raftq_k8s.cli.local_cluster import HOST, ClusterFailed, LocalCluster, free_ports
-from shared_agents import forked_agents, own_ports
+from tests.support.agents.shared_agents import forked_agents, own_ports
 
 __all__ = ["forked_agents", "own_ports"]
 

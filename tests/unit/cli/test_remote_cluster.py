@@ -4,11 +4,11 @@ from urllib.parse import urlsplit
 
 import pytest
 import yaml
-from fake_pods_api import FakePodsApi, kubeconfig, pod
-from stuck_objects import BACK_OFF, container, event, statefulset, terminated
-from stuck_objects import pod as crashed_pod
 
 from raftq_k8s.cli.app import KUBECTL_PLUGIN, run
+from tests.support.cli.fake_pods_api import FakePodsApi, kubeconfig, pod
+from tests.support.cli.stuck_objects import BACK_OFF, container, event, statefulset, terminated
+from tests.support.cli.stuck_objects import pod as crashed_pod
 
 
 @pytest.fixture

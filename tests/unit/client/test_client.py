@@ -1,8 +1,6 @@
 """The client and the real HTTP API of a real node agree on paths, headers and problem types."""
 
 import pytest
-from fake_raftq import FakeLeaderServices, fake_pods
-from scripted_server import CloseConnection, Events, Reply, ScriptedServer, json_reply, leader_event, problem, take
 
 from raftq_k8s.api.agent import AgentIdentity
 from raftq_k8s.api.auth import Authorizer
@@ -30,6 +28,17 @@ from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.storage.volume import MemoryVolume
+from tests.support.api.fake_raftq import FakeLeaderServices, fake_pods
+from tests.support.api.scripted_server import (
+    CloseConnection,
+    Events,
+    Reply,
+    ScriptedServer,
+    json_reply,
+    leader_event,
+    problem,
+    take,
+)
 
 
 @pytest.fixture

@@ -1,10 +1,10 @@
 import asyncio
 
 import pytest
-from scripted_server import Reply, ScriptedServer, json_reply
 
 from raftq_k8s.client import Client, Unreachable
 from raftq_k8s.client.http import BearerToken, EventStreamDecoder, ServerSentEvent, normalize_endpoint
+from tests.support.api.scripted_server import Reply, ScriptedServer, json_reply
 
 DONE = json_reply(200, {"revision": 7}, ETag='"7"')
 BLUE = Reply(200, b'"blue"', (("ETag", '"7"'),))

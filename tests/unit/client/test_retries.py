@@ -5,20 +5,7 @@ import time
 from math import inf
 
 import pytest
-from scripted_server import (
-    CloseConnection,
-    Events,
-    Reply,
-    ScriptedServer,
-    Silence,
-    change_event,
-    json_reply,
-    problem,
-    take,
-    unused_address,
-)
 
-import fake_time
 from raftq_k8s.client import (
     Change,
     ChangeSet,
@@ -35,6 +22,19 @@ from raftq_k8s.client import (
 )
 from raftq_k8s.client.http import Endpoints, HttpRequest, HttpResponse, NoResponse
 from raftq_k8s.client.retries import PossiblyExecuted, Rejected, RetryBudget, RetryingTransport, RetrySafety, classify
+from tests.support import fake_time
+from tests.support.api.scripted_server import (
+    CloseConnection,
+    Events,
+    Reply,
+    ScriptedServer,
+    Silence,
+    change_event,
+    json_reply,
+    problem,
+    take,
+    unused_address,
+)
 
 DONE = json_reply(200, {"revision": 7}, ETag='"7"')
 CREATED = json_reply(201, {"revision": 7}, ETag='"7"')

@@ -1,11 +1,11 @@
 import asyncio
 
 import pytest
-from scripted_server import CloseConnection, Reply, ScriptedServer, json_reply, problem
 
 from raftq_k8s.client import Client, InvalidResponse, PreconditionFailed, Presence, Put, RequestOutcomeUnknown
 from raftq_k8s.client.http import HttpResponse
 from raftq_k8s.client.sessions import REPLY_WINDOW, WriteSession
+from tests.support.api.scripted_server import CloseConnection, Reply, ScriptedServer, json_reply, problem
 
 DONE = json_reply(200, {"revision": 7}, ETag='"7"')
 

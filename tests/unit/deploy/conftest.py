@@ -12,9 +12,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from rendered_chart import CHART, MANIFESTS, REPOSITORY, Deployment, Objects, Refused, parse
 
 from tests.support import processes
+from tests.support.deploy.rendered_chart import CHART, MANIFESTS, Deployment, Objects, Refused, parse
+from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import HELM, KUBECTL, Prerequisite
 
 

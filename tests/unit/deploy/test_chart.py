@@ -15,8 +15,6 @@ from typing import Any
 import msgspec
 import pytest
 import yaml
-from fake_cluster import fake_cluster
-from rendered_chart import CHART, Deployment, Refused, copy_with_notes
 
 from raftq_k8s.agent.config import PROFILES, AgentConfig, Profile
 from raftq_k8s.agent.config_loader import all_settings
@@ -29,6 +27,8 @@ from raftq_k8s.kube.label_controller import LabelTimings
 from raftq_k8s.kube.member_controller import MemberTimings
 from raftq_k8s.release import VERSION
 from raftq_k8s.transport.authentication import ServiceZone, is_certificate_of
+from tests.support.deploy.fake_cluster import fake_cluster
+from tests.support.deploy.rendered_chart import CHART, Deployment, Refused, copy_with_notes
 
 ALL_VALUES = sorted((CHART / "ci").glob("*-values.yaml"))
 

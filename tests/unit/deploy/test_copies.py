@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 import yaml
-from rendered_chart import CHART, Deployment, Refused
+
+from tests.support.deploy.rendered_chart import CHART, Deployment, Refused
 
 
 @pytest.fixture

@@ -6,9 +6,9 @@ import pytest
 from grafana_foundation_sdk.cog.encoder import JSONEncoder
 from grafana_foundation_sdk.cog.plugins import register_default_plugins
 from grafana_foundation_sdk.models.dashboard import Dashboard
-from rendered_chart import CHART
 
 from deploy.grafana.dashboards import DASHBOARDS
+from tests.support.deploy.rendered_chart import CHART
 
 LINKS = CHART.parents[1] / "grafana"
 

@@ -7,9 +7,10 @@ from typing import Any
 
 import pytest
 import yaml
-from fake_cluster import fake_cluster
-from released_main import RELEASED, source_of
-from rendered_chart import Deployment, Object, Objects, copy_with_notes
+
+from tests.support.deploy.fake_cluster import fake_cluster
+from tests.support.deploy.rendered_chart import Deployment, Object, Objects, copy_with_notes
+from tests.support.releases.released_main import RELEASED, source_of
 
 pytestmark = pytest.mark.slow
 

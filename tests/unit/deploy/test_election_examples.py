@@ -2,7 +2,8 @@
 
 import pytest
 import yaml
-from rendered_chart import REPOSITORY
+
+from tests.support.paths import REPOSITORY
 
 DEPLOYMENTS = sorted(REPOSITORY.glob("examples/*/deployment.yaml"))
 

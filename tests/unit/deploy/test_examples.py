@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from rendered_chart import REPOSITORY, Deployment
-
 from raftq_k8s.agent.config_loader import load_config
+from tests.support.deploy.rendered_chart import Deployment
+from tests.support.paths import REPOSITORY
 
 EXAMPLE = REPOSITORY / "examples" / "kubernetes"
 

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from rendered_chart import Deployment, Objects, copy_with_notes
+from tests.support.deploy.rendered_chart import Deployment, Objects, copy_with_notes
 
 ROLE = "here.raftq-leader-services"
 """Contains the release's namespace, because releases of several namespaces may serve the same one. No name of a

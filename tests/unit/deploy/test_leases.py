@@ -4,9 +4,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from rendered_chart import Deployment, Objects, Refused, copy_with_notes
 
 from raftq_k8s.leases.definition import MAX_LEASES
+from tests.support.deploy.rendered_chart import Deployment, Objects, Refused, copy_with_notes
 
 ROLE = "here.raftq-leases"
 

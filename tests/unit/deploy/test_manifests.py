@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 import yaml
-from rendered_chart import MANIFESTS, Deployment, Objects, parse
+
+from tests.support.deploy.rendered_chart import MANIFESTS, Deployment, Objects, parse
 
 
 def test_the_plain_manifests_are_what_the_chart_renders(deployment: Deployment) -> None:

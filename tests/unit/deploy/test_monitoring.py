@@ -11,14 +11,15 @@ from typing import Any
 
 import pytest
 import yaml
-from rendered_chart import CHART, REPOSITORY, Deployment, Object, Refused
-from test_chart import allowed
 
 from deploy.monitoring import without_operator
-from prometheus_targets import scraped
 from raftq_k8s.api.metrics import METRICS
 from tests.support import processes
+from tests.support.deploy.prometheus_targets import scraped
+from tests.support.deploy.rendered_chart import CHART, Deployment, Object, Refused
+from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import PROMETHEUS
+from tests.unit.deploy.test_chart import allowed
 
 ALERTS = sorted((CHART / "alerts").glob("*.yaml"))
 ALL_ON = {"podMonitor": {"enabled": True}, "prometheusRule": {"enabled": True}, "grafanaDashboard": {"create": True}}

@@ -3,8 +3,9 @@
 from typing import Any
 
 import pytest
-from fake_cluster import fake_cluster
-from rendered_chart import Deployment, Object, Refused
+
+from tests.support.deploy.fake_cluster import fake_cluster
+from tests.support.deploy.rendered_chart import Deployment, Object, Refused
 
 pytestmark = pytest.mark.slow
 

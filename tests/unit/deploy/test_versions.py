@@ -6,9 +6,9 @@ from pathlib import Path
 
 import kubernetes_validate
 import pytest
-from rendered_chart import CHART, Objects, parse
 
 from tests.support import processes
+from tests.support.deploy.rendered_chart import CHART, Objects, parse
 from tests.support.prerequisites import HELM_3
 
 ALL_VALUES = sorted((CHART / "ci").glob("*-values.yaml"))

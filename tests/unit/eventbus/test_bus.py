@@ -5,11 +5,11 @@ import logging
 
 import pytest
 
-from event_bus_cluster import EventBusCluster
-from fake_time import clock, run, until
 from raftq_k8s import RaftEvent, RaftRole
 from raftq_k8s.eventbus.bus import EventBus
 from raftq_k8s.raft.types import MemberId
+from tests.support.fake_time import clock, run, until
+from tests.support.raft.event_bus_cluster import EventBusCluster
 
 A, B = MemberId("a"), MemberId("b")
 

@@ -7,7 +7,6 @@ from typing import Any
 
 import msgspec
 import pytest
-from event_bus_messages import MESSAGES, B, sender_of
 
 from raftq_k8s import RaftEvent, RaftNode
 from raftq_k8s.eventbus.codec import EventBusMessage, decode, encode
@@ -15,6 +14,7 @@ from raftq_k8s.eventbus.earlier_codec import reads_only_earlier
 from raftq_k8s.node.errors import BadMessage
 from raftq_k8s.raft.messages import AppendResponse, SnapshotResponse, VoteResponse
 from raftq_k8s.raft.types import Term
+from tests.support.releases.event_bus_messages import MESSAGES, B, sender_of
 
 
 def encoded(message: EventBusMessage, *, earlier: bool = True) -> tuple[RaftEvent, dict[str, Any]]:

@@ -7,8 +7,6 @@ from typing import Any
 
 import pytest
 
-from event_bus_cluster import EVENTS, EventBusCluster
-from fake_time import clock, run, until
 from raftq_k8s import RaftEvent, RaftNode, RaftqOptions
 from raftq_k8s.eventbus import transport
 from raftq_k8s.eventbus.codec import EventBusMessage, HandshakeRequest, HandshakeResponse, decode, encode
@@ -18,6 +16,8 @@ from raftq_k8s.node.transport import PeerMessage
 from raftq_k8s.raft.membership import Hello, Identity, Member, Membership, Rejection
 from raftq_k8s.raft.messages import AppendEntries, Entry, EntryKind, SnapshotChunk, SnapshotMetadata, VoteResponse
 from raftq_k8s.raft.types import BootId, ClusterId, Generation, Incarnation, Index, MemberId, Term
+from tests.support.fake_time import clock, run, until
+from tests.support.raft.event_bus_cluster import EVENTS, EventBusCluster
 
 A, B = MemberId("a"), MemberId("b")
 OPTIONS = RaftqOptions(max_message_bytes=4096)

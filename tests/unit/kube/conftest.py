@@ -1,9 +1,10 @@
 import ssl
 
 import pytest
-from fake_kube_api import FakeKubeApi
-from fake_leadership import VOTERS
-from overload import Overload
+
+from tests.support.kube.fake_kube_api import FakeKubeApi
+from tests.support.kube.fake_leadership import VOTERS
+from tests.support.kube.overload import Overload
 
 
 @pytest.fixture

@@ -5,10 +5,10 @@ from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
 import pytest
-from cluster_authority import ClusterAuthority
-from fake_kube_api import FakeKubeApi
 
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig, KubeUnreachable
+from tests.support.kube.cluster_authority import ClusterAuthority
+from tests.support.kube.fake_kube_api import FakeKubeApi
 
 pytestmark = pytest.mark.usefixtures("strict_default")
 

@@ -8,14 +8,14 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from fake_kube_api import FakeKubeApi
-from overload import Overload
 
 from raftq_k8s.kube.auth_secret import COPIES, AuthSecret, AuthTimings
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.label_protocol import PodSet
 from raftq_k8s.storage.schema import DATABASE_FILE
 from raftq_k8s.storage.volume import VolumeUnusable
+from tests.support.kube.fake_kube_api import FakeKubeApi
+from tests.support.kube.overload import Overload
 
 NAME = "raftq-auth"
 LONG = 3600.0

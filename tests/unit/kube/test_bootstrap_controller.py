@@ -8,8 +8,6 @@ from typing import Any, cast
 
 import msgspec
 import pytest
-from fake_kube_api import FakeKubeApi
-from overload import Overload
 
 from raftq_k8s.kube.bootstrap_controller import BootstrapController, BootstrapTimings
 from raftq_k8s.kube.bootstrap_record import ClusterNode, RecoveryRecord
@@ -20,6 +18,8 @@ from raftq_k8s.node.status import UNSTARTED, NodeStatus
 from raftq_k8s.raft.bootstrap import Bootstrap, BootstrapRule, RecordLookup
 from raftq_k8s.raft.membership import BootstrapRecord, Hello, Identity, Member
 from raftq_k8s.raft.types import BootId, ClusterId, Generation, Incarnation, MemberId, Term
+from tests.support.kube.fake_kube_api import FakeKubeApi
+from tests.support.kube.overload import Overload
 
 NAMES = tuple(MemberId(f"raftq-{ordinal}") for ordinal in range(3))
 RULE = BootstrapRule(NAMES, NAMES[0], external_record=True)

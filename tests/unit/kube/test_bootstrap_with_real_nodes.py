@@ -5,7 +5,6 @@ import contextlib
 from collections.abc import AsyncIterator
 
 import pytest
-from fake_kube_api import FakeKubeApi
 
 from raftq_k8s import Raftq, RaftqOptions
 from raftq_k8s.kube.bootstrap_controller import BootstrapController, BootstrapTimings
@@ -15,6 +14,7 @@ from raftq_k8s.raft.bootstrap import BootstrapRule
 from raftq_k8s.raft.types import ClusterId, MemberId
 from raftq_k8s.storage.volume import MemoryVolume
 from raftq_k8s.transport.websocket import WebsocketTransport
+from tests.support.kube.fake_kube_api import FakeKubeApi
 
 NAMES = tuple(MemberId(f"raftq-{ordinal}") for ordinal in range(3))
 RULE = BootstrapRule(NAMES, NAMES[0], external_record=True)

@@ -6,7 +6,6 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from fake_kube_api import FakeKubeApi
 
 from raftq_k8s.kube.busy_api import TimeLimits
 from raftq_k8s.kube.client import (
@@ -23,6 +22,7 @@ from raftq_k8s.kube.client import (
     create_api_socket,
 )
 from raftq_k8s.kube.label_controller import LabelTimings
+from tests.support.kube.fake_kube_api import FakeKubeApi
 
 
 @pytest.fixture

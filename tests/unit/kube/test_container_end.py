@@ -1,7 +1,7 @@
 import pytest
-from recorded_pod import WAITING, ended, recorded_pod, restarted, running, stopped
 
 from raftq_k8s.kube.container_end import Doubt, Terminated, Unproven, recorded_end
+from tests.support.kube.recorded_pod import WAITING, ended, recorded_pod, restarted, running, stopped
 
 
 def by_message(text):

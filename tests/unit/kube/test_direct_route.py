@@ -5,7 +5,6 @@ import contextlib
 
 import msgspec
 import pytest
-from fake_leadership import FakeApplication, FakeNode
 
 from raftq_k8s.kube.client import EndpointPort, EndpointSlice, KubeClient, KubeClientConfig, ObjectMeta, PodReference
 from raftq_k8s.kube.direct_route import (
@@ -17,6 +16,7 @@ from raftq_k8s.kube.direct_route import (
     own_route,
 )
 from raftq_k8s.kube.label_protocol import LeaderAnnotations
+from tests.support.kube.fake_leadership import FakeApplication, FakeNode
 
 SERVICE = "raftq-leader-direct"
 IPV4, IPV6 = f"{SERVICE}-ipv4", f"{SERVICE}-ipv6"

@@ -10,12 +10,12 @@ import msgspec
 import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
-from model_search import search, search_for_deliberate_bug
 
 from raftq_k8s.kube.client import EndpointPort, EndpointSlice, ObjectMeta, PodReference
 from raftq_k8s.kube.direct_route import Following, HigherTerm, Promoting, Serving, decide_route_write, own_route
 from raftq_k8s.kube.label_protocol import LeaderAnnotations
 from raftq_k8s.kube.slice_writes import CreateSlice, WriteSlice
+from tests.support.kube.model_search import search, search_for_deliberate_bug
 
 MEMBERS = ("raftq-0", "raftq-1", "raftq-2")
 PORTS = (EndpointPort("http", 7480),)

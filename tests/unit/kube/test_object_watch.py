@@ -6,11 +6,11 @@ import gc
 import threading
 
 import pytest
-from cluster_authority import ClusterAuthority
-from fake_kube_api import FakeKubeApi
 
 from raftq_k8s.kube.client import KubeClientConfig
 from raftq_k8s.kube.object_watch import ObjectWatch, WatchedKind
+from tests.support.kube.cluster_authority import ClusterAuthority
+from tests.support.kube.fake_kube_api import FakeKubeApi
 
 
 @pytest.fixture(autouse=True, scope="module")

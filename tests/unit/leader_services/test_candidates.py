@@ -1,9 +1,9 @@
 import msgspec
 import pytest
-from workload import pod, slice_of
 
 from raftq_k8s.kube.client import EndpointConditions, EndpointPort, PodReference
 from raftq_k8s.leader_services.candidates import candidates
+from tests.support.kube.workload import pod, slice_of
 
 A, B = pod("orders-7d-a"), pod("orders-7d-b")
 

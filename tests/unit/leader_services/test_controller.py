@@ -3,15 +3,15 @@ import contextlib
 
 import msgspec
 import pytest
-from fake_kube_api import FakeKubeApi
-from fake_leadership import FakeNode
-from workload import pod, service, slice_of
 
 from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.leader_services import controller, leftover_routes
 from raftq_k8s.leader_services.controller import LeaderServices
 from raftq_k8s.leader_services.pace import Pace
+from tests.support.kube.fake_kube_api import FakeKubeApi
+from tests.support.kube.fake_leadership import FakeNode
+from tests.support.kube.workload import pod, service, slice_of
 
 
 class SilentWatch:

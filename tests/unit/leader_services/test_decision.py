@@ -2,7 +2,6 @@ import math
 
 import msgspec
 import pytest
-from workload import pod
 
 from raftq_k8s.leader_services.decision import (
     CALM_S,
@@ -19,6 +18,7 @@ from raftq_k8s.leader_services.decision import (
     Stay,
 )
 from raftq_k8s.leader_services.port_evidence import LOST_AFTER_S, TIMEOUT_S, Attempt
+from tests.support.kube.workload import pod
 
 OLD, NEW, NEWER = pod("orders-5c-x"), pod("orders-7d-a"), pod("orders-7d-b")
 ANSWERS, REFUSES, SILENT = Attempt.ANSWERED, Attempt.REFUSED, Attempt.SILENT

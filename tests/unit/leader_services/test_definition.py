@@ -1,6 +1,5 @@
 import msgspec
 import pytest
-from workload import pod, service
 
 from raftq_k8s.kube.client import EndpointPort, Service, ServicePort
 from raftq_k8s.leader_services.definition import (
@@ -15,6 +14,7 @@ from raftq_k8s.leader_services.definition import (
     routable,
     route_ports,
 )
+from tests.support.kube.workload import pod, service
 
 
 def leader_service(name="orders-leader", **fields):

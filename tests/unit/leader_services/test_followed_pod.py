@@ -1,10 +1,10 @@
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
-from workload import pod
 
 from raftq_k8s.leader_services.definition import FollowHttp
 from raftq_k8s.leader_services.followed_pod import answering, holder
+from tests.support.kube.workload import pod
 
 LISTED = {each.pod.uid: each for each in (pod("orders-0"), pod("orders-1"))}
 

@@ -15,7 +15,6 @@ from collections import Counter
 
 import msgspec
 import pytest
-from workload import HTTP, pod
 
 from raftq_k8s.kube.client import EndpointSlice, ObjectMeta
 from raftq_k8s.kube.label_protocol import LeaderAnnotations
@@ -32,6 +31,7 @@ from raftq_k8s.leader_services.route import (
     next_writes,
     routed_pod,
 )
+from tests.support.kube.workload import HTTP, pod
 
 SLICE = "orders-leader-raftq-ipv4"
 STEP_S = 0.25

@@ -3,11 +3,11 @@ import contextlib
 
 import msgspec
 import pytest
-from fake_kube_api import FakeKubeApi
-from workload import pod, service, slice_of
 
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.leader_services.namespace_view import NamespaceView
+from tests.support.kube.fake_kube_api import FakeKubeApi
+from tests.support.kube.workload import pod, service, slice_of
 
 ORDERS, LEADER = service("orders"), service("orders-leader", leader_of="orders")
 SLICE = slice_of("orders", pod("a"))

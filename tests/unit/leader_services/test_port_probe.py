@@ -1,8 +1,8 @@
 import pytest
-from workload import pod
 
 from raftq_k8s.leader_services import port_probe
 from raftq_k8s.leader_services.port_evidence import CLOSED_PORT, Attempt, PortEvidence, PortState
+from tests.support.kube.workload import pod
 
 
 @pytest.fixture

@@ -1,6 +1,5 @@
 import msgspec
 import pytest
-from workload import HTTP, pod, slice_of
 
 from raftq_k8s.kube.client import EndpointPort
 from raftq_k8s.kube.label_protocol import LeaderAnnotations
@@ -8,6 +7,7 @@ from raftq_k8s.kube.slice_writes import CreateSlice, WriteSlice
 from raftq_k8s.leader_services.decision import Reason
 from raftq_k8s.leader_services.definition import InvalidService
 from raftq_k8s.leader_services.route import Author, Change, Route, next_writes, routed_pod
+from tests.support.kube.workload import HTTP, pod, slice_of
 
 A, B = pod("orders-a", zone="z1", node="n1"), pod("orders-b")
 AUTHOR = Author("infra/raftq", LeaderAnnotations(5, "cluster"))

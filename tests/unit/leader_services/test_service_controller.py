@@ -5,9 +5,6 @@ import contextlib
 
 import msgspec
 import pytest
-from fake_kube_api import FakeKubeApi
-from fake_leadership import FakeNode
-from workload import pod, service, slice_of
 
 from raftq_k8s.kube.client import EndpointPort, EndpointSlice, KubeClient, KubeClientConfig
 from raftq_k8s.kube.event_queue import EventQueue
@@ -19,6 +16,9 @@ from raftq_k8s.leader_services.pace import Pace
 from raftq_k8s.leader_services.port_evidence import Attempt
 from raftq_k8s.leader_services.service_controller import ServiceController
 from raftq_k8s.node.errors import NoLeader
+from tests.support.kube.fake_kube_api import FakeKubeApi
+from tests.support.kube.fake_leadership import FakeNode
+from tests.support.kube.workload import pod, service, slice_of
 
 PACE = Pace(lambda: 1)
 

@@ -3,17 +3,17 @@ import contextlib
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from fake_kube_api import FakeKubeApi
-from fake_leadership import FakeNode
-from recorded_pod import POD
 
-from local_holder import LocalHolder, identity
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.container_end import PodRecord
 from raftq_k8s.leases import lease_controller, proof
 from raftq_k8s.leases.controller import ReleasedLeases
 from raftq_k8s.leases.definition import ReleasedLease
+from tests.support.agents.local_holder import LocalHolder, identity
+from tests.support.kube.fake_kube_api import FakeKubeApi
+from tests.support.kube.fake_leadership import FakeNode
+from tests.support.kube.recorded_pod import POD
 
 FIRST, SECOND = identity(1), identity(2)
 

@@ -16,7 +16,6 @@ from datetime import timedelta
 from itertools import count
 
 import pytest
-from recorded_pod import NOON
 
 from raftq_k8s.kube import container_end
 from raftq_k8s.kube.container_end import (
@@ -35,6 +34,7 @@ from raftq_k8s.kube.container_end import (
 )
 from raftq_k8s.leases import proof
 from raftq_k8s.leases.proof import HeldLease, Holder, LeaseMeta, LeaseTerms, prove_end
+from tests.support.kube.recorded_pod import NOON
 
 STEP_S = 0.25
 LENGTH_S = 150.0

@@ -3,11 +3,11 @@
 from datetime import timedelta
 
 import pytest
-from recorded_pod import NOON, POD, UID, WAITING, ended, recorded_pod, restarted, running, stopped
 
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.container_end import Doubt, Unproven
 from raftq_k8s.leases.proof import SETTLED_S, HeldLease, Holder, Refusal, prove_end
+from tests.support.kube.recorded_pod import NOON, POD, UID, WAITING, ended, recorded_pod, restarted, running, stopped
 
 FIRST, SECOND = "0c7e1c6e-93a0-4b6e-8a4f-3f1c2d5e6f70", "5b1f0a52-6c1d-4a3e-9f7b-2d4c6e8f0a12"
 C1, C2 = "containerd://c1", "containerd://c2"

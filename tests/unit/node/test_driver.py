@@ -2,7 +2,6 @@
 
 import msgspec
 import pytest
-from driver_cluster import DriverCluster, DriverNode, member, record
 
 from raftq_k8s.node import driver as driver_of_node
 from raftq_k8s.node import transport
@@ -17,6 +16,7 @@ from raftq_k8s.raft.output import NO_OUTPUT, PeerRejected
 from raftq_k8s.raft.types import BootId, Generation, Incarnation, Index, MemberId, Term
 from raftq_k8s.state.commands import Applied, PatchDocument, PauseCluster, PutKey, ResumeCluster, encode
 from raftq_k8s.state.document import UnreadableCommand
+from tests.support.raft.driver_cluster import DriverCluster, DriverNode, member, record
 
 ABC = ("a", "b", "c")
 RED = encode(PutKey("colour", b'"red"'))

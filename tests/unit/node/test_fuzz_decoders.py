@@ -9,7 +9,6 @@ from typing import Any
 
 import msgspec
 import pytest
-from driver_cluster import DriverCluster
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -38,6 +37,7 @@ from raftq_k8s.state.commands import AdvanceTime, OpenSession, PutKey, ReplaceDo
 from raftq_k8s.state.machine import SnapshotDamaged, StateMachine
 from raftq_k8s.transport import frames
 from simulator.replay import TraceReader, TraceReplay, TraceUnreadable
+from tests.support.raft.driver_cluster import DriverCluster
 
 A, B = MemberId("a"), MemberId("b")
 IDENTITY = Identity(ClusterId("c"), A, Incarnation("i"), Generation(1), BootId("boot"))

@@ -1,7 +1,6 @@
 """The history of failovers, leadership transfers and membership changes."""
 
 import pytest
-from driver_cluster import CONFIG, DriverCluster, member
 
 from raftq_k8s.node.leadership import TransferOutcome
 from raftq_k8s.node.proposals import Token
@@ -12,6 +11,7 @@ from raftq_k8s.raft.membership import ChangeRejected, Member, RemoveMember
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.state import commands
 from raftq_k8s.state.commands import Applied, PutKey, Recorded
+from tests.support.raft.driver_cluster import CONFIG, DriverCluster, member
 
 NOON = 1_000_000.0
 """Seconds since the epoch."""

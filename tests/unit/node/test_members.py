@@ -2,13 +2,13 @@
 
 import pytest
 
-from event_bus_cluster import followers, member, three
-from fake_time import run, until
 from raftq_k8s import Raftq, RaftqOptions
 from raftq_k8s.node.errors import NotLeader, NotStarted, OutcomeUnknown
 from raftq_k8s.raft.membership import ChangeRejected, Member, RemoveMember
 from raftq_k8s.raft.types import Incarnation, MemberId
 from raftq_k8s.storage.volume import MemoryVolume
+from tests.support.fake_time import run, until
+from tests.support.raft.event_bus_cluster import followers, member, three
 
 
 def test_members_are_unknown_before_the_start() -> None:

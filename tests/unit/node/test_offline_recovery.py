@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from fake_time import clock, until
 from raftq_k8s import Raftq, RaftqOptions
 from raftq_k8s.node.offline_recovery import BackupHeader, read_backup, recover, start_from_backup
 from raftq_k8s.node.snapshots import SnapshotBounds
@@ -17,6 +16,7 @@ from raftq_k8s.state.commands import ApplicationStarting, Applied, PauseCluster,
 from raftq_k8s.state.machine import UNKNOWN_HOLDER, ApplicationHolder, SnapshotDamaged, StateMachine
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import MemoryVolume, Volume
+from tests.support.fake_time import clock, until
 
 pytestmark = pytest.mark.slow
 

@@ -4,7 +4,6 @@ import math
 
 import msgspec
 import pytest
-from driver_cluster import CONFIG, MAX_COMMAND_BYTES, SESSION_CLOCK_INTERVAL, SESSION_TIMEOUT_MS, DriverCluster, member
 
 from raftq_k8s.node import proposals
 from raftq_k8s.node.proposals import Proposal, SessionClock, Token, _needs_disk_space
@@ -39,6 +38,14 @@ from raftq_k8s.state.commands import (
     encode,
 )
 from raftq_k8s.storage.volume import DiskSpace
+from tests.support.raft.driver_cluster import (
+    CONFIG,
+    MAX_COMMAND_BYTES,
+    SESSION_CLOCK_INTERVAL,
+    SESSION_TIMEOUT_MS,
+    DriverCluster,
+    member,
+)
 
 ABC = ("a", "b", "c")
 RED = encode(PutKey("colour", b'"red"'))

@@ -10,8 +10,6 @@ from typing import Any
 
 import pytest
 
-from event_bus_cluster import EventBusCluster, followers, member, three
-from fake_time import clock, run, until
 from raftq_k8s import RaftEvent, RaftNode, Raftq, RaftqOptions, RaftRole
 from raftq_k8s.eventbus.transport import EventBusTransport
 from raftq_k8s.node.actions import Actions
@@ -51,6 +49,8 @@ from raftq_k8s.state.commands import (
 from raftq_k8s.state.machine import ApplicationHolder, StateMachine
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import MemoryVolume, VolumeUnusable, WriteFailed
+from tests.support.fake_time import clock, run, until
+from tests.support.raft.event_bus_cluster import EventBusCluster, followers, member, three
 
 JUST_ME = {"node": {"id": "a", "time": 1}}
 

@@ -4,8 +4,6 @@ import asyncio
 
 import pytest
 
-from event_bus_cluster import EventBusCluster, followers
-from fake_time import clock, run, until
 from raftq_k8s import Raftq, RaftqOptions, RaftRole
 from raftq_k8s.node.errors import (
     NoLeader,
@@ -34,6 +32,8 @@ from raftq_k8s.state.commands import (
 )
 from raftq_k8s.state.sessions import KEPT_REPLIES, SESSION_TIMEOUT_MS
 from raftq_k8s.storage.volume import MemoryVolume
+from tests.support.fake_time import clock, run, until
+from tests.support.raft.event_bus_cluster import EventBusCluster, followers
 
 ABC = ("a", "b", "c")
 PATIENCE_S = 5.0

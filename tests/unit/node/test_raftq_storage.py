@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 
-from fake_time import clock, until
-from faulty_disk import FaultyDisk, corrupt, remove_volume
 from raftq_k8s import RaftNode, Raftq, RaftqOptions
 from raftq_k8s.node.errors import OutcomeUnknown, VolumeFull
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.storage import sqlite
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import DiskFull, MemoryVolume, VolumeUnusable, WriteFailed
+from tests.support.fake_time import clock, until
+from tests.support.raft.faulty_disk import FaultyDisk, corrupt, remove_volume
 
 RESERVE = 1 << 20
 JUST_ME = {"node": {"id": "a", "time": 1}}

@@ -2,7 +2,6 @@
 
 import msgspec
 import pytest
-from driver_cluster import DriverCluster
 
 from raftq_k8s.node import reads as read_queue
 from raftq_k8s.node.proposals import Token
@@ -12,6 +11,7 @@ from raftq_k8s.raft.output import NO_OUTPUT, ConfirmedRead, ReadContext
 from raftq_k8s.raft.types import Index
 from raftq_k8s.state import commands
 from raftq_k8s.state.commands import Applied, PutKey
+from tests.support.raft.driver_cluster import DriverCluster
 
 PUT = commands.encode(PutKey("colour", b'"blue"'))
 

@@ -6,9 +6,7 @@ from concurrent.futures import Future
 from functools import partial
 
 import pytest
-from driver_cluster import CONFIG, MAX_COMMAND_BYTES
 
-from fake_time import clock, run, until
 from raftq_k8s.eventbus.bus import EventBus
 from raftq_k8s.node.actions import Actions, SnapshotReceipt
 from raftq_k8s.node.config import NodeConfig
@@ -27,6 +25,8 @@ from raftq_k8s.raft.types import BootId, ClusterId, Index, MemberId
 from raftq_k8s.state.commands import Applied, PutKey, encode
 from raftq_k8s.state.machine import StateMachine
 from raftq_k8s.storage.volume import MemoryVolume
+from tests.support.fake_time import clock, run, until
+from tests.support.raft.driver_cluster import CONFIG, MAX_COMMAND_BYTES
 
 ME = MemberId("a")
 PUT = encode(PutKey("k", b"1"))

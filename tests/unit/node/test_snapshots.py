@@ -1,7 +1,6 @@
 """Snapshots: taking, restoring and installing them while the driver continues to work."""
 
 import pytest
-from driver_cluster import DriverCluster, member, record
 from msgspec.structs import replace
 
 from raftq_k8s.node.actions import LoadStateChunk, SnapshotReceipt
@@ -16,6 +15,7 @@ from raftq_k8s.raft.types import Index, Term
 from raftq_k8s.state.commands import Applied, DeleteKey, PutKey, encode
 from raftq_k8s.state.machine import SnapshotDamaged, StateMachine
 from raftq_k8s.storage.volume import PLENTY_BYTES, DiskSpace, VolumeState
+from tests.support.raft.driver_cluster import DriverCluster, member, record
 
 ABC = ("a", "b", "c")
 TIGHT = RaftConfig(entries_kept_behind_snapshot=0, cached_log_bytes=0, max_chunk_bytes=100)

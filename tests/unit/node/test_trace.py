@@ -8,12 +8,9 @@ from io import BytesIO
 from pathlib import Path
 from typing import Any
 
-import driver_cluster
 import msgspec
 import pytest
-from driver_cluster import DriverCluster
 
-from fake_time import clock, run, until
 from raftq_k8s import RaftEvent, Raftq, RaftqOptions
 from raftq_k8s.node import trace
 from raftq_k8s.node.config import NodeConfig
@@ -30,6 +27,9 @@ from raftq_k8s.state.machine import StateMachine
 from raftq_k8s.storage.volume import DiskSpace, MemoryVolume
 from simulator.replay import TraceReader, TraceReplay, TraceUnreadable
 from tests.support import processes
+from tests.support.fake_time import clock, run, until
+from tests.support.raft import driver_cluster
+from tests.support.raft.driver_cluster import DriverCluster
 
 ROOT = Path(__file__).parents[3]
 ABC = ("a", "b", "c")

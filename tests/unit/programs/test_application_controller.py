@@ -5,7 +5,6 @@ from types import SimpleNamespace
 
 import msgspec
 import pytest
-from application_scene import ME, Scene
 
 from raftq_k8s.node.errors import NoLeader, OutcomeUnknown
 from raftq_k8s.node.status import MemberStatus
@@ -13,6 +12,7 @@ from raftq_k8s.programs import application_controller as controller
 from raftq_k8s.programs.hooks import ApplicationReport
 from raftq_k8s.state.commands import ApplicationStarting, ApplicationStopped
 from raftq_k8s.state.machine import ApplicationHolder
+from tests.support.programs.application_scene import ME, Scene
 
 
 async def test_application_is_told_to_stop_once_before_raft_starts():

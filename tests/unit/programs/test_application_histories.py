@@ -12,7 +12,6 @@ from typing import NamedTuple
 
 import pytest
 
-from consensus_model import WINDOW, ModelConsensus, ModelMember, TwoAtOnce
 from raftq_k8s.programs import application_lease as rule
 from raftq_k8s.programs.application_lease import (
     AcquireLease,
@@ -27,6 +26,7 @@ from raftq_k8s.programs.application_lease import (
 from raftq_k8s.programs.lease import Lease
 from raftq_k8s.state.commands import ApplicationStarting, ApplicationStopped
 from raftq_k8s.state.machine import ClusterFlags
+from tests.support.programs.consensus_model import WINDOW, ModelConsensus, ModelMember, TwoAtOnce
 
 STOP = 6000.0
 NAMES = ("a", "b", "c")

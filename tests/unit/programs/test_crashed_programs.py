@@ -4,13 +4,13 @@ import logging
 from hashlib import sha256
 
 import pytest
-from recorded_pod import POD, UID, WAITING, ended, recorded_pod, restarted, running
 
 from raftq_k8s.kube.client import KubeForbidden, KubeNotFound, KubeUnreachable
 from raftq_k8s.programs import crashed_programs
 from raftq_k8s.programs.crashed_programs import CrashedPrograms
 from raftq_k8s.programs.election_controller import NotServing
 from raftq_k8s.state.commands import ElectionStarting
+from tests.support.kube.recorded_pod import POD, UID, WAITING, ended, recorded_pod, restarted, running
 
 DIGEST = sha256(b"key-0").digest()
 MESSAGE = f"raftq run was killed [start {DIGEST.hex()}]\n"

@@ -13,15 +13,21 @@ installed with empty volumes.
 import random
 
 import pytest
-from broken_desks import believes_every_report, changed, forgets_its_election, forgets_its_renewals, knows_every_start
 
-from consensus_model import WINDOW, ModelConsensus, ModelMember, TwoAtOnce
 from raftq_k8s.programs import desk as rule
 from raftq_k8s.programs.desk import Desk, Invitation, PreviousStart
 from raftq_k8s.programs.lease import RaftView
 from raftq_k8s.run.wrapper import Wrapper
 from raftq_k8s.state.elections import ElectionTable
 from simulator.candidates import LEASE, SimulatedContainer, SimulatedDesk
+from tests.support.programs.broken_desks import (
+    believes_every_report,
+    changed,
+    forgets_its_election,
+    forgets_its_renewals,
+    knows_every_start,
+)
+from tests.support.programs.consensus_model import WINDOW, ModelConsensus, ModelMember, TwoAtOnce
 
 
 class Agent(ModelMember):

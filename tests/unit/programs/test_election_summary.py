@@ -1,11 +1,11 @@
 """What people read about an election, on Raft's leader."""
 
 import msgspec
-from test_desk import ANNA, BERT, FOREVER, ORDERS, Member
 
 from raftq_k8s.programs.desk import USUAL_LEASE
 from raftq_k8s.programs.election_summary import describe
 from raftq_k8s.state.elections import ElectionTable
+from tests.unit.programs.test_desk import ANNA, BERT, FOREVER, ORDERS, Member
 
 
 def described(leader, name=ORDERS):

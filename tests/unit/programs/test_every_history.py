@@ -10,7 +10,6 @@ from typing import NamedTuple
 
 import msgspec
 import pytest
-from broken_desks import believes_every_report, forgets_its_election, forgets_its_renewals, knows_every_start
 
 from raftq_k8s.programs import desk as rule
 from raftq_k8s.programs.desk import (
@@ -28,6 +27,12 @@ from raftq_k8s.programs.lease import RaftView
 from raftq_k8s.raft.types import NEVER, Index, Term
 from raftq_k8s.state.commands import ElectionStarting
 from raftq_k8s.state.elections import ElectionsSnapshot, ElectionTable
+from tests.support.programs.broken_desks import (
+    believes_every_report,
+    forgets_its_election,
+    forgets_its_renewals,
+    knows_every_start,
+)
 
 NAME = "shop/orders"
 LEASE = 10_000

@@ -8,7 +8,7 @@ from raftq_k8s.boottime import boottime
 from raftq_k8s.programs.exec_hook import ExecHook, parse_command
 from raftq_k8s.programs.hooks import HookFailed, RoleNotice
 from raftq_k8s.programs.lease import Lease
-from running_process import alive
+from tests.support.running_process import alive
 
 NOTICE = RoleNotice("leader", 7, "raftq-0", "raftq-0", "raftq-0:7480")
 AWAY = RoleNotice("follower", 8, "raftq-0", None, None)

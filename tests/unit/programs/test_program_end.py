@@ -3,12 +3,12 @@
 from hashlib import sha256
 
 import pytest
-from recorded_pod import POD, UID, WAITING, ended, recorded_pod, restarted, running, stopped
 
 from raftq_k8s.kube.container_end import Doubt, Unproven
 from raftq_k8s.programs.program_end import prove_end
 from raftq_k8s.run.termination_log import TerminationLog
 from raftq_k8s.state.commands import ElectionStarting
+from tests.support.kube.recorded_pod import POD, UID, WAITING, ended, recorded_pod, restarted, running, stopped
 
 
 @pytest.fixture

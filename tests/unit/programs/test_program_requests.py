@@ -3,13 +3,13 @@
 import asyncio
 
 import pytest
-from application_scene import SOMEONE, Scene
 
 from raftq_k8s.boottime import boottime
 from raftq_k8s.programs import program_requests
 from raftq_k8s.programs.hooks import ApplicationReport, ReportRejected
 from raftq_k8s.programs.program_claim import Program
 from raftq_k8s.state.commands import ApplicationStarting, ApplicationStopped
+from tests.support.programs.application_scene import SOMEONE, Scene
 
 
 async def test_application_reports_promotion_and_stop():

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from documented_commands import EXCEPTIONS, NEED_A_CLUSTER, TESTED_ELSEWHERE, blocks, command_blocks
 from raftq_k8s.api.metrics import METRICS
 from tests.support import processes
+from tests.support.documented_commands import EXCEPTIONS, NEED_A_CLUSTER, TESTED_ELSEWHERE, blocks, command_blocks
 
 ROOT = Path(__file__).parents[3]
 PAGES = [

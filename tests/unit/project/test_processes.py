@@ -8,8 +8,8 @@ import time
 
 import pytest
 
-from running_process import alive
 from tests.support import processes
+from tests.support.running_process import alive
 
 pytestmark = pytest.mark.slow
 SCRIPTS = pytest.mark.parametrize(

@@ -4,7 +4,6 @@ from itertools import combinations, permutations
 
 import msgspec
 import pytest
-from raft_cluster import CLUSTER, Cluster
 
 from raftq_k8s.raft.bootstrap import (
     INDEX_MARGIN,
@@ -36,6 +35,7 @@ from raftq_k8s.raft.messages import JoinResponse, SnapshotMetadata
 from raftq_k8s.raft.output import PeerRejected
 from raftq_k8s.raft.persistence import Restored
 from raftq_k8s.raft.types import MAX_TERM_JUMP, BootId, ClusterId, Generation, Incarnation, Index, MemberId, Term
+from tests.support.raft.raft_cluster import CLUSTER, Cluster
 
 NAMES = tuple(MemberId(f"raftq-{ordinal}") for ordinal in range(3))
 

@@ -2,13 +2,13 @@ from typing import Any
 
 import msgspec
 import pytest
-from raft_cluster import Cluster, Node
 
 from raftq_k8s.raft.config import RaftConfig, VersionRange
 from raftq_k8s.raft.membership import AddLearner, ChangeRejected, RaiseClusterVersion
 from raftq_k8s.raft.messages import VoteRequest
 from raftq_k8s.raft.output import PeerAccepted, PeerRejected
 from raftq_k8s.raft.types import BootId, Generation
+from tests.support.raft.raft_cluster import Cluster, Node
 
 
 @pytest.mark.parametrize(

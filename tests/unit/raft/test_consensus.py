@@ -2,13 +2,13 @@
 
 import msgspec
 import pytest
-from raft_cluster import Cluster
 
 from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.consensus import Consensus
 from raftq_k8s.raft.membership import BootstrapRecord, Identity, Member, Membership
 from raftq_k8s.raft.persistence import HardState, Restored
 from raftq_k8s.raft.types import BootId, ClusterId, Generation, Incarnation, Index, MemberId, Term
+from tests.support.raft.raft_cluster import Cluster
 
 A, B, C = (Member(MemberId(name), Incarnation(f"i-{name}")) for name in "abc")
 RECORD = BootstrapRecord(ClusterId("test"), (A, B, C), Term(1))

@@ -2,12 +2,12 @@
 
 import msgspec
 import pytest
-from raft_cluster import Cluster, Node, answer_of, heartbeat, request_vote
 
 from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.membership import AddLearner, Identity
 from raftq_k8s.raft.messages import VoteRequest
 from raftq_k8s.raft.types import MemberId
+from tests.support.raft.raft_cluster import Cluster, Node, answer_of, heartbeat, request_vote
 
 SETTINGS = RaftConfig(minimum_election_timeout=1000, maximum_election_timeout=2000)
 A = MemberId("a")

@@ -17,7 +17,6 @@ import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from raft_cluster import Cluster, Node
 
 from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.consensus import Consensus, InvalidTransferTarget, NotLeader, Overloaded, TransferInProgress
@@ -43,6 +42,7 @@ from raftq_k8s.raft.messages import (
 )
 from raftq_k8s.raft.output import LoadChunk, LoadEntries, LoadRequest, Output, ReadContext
 from raftq_k8s.raft.types import BootId, ClusterId, Incarnation, Index, MemberId, Term, TransferId
+from tests.support.raft.raft_cluster import Cluster, Node
 
 ME, B, C = MemberId("a"), MemberId("b"), MemberId("c")
 KINDS: tuple[type[msgspec.Struct], ...] = get_args(Message)

@@ -2,7 +2,6 @@
 
 import msgspec
 import pytest
-from raft_cluster import CLUSTER, Cluster, heartbeat
 
 from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.consensus import NotLeader
@@ -12,6 +11,7 @@ from raftq_k8s.raft.messages import AppendEntries, AppendResponse
 from raftq_k8s.raft.output import PeerAccepted, PeerRejected
 from raftq_k8s.raft.persistence import Receipt
 from raftq_k8s.raft.types import BootId, ClusterId, Generation, Incarnation, Index, MemberId, Term
+from tests.support.raft.raft_cluster import CLUSTER, Cluster, heartbeat
 
 A, B, Z = MemberId("a"), MemberId("b"), MemberId("z")
 

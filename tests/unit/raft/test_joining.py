@@ -1,7 +1,6 @@
 """Joining, leaving, and automatic membership changes."""
 
 import pytest
-from raft_cluster import CLUSTER, Cluster
 
 from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.joining import MAX_KNOWN_MEMBERS, JoinClient
@@ -22,6 +21,7 @@ from raftq_k8s.raft.membership import (
 from raftq_k8s.raft.messages import JoinRequest, JoinResponse, LeaveRequest
 from raftq_k8s.raft.progress import Leader
 from raftq_k8s.raft.types import NO_TERM, BootId, ClusterId, Generation, Incarnation, Index, MemberId, Term
+from tests.support.raft.raft_cluster import CLUSTER, Cluster
 
 A, B, C, D = (MemberId(name) for name in "abcd")
 

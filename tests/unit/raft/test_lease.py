@@ -1,12 +1,12 @@
 """Vote refusal periods, leader lease and check quorum."""
 
 import pytest
-from raft_cluster import Cluster, answer_of, heartbeat, request_vote
 
 from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.messages import AppendEntries, AppendResponse
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.raft.types import Index, MemberId, Term
+from tests.support.raft.raft_cluster import Cluster, answer_of, heartbeat, request_vote
 
 A, B, C = MemberId("a"), MemberId("b"), MemberId("c")
 

@@ -1,7 +1,6 @@
 """Messages that no correct member sends: they are counted, and change nothing."""
 
 import pytest
-from raft_cluster import Cluster
 
 from raftq_k8s.raft.membership import Member, Membership
 from raftq_k8s.raft.messages import (
@@ -22,6 +21,7 @@ from raftq_k8s.raft.messages import (
     VoteResponse,
 )
 from raftq_k8s.raft.types import NO_TERM, Incarnation, Index, MemberId, Term, TransferId
+from tests.support.raft.raft_cluster import Cluster
 
 A, B, C, D = (MemberId(name) for name in "abcd")
 FIRST = TransferId(1)

@@ -4,7 +4,6 @@ from zlib import crc32
 
 import msgspec
 import pytest
-from raft_cluster import CLUSTER, Cluster
 
 from raftq_k8s.raft.bootstrap import NewClusterVolume, recover_single_member, restore_from_snapshot
 from raftq_k8s.raft.config import RaftConfig
@@ -14,6 +13,7 @@ from raftq_k8s.raft.other_clusters import MAX_OTHERS, REMEMBERED, open_question,
 from raftq_k8s.raft.persistence import ReceivedChunk, Restored, Write
 from raftq_k8s.raft.types import BootId, ClusterId, Generation, Incarnation, Index, MemberId, Term
 from raftq_k8s.storage.volume import VolumeState
+from tests.support.raft.raft_cluster import CLUSTER, Cluster
 
 CONFIG = RaftConfig()
 LONG = 10 * CONFIG.maximum_election_timeout

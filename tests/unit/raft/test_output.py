@@ -1,13 +1,13 @@
 """Outbox: messages that wait for a write."""
 
 import pytest
-from raft_cluster import Cluster, heartbeat
 
 from raftq_k8s.raft import output
 from raftq_k8s.raft.messages import VoteRequest
 from raftq_k8s.raft.output import Outbox, PeerAccepted
 from raftq_k8s.raft.persistence import Receipt
 from raftq_k8s.raft.types import Index, MemberId, Term
+from tests.support.raft.raft_cluster import Cluster, heartbeat
 
 
 def test_unknown_receipt_is_an_error() -> None:

@@ -7,11 +7,11 @@ snapshots. After the faults end, a leader must be elected and all members must r
 from random import Random
 
 import pytest
-from raft_cluster import Cluster
 
 from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.messages import Entry
 from raftq_k8s.raft.types import Index
+from tests.support.raft.raft_cluster import Cluster
 
 pytestmark = pytest.mark.slow
 

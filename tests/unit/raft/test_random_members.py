@@ -9,8 +9,6 @@ from itertools import pairwise
 from random import Random
 
 import pytest
-from raft_cluster import Cluster, Node
-from test_random_faults import ACTS, History, run_faults
 
 from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.consensus import NotLeader
@@ -29,6 +27,8 @@ from raftq_k8s.raft.membership import (
 from raftq_k8s.raft.messages import EntryKind, JoinRequest
 from raftq_k8s.raft.quorum import configuration_of, is_quorum
 from raftq_k8s.raft.types import NO_TERM
+from tests.support.raft.raft_cluster import Cluster, Node
+from tests.unit.raft.test_random_faults import ACTS, History, run_faults
 
 pytestmark = pytest.mark.slow
 

@@ -9,12 +9,12 @@ time. After the faults end, a leader must be elected, every member must answer r
 from random import Random
 
 import pytest
-from raft_cluster import Cluster, Node
 
 from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.consensus import InvalidTransferTarget, TransferInProgress
 from raftq_k8s.raft.messages import AppendResponse, Message, TimeoutNow
 from raftq_k8s.raft.types import Index, MemberId
+from tests.support.raft.raft_cluster import Cluster, Node
 
 pytestmark = pytest.mark.slow
 

@@ -1,7 +1,6 @@
 """Reads. The numbers in the names are those of the scenarios in `docs/consensus.md`."""
 
 import pytest
-from raft_cluster import Cluster
 
 from raftq_k8s.raft import reads
 from raftq_k8s.raft.config import RaftConfig
@@ -18,6 +17,7 @@ from raftq_k8s.raft.messages import (
 from raftq_k8s.raft.output import ReadContext, ReadFailure
 from raftq_k8s.raft.progress import Leader
 from raftq_k8s.raft.types import Index, MemberId, Term
+from tests.support.raft.raft_cluster import Cluster
 
 A, B, C = MemberId("a"), MemberId("b"), MemberId("c")
 

@@ -2,7 +2,6 @@
 
 import msgspec
 import pytest
-from raft_cluster import Cluster
 
 from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.consensus import Consensus, NotLeader
@@ -20,6 +19,7 @@ from raftq_k8s.raft.membership import (
 from raftq_k8s.raft.messages import AppendEntries, AppendResponse, EntryKind, Message, TimeoutNow, VoteRequest
 from raftq_k8s.raft.output import PeerRejected
 from raftq_k8s.raft.types import Incarnation, Index, MemberId, Term
+from tests.support.raft.raft_cluster import Cluster
 
 NO_PROMOTION = RaftConfig(max_voters=1)
 """Learners are promoted only by the tests."""

@@ -1,7 +1,6 @@
 """Replication. The numbers in the names are those of the scenarios in `docs/consensus.md`."""
 
 import pytest
-from raft_cluster import Cluster
 
 from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.consensus import MAX_UNSYNCED_ENTRIES, NotLeader, Overloaded
@@ -9,6 +8,7 @@ from raftq_k8s.raft.log import ENTRY_OVERHEAD_BYTES
 from raftq_k8s.raft.messages import AppendEntries, AppendResponse, Entry, EntryKind, VoteRequest, VoteResponse
 from raftq_k8s.raft.replication import COMMIT_BROADCAST_DELAY
 from raftq_k8s.raft.types import Index, MemberId, Term
+from tests.support.raft.raft_cluster import Cluster
 
 A, B, C = MemberId("a"), MemberId("b"), MemberId("c")
 

@@ -29,7 +29,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from raft_cluster import Cluster, Node
 
 from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.membership import Member, Membership, Rejection, ReplaceVoters
@@ -47,6 +46,7 @@ from raftq_k8s.raft.messages import (
 )
 from raftq_k8s.raft.output import LeadershipState, ReadFailure
 from raftq_k8s.raft.types import NO_TERM, MemberId, Term
+from tests.support.raft.raft_cluster import Cluster, Node
 
 SCRIPTS = sorted((Path(__file__).parent / "scripts").glob("*.txt"))
 

@@ -4,7 +4,6 @@ from zlib import crc32
 
 import msgspec
 import pytest
-from raft_cluster import STEP, Cluster, Node
 
 from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.log import COMPACTION_STEP, ENTRY_OVERHEAD_BYTES
@@ -24,6 +23,7 @@ from raftq_k8s.raft.persistence import Compaction
 from raftq_k8s.raft.progress import Leader, ReplicationMode
 from raftq_k8s.raft.state import MAX_APPLY_BATCH
 from raftq_k8s.raft.types import NO_INDEX, Index, MemberId, Term
+from tests.support.raft.raft_cluster import STEP, Cluster, Node
 
 A, B, C = MemberId("a"), MemberId("b"), MemberId("c")
 SMALL = RaftConfig(entries_kept_behind_snapshot=0, cached_log_bytes=0, max_chunk_bytes=100, lease_reads=True)

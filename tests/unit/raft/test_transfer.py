@@ -1,7 +1,6 @@
 """Leadership transfer. The numbers in the names are those of the scenarios in `docs/consensus.md`."""
 
 import pytest
-from raft_cluster import Cluster
 
 from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.consensus import InvalidTransferTarget, NotLeader, TransferInProgress
@@ -10,6 +9,7 @@ from raftq_k8s.raft.messages import AppendEntries, AppendResponse, Message, Time
 from raftq_k8s.raft.output import LeadershipState, ReadFailure
 from raftq_k8s.raft.progress import Leader
 from raftq_k8s.raft.types import Incarnation, Index, MemberId, Term, TransferId
+from tests.support.raft.raft_cluster import Cluster
 
 A, B, C = MemberId("a"), MemberId("b"), MemberId("c")
 FIRST = TransferId(1)

@@ -4,11 +4,11 @@ import socket
 import threading
 
 import pytest
-from fake_agent import FakeAgent
 
 from raftq_k8s.release import VERSION
 from raftq_k8s.run.agents import Agents, AgentUnavailable, RequestRefused
 from raftq_k8s.run.wrapper import Request
+from tests.support.programs.fake_agent import FakeAgent
 
 RENEW = Request("renew", {"token": 1}, 1000.0)
 JOIN = Request("join", {}, 1000.0)

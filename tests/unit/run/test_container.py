@@ -6,10 +6,10 @@ import sys
 from pathlib import Path
 
 import pytest
-from kubelet_container import pod_uid, prefix
 
 from raftq_k8s.run.container import claim_container, container_in, container_of_watchdog
 from tests.support import processes
+from tests.support.agents.kubelet_container import pod_uid, prefix
 from tests.support.prerequisites import USER_NAMESPACES
 
 POD = "08f3a1c2-5b1e-4a53-9a54-2d1f0f5f8f11"

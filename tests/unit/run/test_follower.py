@@ -10,7 +10,6 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from fake_agent import FakeAgent
 
 from raftq_k8s.boottime import boottime
 from raftq_k8s.release import VERSION
@@ -18,6 +17,7 @@ from raftq_k8s.run.agent_address import authorization
 from raftq_k8s.run.follower import AgentUnavailable, ApplicationClient, RunFollower
 from raftq_k8s.run.watchdog import PACKET_BYTES
 from tests.support import processes
+from tests.support.programs.fake_agent import FakeAgent
 
 SLOW_S = 0.05
 REPORTED_S = 60.0

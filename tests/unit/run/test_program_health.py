@@ -4,9 +4,9 @@ import socket
 import threading
 
 import pytest
-from fake_agent import FakeAgent
 
 from raftq_k8s.run.program_health import FIRST_TRIES, TRIES, HealthWatch, parse_health_check
+from tests.support.programs.fake_agent import FakeAgent
 
 
 @pytest.fixture

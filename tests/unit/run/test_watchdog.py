@@ -18,8 +18,8 @@ from raftq_k8s.boottime import boottime
 from raftq_k8s.run import watchdog
 from raftq_k8s.run.watchdog import Watchdog
 from raftq_k8s.run.watchdog_state import Order, WatchdogState
-from running_process import alive
 from tests.support import processes
+from tests.support.running_process import alive
 
 COMMAND = "setsid sleep 60 & echo $$ $! > {pids}; wait"
 SOURCE = """

@@ -3,7 +3,6 @@
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from test_document import one_command
 
 from raftq_k8s.raft.types import Index
 from raftq_k8s.state.commands import (
@@ -29,6 +28,7 @@ from raftq_k8s.state.commands import (
     may_enter_log,
 )
 from raftq_k8s.state.machine import StateMachine
+from tests.unit.state.test_document import one_command
 
 PUT = PutKey("k", b"1")
 PUT_BYTES = b"\x93\xa3put\xa1k\xc4\x011"

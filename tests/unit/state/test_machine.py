@@ -5,7 +5,6 @@ import random
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from test_document import commands as document_commands
 
 from raftq_k8s.raft.types import Index
 from raftq_k8s.state.commands import (
@@ -30,6 +29,7 @@ from raftq_k8s.state.commands import (
 from raftq_k8s.state.document import UnreadableCommand
 from raftq_k8s.state.machine import ApplicationHolder, SnapshotDamaged, StateMachine
 from raftq_k8s.state.sessions import KEPT_REPLIES, MAX_REPLY_BYTES, MAX_SESSION_BYTES
+from tests.unit.state.test_document import commands as document_commands
 
 LARGEST = (1 << 63) - 1
 

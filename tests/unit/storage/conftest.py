@@ -5,12 +5,12 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from volume_contents import MEMBER, chunk, compaction, log, metadata
 
 from raftq_k8s.raft.persistence import Write
 from raftq_k8s.storage.database import Database
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import MemoryVolume, Volume
+from tests.support.raft.volume_contents import MEMBER, chunk, compaction, log, metadata
 
 
 @pytest.fixture(params=["memory", "sqlite"])

@@ -13,7 +13,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
-from volume_contents import (
+
+from raftq_k8s.raft.messages import Entry, EntryKind
+from raftq_k8s.raft.persistence import Compaction, HardState, ReceivedChunk, Restored, Write
+from raftq_k8s.raft.types import Incarnation, Index, MemberId, Term
+from raftq_k8s.storage import database, disk_space, schema
+from raftq_k8s.storage.database import Database
+from raftq_k8s.storage.sqlite import SqliteVolume
+from raftq_k8s.storage.volume import MemoryVolume, Volume
+from tests.support.raft.volume_contents import (
     BOOTSTRAP_RECORD,
     MEMBER,
     PEERS,
@@ -28,14 +36,6 @@ from volume_contents import (
     rows_of,
     write,
 )
-
-from raftq_k8s.raft.messages import Entry, EntryKind
-from raftq_k8s.raft.persistence import Compaction, HardState, ReceivedChunk, Restored, Write
-from raftq_k8s.raft.types import Incarnation, Index, MemberId, Term
-from raftq_k8s.storage import database, disk_space, schema
-from raftq_k8s.storage.database import Database
-from raftq_k8s.storage.sqlite import SqliteVolume
-from raftq_k8s.storage.volume import MemoryVolume, Volume
 
 
 def test_blank_volume_has_only_an_identity(tmp_path: Path) -> None:

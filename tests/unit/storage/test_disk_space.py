@@ -11,9 +11,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
-from volume_contents import MEMBER, VOTED, entries, log, restored, write
 
-from faulty_disk import FaultyDisk
 from raftq_k8s.raft.messages import Entry, EntryKind
 from raftq_k8s.raft.persistence import Write
 from raftq_k8s.raft.types import Index, Term
@@ -22,7 +20,10 @@ from raftq_k8s.storage.database import Database
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import DiskFull, DiskSpace, VolumeUnusable, WriteFailed
 from tests.support import processes
+from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import USER_NAMESPACES
+from tests.support.raft.faulty_disk import FaultyDisk
+from tests.support.raft.volume_contents import MEMBER, VOTED, entries, log, restored, write
 
 RESERVE = 1 << 20
 
@@ -161,7 +162,7 @@ def test_reserve_is_written_without_fallocate(tmp_path: Path, monkeypatch: pytes
 FILL_REAL_DISK = textwrap.dedent("""
     import os, sys
     from pathlib import Path
-    from volume_contents import MEMBER, VOTED, log
+    from tests.support.raft.volume_contents import MEMBER, VOTED, log
     from raftq_k8s.raft.messages import Entry, EntryKind
     from raftq_k8s.raft.persistence import Write
     from raftq_k8s.raft.types import Index, Term
@@ -207,7 +208,7 @@ def test_53_full_real_file_system(tmp_path: Path) -> None:
     mounted = f"mount -t tmpfs -o size=12m tmpfs {tmp_path}/small && exec {sys.executable} {script} {tmp_path}/small"
     (tmp_path / "small").mkdir()
     USER_NAMESPACES.require()
-    path = os.pathsep.join([str(Path(__file__).parent), *filter(None, sys.path)])
+    path = os.pathsep.join([str(REPOSITORY), *filter(None, sys.path)])
     ran = processes.run(
         ["unshare", "-Urm", "sh", "-c", mounted],
         capture_output=True,

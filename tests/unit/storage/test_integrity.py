@@ -9,7 +9,15 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
-from volume_contents import (
+
+from raftq_k8s.raft.persistence import Write
+from raftq_k8s.raft.types import Index
+from raftq_k8s.storage import integrity
+from raftq_k8s.storage.database import Database
+from raftq_k8s.storage.integrity import BatchNumber, Checksum, DurablePosition, WatermarkFile
+from raftq_k8s.storage.sqlite import SqliteVolume
+from raftq_k8s.storage.volume import VolumeUnusable
+from tests.support.raft.volume_contents import (
     BOOTSTRAP_RECORD,
     MEMBER,
     PEERS,
@@ -24,14 +32,6 @@ from volume_contents import (
     wait_for_watermark,
     write,
 )
-
-from raftq_k8s.raft.persistence import Write
-from raftq_k8s.raft.types import Index
-from raftq_k8s.storage import integrity
-from raftq_k8s.storage.database import Database
-from raftq_k8s.storage.integrity import BatchNumber, Checksum, DurablePosition, WatermarkFile
-from raftq_k8s.storage.sqlite import SqliteVolume
-from raftq_k8s.storage.volume import VolumeUnusable
 
 
 @pytest.fixture

@@ -5,7 +5,6 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from volume_contents import MEMBER, VOTED, compaction, entries, load, log, metadata, snapshot, write_to
 
 from raftq_k8s.raft.log import ENTRY_OVERHEAD_BYTES
 from raftq_k8s.raft.messages import Entry, EntryKind
@@ -14,6 +13,17 @@ from raftq_k8s.raft.types import Index, Term
 from raftq_k8s.storage import contents
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import MemoryVolume, Volume, WriteFailed
+from tests.support.raft.volume_contents import (
+    MEMBER,
+    VOTED,
+    compaction,
+    entries,
+    load,
+    log,
+    metadata,
+    snapshot,
+    write_to,
+)
 
 
 def test_compacted_log_begins_after_base(create_volume: Callable[[], Volume]) -> None:

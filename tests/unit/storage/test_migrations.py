@@ -6,7 +6,6 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from stored_data import MEMBER, unpack_volume
 
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.storage import schema
@@ -14,6 +13,7 @@ from raftq_k8s.storage.offline import archive_volume, inspect_volume, owner_of_v
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import VolumeUnusable
 from tests.support import processes
+from tests.support.releases.stored_data import MEMBER, unpack_volume
 
 
 @pytest.fixture

@@ -11,15 +11,26 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
-from volume_contents import BOOTSTRAP_RECORD, MEMBER, VOTED, chunk, compaction, entries, log, metadata, restored, write
 
-from faulty_disk import corrupt, tear_tail
 from raftq_k8s.raft.persistence import Write
 from raftq_k8s.storage import integrity, offline, schema
 from raftq_k8s.storage.offline import inspect_volume
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import VolumeUnusable
 from tests.support import processes
+from tests.support.raft.faulty_disk import corrupt, tear_tail
+from tests.support.raft.volume_contents import (
+    BOOTSTRAP_RECORD,
+    MEMBER,
+    VOTED,
+    chunk,
+    compaction,
+    entries,
+    log,
+    metadata,
+    restored,
+    write,
+)
 
 
 def files(directory: Path) -> dict[str, bytes]:

@@ -8,13 +8,13 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
-from volume_contents import MEMBER, entries, log, restored, write
 
 from raftq_k8s.storage.offline import archive_volume, copy_to_archive, inspect_volume
 from raftq_k8s.storage.permissions import VolumeAccessDenied, check_access
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import VolumeUnusable
 from tests.support.prerequisites import needs_root
+from tests.support.raft.volume_contents import MEMBER, entries, log, restored, write
 
 GROUP = 20001
 

@@ -6,13 +6,24 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from volume_contents import BOOTSTRAP_RECORD, MEMBER, PEERS, VOTED, chunk, compaction, entries, log, metadata, snapshot
 
 from raftq_k8s.raft.persistence import HardState, Restored, Write
 from raftq_k8s.raft.types import Index, MemberId
 from raftq_k8s.release import VERSION
 from raftq_k8s.storage.persist_agent import PersistAgentVolume, RaftPersistentData
 from raftq_k8s.storage.volume import VolumeUnusable, WriteFailed
+from tests.support.raft.volume_contents import (
+    BOOTSTRAP_RECORD,
+    MEMBER,
+    PEERS,
+    VOTED,
+    chunk,
+    compaction,
+    entries,
+    log,
+    metadata,
+    snapshot,
+)
 
 
 class Store:

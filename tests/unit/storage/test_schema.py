@@ -7,13 +7,14 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from volume_contents import MEMBER, entries, log, restored, wait_for_watermark, write
 
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import VERSION
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import VolumeUnusable
 from tests.support import processes
+from tests.support.paths import REPOSITORY
+from tests.support.raft.volume_contents import MEMBER, entries, log, restored, wait_for_watermark, write
 
 
 def files(directory: Path) -> dict[str, bytes]:
@@ -33,11 +34,11 @@ def write_and_kill(directory: Path) -> None:
     """Write an entry in a process that ends without closing, so that its write-ahead log stays."""
     program = (
         "import os, sys; sys.path.insert(0, sys.argv[2])\n"
-        "from pathlib import Path; from volume_contents import *\n"
+        "from pathlib import Path; from tests.support.raft.volume_contents import *\n"
         "volume = SqliteVolume(Path(sys.argv[1]), MEMBER); volume.open()\n"
         "volume.write(log(1, 1)).result(10); os._exit(0)\n"
     )
-    processes.run([sys.executable, "-c", program, directory, Path(__file__).parent], check=True, timeout=60)
+    processes.run([sys.executable, "-c", program, directory, REPOSITORY], check=True, timeout=60)
     assert (directory / "raftq.sqlite-wal").stat().st_size > 0
 
 
@@ -123,11 +124,11 @@ def test_volume_open_in_this_process_is_refused(tmp_path: Path) -> None:
 def test_volume_open_in_another_process_is_refused(tmp_path: Path) -> None:
     program = (
         "import sys; sys.path.insert(0, sys.argv[2])\n"
-        "from pathlib import Path; from volume_contents import *\n"
+        "from pathlib import Path; from tests.support.raft.volume_contents import *\n"
         "volume = SqliteVolume(Path(sys.argv[1]), MEMBER); volume.open(); print('held', flush=True); sys.stdin.read()\n"
     )
     with processes.Popen(
-        [sys.executable, "-c", program, tmp_path, Path(__file__).parent], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        [sys.executable, "-c", program, tmp_path, REPOSITORY], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     ) as holder:
         assert holder.stdout is not None
         assert holder.stdout.readline() == b"held\n"

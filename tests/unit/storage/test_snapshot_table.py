@@ -4,11 +4,11 @@ from collections.abc import Callable
 from contextlib import closing
 
 import pytest
-from volume_contents import ALL, chunk, log, metadata, read_snapshot, snapshot, write_to
 
 from raftq_k8s.raft.persistence import ReceivedChunk, Write
 from raftq_k8s.raft.types import Index
 from raftq_k8s.storage.volume import Volume, WriteFailed
+from tests.support.raft.volume_contents import ALL, chunk, log, metadata, read_snapshot, snapshot, write_to
 
 
 def test_snapshot_is_readable_once_finalized(volume: Volume) -> None:

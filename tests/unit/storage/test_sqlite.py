@@ -10,7 +10,16 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from volume_contents import (
+
+from raftq_k8s.raft.messages import Entry, EntryKind
+from raftq_k8s.raft.persistence import Write
+from raftq_k8s.raft.types import Generation, Index, Term
+from raftq_k8s.storage import disk_space, integrity, schema, sqlite
+from raftq_k8s.storage.database import Database
+from raftq_k8s.storage.integrity import DurablePosition, WatermarkFile
+from raftq_k8s.storage.sqlite import SqliteVolume
+from raftq_k8s.storage.volume import PLENTY_BYTES, DiskSpace, VolumeUnusable, WriteFailed
+from tests.support.raft.volume_contents import (
     MEMBER,
     VOTED,
     chunk,
@@ -23,15 +32,6 @@ from volume_contents import (
     rows_of,
     wait_for_watermark,
 )
-
-from raftq_k8s.raft.messages import Entry, EntryKind
-from raftq_k8s.raft.persistence import Write
-from raftq_k8s.raft.types import Generation, Index, Term
-from raftq_k8s.storage import disk_space, integrity, schema, sqlite
-from raftq_k8s.storage.database import Database
-from raftq_k8s.storage.integrity import DurablePosition, WatermarkFile
-from raftq_k8s.storage.sqlite import SqliteVolume
-from raftq_k8s.storage.volume import PLENTY_BYTES, DiskSpace, VolumeUnusable, WriteFailed
 
 
 class HeldCommits:

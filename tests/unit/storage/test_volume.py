@@ -3,11 +3,11 @@
 from collections.abc import Callable
 
 import pytest
-from volume_contents import BOOTSTRAP_RECORD, MEMBER, VOTED, entries, load, log, read_snapshot
 
 from raftq_k8s.raft.persistence import Write
 from raftq_k8s.raft.types import Incarnation, Index
 from raftq_k8s.storage.volume import MemoryVolume, Volume, WriteFailed
+from tests.support.raft.volume_contents import BOOTSTRAP_RECORD, MEMBER, VOTED, entries, load, log, read_snapshot
 
 
 def test_writes_survive_close_and_crash() -> None:

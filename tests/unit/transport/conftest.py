@@ -3,7 +3,8 @@
 from collections.abc import AsyncIterator
 
 import pytest
-from transport_nodes import Connect, StartNode, raw_peers, started_nodes
+
+from tests.support.raft.transport_nodes import Connect, StartNode, raw_peers, started_nodes
 
 
 @pytest.fixture

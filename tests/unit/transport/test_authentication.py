@@ -10,7 +10,6 @@ import aiohttp
 import aiohttp.web
 import pytest
 import uvloop
-from transport_nodes import KEY, UPGRADE, A, B, SimulatedNode, forward, reset, until
 
 from raftq_k8s.cli.certs import issue_certificate, load_or_create_authority
 from raftq_k8s.raft.types import MemberId
@@ -27,6 +26,7 @@ from raftq_k8s.transport.authentication import (
 )
 from raftq_k8s.transport.dialer import HostPort
 from raftq_k8s.transport.websocket import WebsocketTransport
+from tests.support.raft.transport_nodes import KEY, UPGRADE, A, B, SimulatedNode, forward, reset, until
 
 ZONE = ServiceZone("raftq-headless", "here")
 

@@ -6,7 +6,12 @@ import struct
 
 import aiohttp
 import pytest
-from transport_nodes import (
+
+from raftq_k8s.raft.membership import Rejection
+from raftq_k8s.transport import frames, websocket
+from raftq_k8s.transport.connection import ConnectionClosed
+from raftq_k8s.transport.frames import CloseCode
+from tests.support.raft.transport_nodes import (
     A,
     B,
     C,
@@ -19,11 +24,6 @@ from transport_nodes import (
     raise_unexpected,
     until,
 )
-
-from raftq_k8s.raft.membership import Rejection
-from raftq_k8s.transport import frames, websocket
-from raftq_k8s.transport.connection import ConnectionClosed
-from raftq_k8s.transport.frames import CloseCode
 
 
 async def test_peer_without_answer_to_ping_is_lost(start_node: StartNode, monkeypatch: pytest.MonkeyPatch) -> None:

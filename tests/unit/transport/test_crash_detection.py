@@ -7,7 +7,11 @@ import socket
 
 import pytest
 from aiohttp.abc import ResolveResult
-from transport_nodes import (
+
+from raftq_k8s.transport import crash_detection, websocket
+from raftq_k8s.transport.crash_detection import is_refused_soon
+from raftq_k8s.transport.dialer import HostPort
+from tests.support.raft.transport_nodes import (
     DEADLINE_S,
     A,
     B,
@@ -22,10 +26,6 @@ from transport_nodes import (
     started_process,
     until,
 )
-
-from raftq_k8s.transport import crash_detection, websocket
-from raftq_k8s.transport.crash_detection import is_refused_soon
-from raftq_k8s.transport.dialer import HostPort
 
 
 def knows_address(node: SimulatedNode, peer: SimulatedNode) -> bool:

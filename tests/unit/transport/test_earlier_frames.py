@@ -2,7 +2,6 @@
 
 import msgspec
 import pytest
-from transport_nodes import A, B
 
 from raftq_k8s.node.transport import ForwardRequest, ForwardResponse, ProposalRejected, ProposalUnknown
 from raftq_k8s.raft.messages import AppendResponse, VoteResponse
@@ -11,6 +10,7 @@ from raftq_k8s.state.commands import Applied, RevisionMismatch, UnknownSession
 from raftq_k8s.transport import frames
 from raftq_k8s.transport.earlier_frames import is_of_8fbebe1, shows_release, with_earlier_tags
 from raftq_k8s.transport.frames import InvalidFrame, SendQueue
+from tests.support.raft.transport_nodes import A, B
 
 ACKNOWLEDGEMENT = AppendResponse(B, A, Term(3), 7, True, Index(9), Index(0), Term(0), 300.0)
 VOTE = VoteResponse(B, A, Term(3), True, False, 0.0)

@@ -6,7 +6,10 @@ import socket
 
 import aiohttp
 import pytest
-from transport_nodes import (
+
+from raftq_k8s.run.agent_address import describe_other_server
+from raftq_k8s.transport import frames, listener
+from tests.support.raft.transport_nodes import (
     DEADLINE_S,
     KEY,
     UPGRADE,
@@ -22,9 +25,6 @@ from transport_nodes import (
     reset,
     until,
 )
-
-from raftq_k8s.run.agent_address import describe_other_server
-from raftq_k8s.transport import frames, listener
 
 
 async def test_requests_without_websocket_are_answered_and_counted(start_node: StartNode) -> None:

@@ -4,12 +4,10 @@ import inspect
 from collections.abc import Awaitable, Callable
 
 import pytest
-import test_connection
-import test_crash_detection
-import test_listener
-import test_websocket
 import uvloop
-from transport_nodes import raw_peers, started_nodes
+
+from tests.support.raft.transport_nodes import raw_peers, started_nodes
+from tests.unit.transport import test_connection, test_crash_detection, test_listener, test_websocket
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,18 @@ import time
 import aiohttp
 import msgspec
 import pytest
-from transport_nodes import (
+
+from raftq_k8s import Raftq, RaftqOptions
+from raftq_k8s.raft.membership import Hello, Rejection
+from raftq_k8s.raft.types import BootId, ClusterId, MemberId
+from raftq_k8s.storage.volume import MemoryVolume
+from raftq_k8s.transport import connection, frames, websocket
+from raftq_k8s.transport.crash_detection import AnsweredDial
+from raftq_k8s.transport.dialer import HostPort
+from raftq_k8s.transport.frames import CloseCode
+from raftq_k8s.transport.websocket import WebsocketTransport
+from tests.support.prerequisites import IPV6
+from tests.support.raft.transport_nodes import (
     DEADLINE_S,
     A,
     B,
@@ -27,17 +38,6 @@ from transport_nodes import (
     started_process,
     until,
 )
-
-from raftq_k8s import Raftq, RaftqOptions
-from raftq_k8s.raft.membership import Hello, Rejection
-from raftq_k8s.raft.types import BootId, ClusterId, MemberId
-from raftq_k8s.storage.volume import MemoryVolume
-from raftq_k8s.transport import connection, frames, websocket
-from raftq_k8s.transport.crash_detection import AnsweredDial
-from raftq_k8s.transport.dialer import HostPort
-from raftq_k8s.transport.frames import CloseCode
-from raftq_k8s.transport.websocket import WebsocketTransport
-from tests.support.prerequisites import IPV6
 
 
 async def test_messages_of_one_iteration_arrive_in_order_in_one_frame(start_node: StartNode) -> None:

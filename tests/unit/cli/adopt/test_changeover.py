@@ -4,8 +4,6 @@ import asyncio
 import copy
 
 import pytest
-from deployment_world import DeploymentWorld, interrupt, lose
-from listed_deployments import deployment
 
 from raftq_k8s.cli.adopt.changeover import ChangedMeanwhile, Changeover, PodsRemain, StepFailed
 from raftq_k8s.cli.adopt.decision import Surroundings, decide, decide_removal
@@ -14,6 +12,8 @@ from raftq_k8s.cli.adopt.patches import merge
 from raftq_k8s.cli.adopt.running import GuardRemoved, guard_program
 from raftq_k8s.cli.kubeconfig import KubernetesError
 from raftq_k8s.cli.kubernetes_api import RequestRefused
+from tests.support.cli.deployment_world import DeploymentWorld, interrupt, lose
+from tests.support.cli.listed_deployments import deployment
 
 AGENTS = Agents("http://raftq.raftq:7480", "localhost/raftq:0.2.0")
 

@@ -5,14 +5,22 @@ import sys
 
 import pytest
 import yaml
-from fake_pods_api import kubeconfig
-from fake_shop import FakeShop
-from listed_deployments import LAST_APPLIED, autoscaler, container, deployment, leader_service, service, written_by
 
 from raftq_k8s.cli.adopt import changeover, running
 from raftq_k8s.cli.adopt.guard import guard_of
 from raftq_k8s.cli.adopt.patches import merge
 from raftq_k8s.cli.app import run
+from tests.support.cli.fake_pods_api import kubeconfig
+from tests.support.cli.fake_shop import FakeShop
+from tests.support.cli.listed_deployments import (
+    LAST_APPLIED,
+    autoscaler,
+    container,
+    deployment,
+    leader_service,
+    service,
+    written_by,
+)
 
 HELM = {"annotations": {"meta.helm.sh/release-name": "jobs"}}
 

@@ -3,16 +3,6 @@
 import json
 
 import pytest
-from listed_deployments import (
-    LAST_APPLIED,
-    autoscaler,
-    claim,
-    container,
-    deployment,
-    leader_service,
-    service,
-    written_by,
-)
 
 from raftq_k8s.cli.adopt.decision import (
     Adoption,
@@ -26,6 +16,16 @@ from raftq_k8s.cli.adopt.decision import (
 )
 from raftq_k8s.cli.adopt.guard import Agents, read_record, with_record
 from raftq_k8s.cli.adopt.patches import merge
+from tests.support.cli.listed_deployments import (
+    LAST_APPLIED,
+    autoscaler,
+    claim,
+    container,
+    deployment,
+    leader_service,
+    service,
+    written_by,
+)
 
 AGENTS = Agents("http://raftq.raftq:7480", "localhost/raftq:0.2.0")
 VOLUME = {"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "jobs-data"}}]}

@@ -6,7 +6,6 @@ from pathlib import Path
 import kubernetes_validate
 import pytest
 import yaml
-from listed_deployments import LIVENESS, container, deployment
 
 from raftq_k8s.cli.adopt.guard import (
     RECORD,
@@ -24,6 +23,7 @@ from raftq_k8s.cli.adopt.guard import (
 from raftq_k8s.cli.adopt.patches import merge
 from raftq_k8s.release import VERSION
 from raftq_k8s.run.program_health import parse_health_check
+from tests.support.cli.listed_deployments import LIVENESS, container, deployment
 
 AGENTS = Agents("http://raftq.raftq:7480", "localhost/raftq:0.2.0", "IfNotPresent")
 ENTRYPOINT = {"command": None, "args": ["serve"]}

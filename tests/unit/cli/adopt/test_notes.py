@@ -1,10 +1,18 @@
 """What a person should know before the program runs in one of two pods."""
 
 import pytest
-from listed_deployments import LIVENESS, autoscaler, budget, container, deployment, leader_service, service
 
 from raftq_k8s.cli.adopt.guard import Program
 from raftq_k8s.cli.adopt.notes import describe_effects, selects
+from tests.support.cli.listed_deployments import (
+    LIVENESS,
+    autoscaler,
+    budget,
+    container,
+    deployment,
+    leader_service,
+    service,
+)
 
 WEB = {"ports": [{"name": "web", "containerPort": 8080}]}
 POD_IP = {"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}

@@ -1,8 +1,6 @@
 """A guarded program that does not start is found out, with the reason, and runs as before."""
 
 import pytest
-from deployment_world import DeploymentWorld
-from listed_deployments import deployment
 
 from raftq_k8s.cli.adopt.changeover import Changeover
 from raftq_k8s.cli.adopt.decision import Surroundings, decide
@@ -10,6 +8,8 @@ from raftq_k8s.cli.adopt.guard import Agents
 from raftq_k8s.cli.adopt.running import GuardRemoved, guard_program
 from raftq_k8s.client import Unreachable
 from raftq_k8s.programs.election_status import ElectionList
+from tests.support.cli.deployment_world import DeploymentWorld
+from tests.support.cli.listed_deployments import deployment
 
 AGENTS = Agents("http://raftq.raftq:7480", "localhost/raftq:0.2.0")
 

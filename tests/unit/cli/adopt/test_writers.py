@@ -1,9 +1,9 @@
 """Who else writes a Deployment is found by what the tools leave on it."""
 
 import pytest
-from listed_deployments import autoscaler, deployment, written_by
 
 from raftq_k8s.cli.adopt.writers import find_last_writer, find_scaler, find_writer
+from tests.support.cli.listed_deployments import autoscaler, deployment, written_by
 
 OWNER = {"apiVersion": "shop.example.org/v1", "kind": "Shop", "name": "main", "uid": "1", "controller": True}
 

@@ -1,9 +1,19 @@
 import json
 
 import pytest
-from stuck_objects import BACK_OFF, RUNNING, container, event, findings, only, pod, terminated, waiting
 
 from raftq_k8s.cli.stuck_release.containers import read_message
+from tests.support.cli.stuck_objects import (
+    BACK_OFF,
+    RUNNING,
+    container,
+    event,
+    findings,
+    only,
+    pod,
+    terminated,
+    waiting,
+)
 
 CREATING = waiting("ContainerCreating")
 NO_ROLE = "Secret raftq-auth cannot be read and patched: bind the Role of the chart to this ServiceAccount"

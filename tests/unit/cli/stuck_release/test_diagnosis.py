@@ -1,6 +1,10 @@
 """Each cause once, and no consequence of another one."""
 
-from stuck_objects import (
+from raftq_k8s.cli.stuck_release.diagnosis import diagnose
+from raftq_k8s.cli.stuck_release.helm_record import HelmRecord, decode_record
+from raftq_k8s.cli.stuck_release.objects import ReleaseObjects, Seen
+from raftq_k8s.cli.stuck_release.trouble import Place
+from tests.support.cli.stuck_objects import (
     IMAGE,
     RUNNING,
     SHOP,
@@ -15,11 +19,6 @@ from stuck_objects import (
     unscheduled_pod,
     waiting,
 )
-
-from raftq_k8s.cli.stuck_release.diagnosis import diagnose
-from raftq_k8s.cli.stuck_release.helm_record import HelmRecord, decode_record
-from raftq_k8s.cli.stuck_release.objects import ReleaseObjects, Seen
-from raftq_k8s.cli.stuck_release.trouble import Place
 
 NOT_FOUND = container(waiting("ErrImagePull", f"{IMAGE}: not found"))
 

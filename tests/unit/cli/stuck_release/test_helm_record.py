@@ -1,8 +1,8 @@
 import pytest
-from stuck_objects import SHOP, encode_record, helm_record
 
 from raftq_k8s.cli.stuck_release.helm_record import check_record, decode_record, unfinished_secrets
 from raftq_k8s.kube.client import ObjectMeta
+from tests.support.cli.stuck_objects import SHOP, encode_record, helm_record
 
 
 def secret(name, revision, status):

@@ -1,5 +1,6 @@
 import pytest
-from stuck_objects import IMAGE, container, event, findings, only, pod, waiting
+
+from tests.support.cli.stuck_objects import IMAGE, container, event, findings, only, pod, waiting
 
 BEHIND = "rpc error: code = NotFound desc = failed to pull and unpack image"
 RESOLVE = f'{BEHIND} "{IMAGE}": failed to resolve reference "{IMAGE}"'

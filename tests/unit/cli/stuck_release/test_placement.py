@@ -1,5 +1,6 @@
 import pytest
-from stuck_objects import claim, event, findings, only, ready_pod, storage_class, unscheduled_pod
+
+from tests.support.cli.stuck_objects import claim, event, findings, only, ready_pod, storage_class, unscheduled_pod
 
 
 def creation_finding(error, what="create Pod raftq-0 in StatefulSet raftq"):

@@ -2,7 +2,9 @@
 
 import asyncio
 
-from stuck_objects import (
+from raftq_k8s.cli.kubernetes_api import AccessDenied, KubernetesError
+from raftq_k8s.cli.stuck_release.reading import ReleaseReader
+from tests.support.cli.stuck_objects import (
     BACK_OFF,
     LABELS,
     claim,
@@ -16,9 +18,6 @@ from stuck_objects import (
     storage_class,
     terminated,
 )
-
-from raftq_k8s.cli.kubernetes_api import AccessDenied, KubernetesError
-from raftq_k8s.cli.stuck_release.reading import ReleaseReader
 
 CRASHED = pod(0, container(BACK_OFF, last_state=terminated(2)))
 RECORD = "sh.helm.release.v1.raftq.v1"

@@ -1,12 +1,13 @@
 import pytest
 import yaml
-from rendered_chart import CHART, REPOSITORY
 
 from deploy.commands import Refused
 from deploy.install.image import platform_options
 from deploy.install.options import ImageName, Options
 from raftq_k8s.release import VERSION
 from tests.support import processes
+from tests.support.deploy.rendered_chart import CHART
+from tests.support.paths import REPOSITORY
 
 
 @pytest.mark.parametrize(

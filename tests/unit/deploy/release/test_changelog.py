@@ -1,9 +1,9 @@
 import pytest
 
-from committed_copy import ROOT
 from deploy.commands import Refused
 from deploy.release.changelog import changes, notes, with_absolute_links
 from raftq_k8s.release import VERSION
+from tests.support.paths import REPOSITORY
 
 CHANGELOG = """\
 # Changelog
@@ -52,7 +52,7 @@ def test_changes_are_plain_text() -> None:
 
 
 def test_changelog_has_notes_for_this_version() -> None:
-    assert changes(notes((ROOT / "CHANGELOG.md").read_text(), VERSION))
+    assert changes(notes((REPOSITORY / "CHANGELOG.md").read_text(), VERSION))
 
 
 def test_links_and_images_lead_to_the_repository() -> None:

@@ -9,15 +9,15 @@ from pathlib import Path
 
 import pytest
 
-from committed_copy import ROOT
 from deploy.commands import Refused, find_builder
 from deploy.release.image import platforms_of_docker, published_image
 from deploy.release.registry import Registry
 from deploy.release.source import Source
+from tests.support.paths import REPOSITORY
 
 DIGEST = f"sha256:{'0' * 64}"
 REGISTRY = Registry("ghcr.io/owner", plain_http=False)
-SOURCE = Source(folder=ROOT, version="0.2.0", commit="c0ffee", time=1, address="https://github.com/owner/raftq")
+SOURCE = Source(folder=REPOSITORY, version="0.2.0", commit="c0ffee", time=1, address="https://github.com/owner/raftq")
 
 ANSWERS = f"""#!/bin/sh
 echo "$*" >> "$0.log"
@@ -75,7 +75,7 @@ def test_docker_pushes_and_tells_the_digest(install: Install) -> None:
     assert build.startswith("buildx build --tag ghcr.io/owner/raftq:0.2.0 --output type=registry --metadata-file ")
     assert "--platform linux/amd64,linux/arm64 --build-arg COMMIT=c0ffee " in build
     assert "--label org.opencontainers.image.source=https://github.com/owner/raftq " in build
-    assert build.endswith(f" --sbom=true {ROOT}")
+    assert build.endswith(f" --sbom=true {REPOSITORY}")
 
 
 def test_others_push_a_list_of_images_and_remove_it_here(install: Install) -> None:

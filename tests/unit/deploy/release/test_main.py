@@ -8,10 +8,11 @@ from zipfile import ZipFile
 import pytest
 from hatchling.metadata.spec import DEFAULT_METADATA_VERSION
 
-from committed_copy import ROOT, committed_copy, make_release
 from deploy.commands import Refused
 from deploy.release.__main__ import Options
 from tests.support import processes
+from tests.support.committed_copy import committed_copy, make_release
+from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import HELM
 
 DIGEST = f"sha256:{'0' * 64}"
@@ -64,7 +65,7 @@ def test_tag_in_place_of_a_digest_is_refused(digest: str) -> None:
 
 
 def test_refusal_is_one_line() -> None:
-    done = make_release(ROOT, REGISTRY="")
+    done = make_release(REPOSITORY, REGISTRY="")
     assert (done.returncode, done.stderr) == (
         1,
         "make release: name the registry: make release REGISTRY=ghcr.io/OWNER\n",
@@ -74,7 +75,7 @@ def test_refusal_is_one_line() -> None:
 def test_workflow_can_upload_the_metadata_that_hatchling_writes() -> None:
     """The action checks a package by a twine of its own, when image and chart are published already."""
     first_action_for = {"2.4": (1, 12, 4), "2.5": (1, 14, 2)}
-    workflow = (ROOT / ".github" / "workflows" / "release.yml").read_text()
+    workflow = (REPOSITORY / ".github" / "workflows" / "release.yml").read_text()
     [action] = re.findall(r"gh-action-pypi-publish@\w+ # v(\d+)\.(\d+)\.(\d+)", workflow)
     assert DEFAULT_METADATA_VERSION in first_action_for, "add the first release of the action that knows this version"
     assert tuple(map(int, action)) >= first_action_for[DEFAULT_METADATA_VERSION]

@@ -12,13 +12,13 @@ import yaml
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from committed_copy import ROOT
 from deploy.release.archive import unpack
 from deploy.release.plugin import plugin_archive, plugin_manifest, requirements
 from deploy.release.source import Source
 from tests.support import processes
+from tests.support.paths import REPOSITORY
 
-SOURCE = Source(folder=ROOT, version="0.2.0", commit="c0ffee", time=1, address="https://github.com/owner/raftq")
+SOURCE = Source(folder=REPOSITORY, version="0.2.0", commit="c0ffee", time=1, address="https://github.com/owner/raftq")
 
 PYTHON = """#!/bin/sh
 case "$*" in
@@ -91,7 +91,7 @@ def test_manifest_names_the_archive_of_the_release() -> None:
 
 def test_required_packages_lack_none_of_their_own() -> None:
     """They are installed without looking for what they depend on."""
-    listed = requirements((ROOT / "constraints.txt").read_text())
+    listed = requirements((REPOSITORY / "constraints.txt").read_text())
     names = {canonicalize_name(name) for name in re.findall(r"^([\w.-]+)==", listed, re.MULTILINE)}
     needed = needs("raftq_k8s", ["kubectl", "cli"])
     for name in names:

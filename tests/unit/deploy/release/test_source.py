@@ -3,9 +3,10 @@ from pathlib import Path
 
 import pytest
 
-from committed_copy import ROOT, git
 from deploy.commands import Refused
 from deploy.release.source import disagreement, exported, web_address
+from tests.support.committed_copy import git
+from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import GIT
 
 
@@ -48,7 +49,7 @@ def small_checkout(tmp_path: Path) -> Path:
     """With the files that say the version."""
     for name in ("src/raftq_k8s/release.py", "deploy/helm/raftq/Chart.yaml"):
         (tmp_path / name).parent.mkdir(parents=True)
-        (tmp_path / name).write_bytes((ROOT / name).read_bytes())
+        (tmp_path / name).write_bytes((REPOSITORY / name).read_bytes())
     git(tmp_path, "init", "--quiet", "--initial-branch", "main")
     git(tmp_path, "add", "--all")
     git(tmp_path, "-c", "commit.gpgsign=false", "commit", "--quiet", "--message", "first")
@@ -60,7 +61,7 @@ def test_source_is_the_commit_that_is_checked_out(small_checkout: Path) -> None:
     with exported(small_checkout, "") as source:
         assert source.commit == git(small_checkout, "rev-parse", "HEAD").strip()
         assert (source.time, source.address) == (1767323045, "https://github.com/owner/raftq")
-        assert source.read("src", "raftq_k8s", "release.py") == (ROOT / "src/raftq_k8s/release.py").read_text()
+        assert source.read("src", "raftq_k8s", "release.py") == (REPOSITORY / "src/raftq_k8s/release.py").read_text()
     assert not source.folder.exists()
     with exported(small_checkout, " https://git.example.org/raftq/ ") as source:
         assert source.address == "https://git.example.org/raftq"

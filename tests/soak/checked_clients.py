@@ -1,0 +1,131 @@
+"""Clients that check every answer against what was acknowledged to them before.
+
+Each has a key of its own, which nobody else writes. So a conditional write may fail only if an earlier attempt with an
+unknown outcome took effect, and each read must return the last acknowledged value and revision.
+"""
+
+import threading
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from tests.support.cluster.cluster_access import Answer
+from tests.support.cluster.raftq_release import NAME, Release
+from tests.support.waiting import eventually
+
+_WRITERS = 4
+_PAUSE_S = 0.02
+_TEMPORARY = (502, 503, 504)
+
+
+class Acknowledged(NamedTuple):
+    value: int
+    revision: int
+
+
+class CheckedClients:
+    """Conditional writers, and one that writes in a session and sends each write twice."""
+
+    def __init__(self, release: Release) -> None:
+        self.keys: dict[str, Acknowledged] = {}
+        """Last acknowledged state of each key."""
+        self.false_answers: list[str] = []
+        self.answered = 0
+        self.unanswered = 0
+        self._release = release
+        self._place = release.services[NAME]
+        self._token = release.token
+        self._ended = threading.Event()
+        self._session = self._until_answered("POST", "/v1/sessions")[0].json()["session"]
+        writers = [(f"checked/{number}", self._write_if_unchanged) for number in range(_WRITERS)]
+        self._threads = [
+            threading.Thread(target=self._run, args=each, daemon=True)
+            for each in [*writers, ("checked/session", self._write_in_session)]
+        ]
+
+    def __enter__(self) -> "CheckedClients":
+        for thread in self._threads:
+            thread.start()
+        self.wait_continued()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._ended.set()
+        for thread in self._threads:
+            thread.join()
+
+    def __str__(self) -> str:
+        return f"{self.answered} writes checked, {self.unanswered} attempts without an answer"
+
+    def wait_continued(self, within_s: float = 30.0) -> None:
+        """Wait until each client has made progress."""
+        before = {key: state.value for key, state in self.keys.copy().items()}
+
+        def continued() -> bool:
+            return len(self.keys) == len(self._threads) and all(
+                state.value > before.get(key, 0) + 3 for key, state in self.keys.copy().items()
+            )
+
+        eventually("progress of each client", lambda: continued() or self.false_answers, within_s)
+
+    def assert_correct(self) -> None:
+        """No answer was false, and the document has each key as it was acknowledged."""
+        assert not self.false_answers, "\n".join(self.false_answers[:20])
+        for key, state in self.keys.items():
+            assert self._read(key) == state, key
+
+    def _run(self, key: str, write: Callable[[str, Acknowledged], Acknowledged]) -> None:
+        state = Acknowledged(0, 0)
+        while not self._ended.wait(_PAUSE_S):
+            try:
+                state = self.keys[key] = write(key, state)
+                found = self._read(key)
+                assert found == state, f"{key} is {found} after {state} was acknowledged"
+            except AssertionError as error:
+                self.false_answers.append(str(error))
+                return
+            self.answered += 1
+
+    def _write_if_unchanged(self, key: str, state: Acknowledged) -> Acknowledged:
+        condition = {"If-Match": f'"{state.revision}"'} if state.revision else {"If-None-Match": "*"}
+        answer, is_first = self._until_answered("PUT", f"/v1/data/{key}", state.value + 1, condition)
+        if answer.status == 412 and not is_first:
+            found = self._read(key)
+            assert found.value == state.value + 1, f"{key} is {found} after {state}, and nobody else writes it"
+            return found
+        return _acknowledged(key, state, answer)
+
+    def _write_in_session(self, key: str, state: Acknowledged) -> Acknowledged:
+        number = {"Idempotency-Key": f"{self._session}/{state.value + 1}"}
+        answers = [self._until_answered("PUT", f"/v1/data/{key}", state.value + 1, number)[0] for _ in range(2)]
+        first, repeated = (_acknowledged(key, state, answer) for answer in answers)
+        assert first == repeated, f"{key} was written twice: {first}, {repeated}"
+        return first
+
+    def _read(self, key: str) -> Acknowledged:
+        answer, _ = self._until_answered("GET", f"/v1/data?prefix={key}")
+        assert answer.status == 200, f"read of {key}: {answer}"
+        found = answer.json()["keys"].get(key, {"value": 0, "revision": 0})
+        return Acknowledged(found["value"], found["revision"])
+
+    def _until_answered(
+        self, method: str, path: str, value: Any = None, conditions: dict[str, str] | None = None
+    ) -> tuple[Answer, bool]:
+        """The answer, and whether the first attempt got it. The others may have taken effect."""
+        attempts = 0
+
+        def ask() -> Answer | None:
+            nonlocal attempts
+            attempts += 1
+            answer = self._release.access.ask(self._place, method, path, value, 5.0, self._token, conditions)
+            return None if answer.status in _TEMPORARY else answer
+
+        answer = eventually(f"an answer to {method} {path}", ask, 60)
+        self.unanswered += attempts - 1
+        return answer, attempts == 1
+
+
+def _acknowledged(key: str, before: Acknowledged, answer: Answer) -> Acknowledged:
+    assert answer.status in (200, 201), f"{key} after {before}: {answer}"
+    revision = answer.json()["revision"]
+    assert revision > before.revision, f"{key}: revision {revision} after {before}"
+    return Acknowledged(before.value + 1, revision)

@@ -1,0 +1,1 @@
+"""Real agents as processes on this machine, and the faults that tests cause in them."""

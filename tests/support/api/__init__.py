@@ -1,0 +1,1 @@
+"""Fakes for tests of the HTTP API and of its client."""

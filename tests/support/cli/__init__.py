@@ -1,0 +1,1 @@
+"""Fake Kubernetes objects and servers for tests of the command line."""

@@ -1,0 +1,115 @@
+"""A Kubernetes API over HTTP with one Deployment that runs (`deployment_world.py`), and agents beside it."""
+
+import json
+
+import aiohttp
+import msgspec
+from aiohttp import web
+
+from raftq_k8s.cli.kubernetes_api import RequestRefused
+from tests.support.cli.deployment_world import FOLDER, DeploymentWorld
+from tests.support.cli.fake_pods_api import NAMESPACE, FakePodsApi
+from tests.support.cli.listed_deployments import service
+
+AGENTS = {"app.kubernetes.io/name": "raftq", "app.kubernetes.io/instance": "raftq"}
+
+
+class FakeShop(FakePodsApi):
+    """Time passes with the requests."""
+
+    def __init__(self, deployment, node_url):
+        """`node_url`: of an agent whose status is that of the agents here."""
+        self._node_url = node_url
+        self.world = DeploymentWorld(deployment)
+        self.beside = {"services": [], "horizontalpodautoscalers": [], "poddisruptionbudgets": []}
+        self.beside["persistentvolumeclaims"] = []
+        self.agents = [service("raftq", AGENTS, AGENTS)]
+        """Services of their releases."""
+        self.agents[0]["spec"]["ports"] = [{"name": "http", "port": 7480}]
+        self.process = b"/bin/sh\0/start.sh\0serve\0"
+        """Command line of process 1 in each pod."""
+        super().__init__(None)
+        self._http_port = self.port
+        for pod in self.pods:
+            pod["spec"]["containers"][0] |= {"name": "agent", "image": "localhost/raftq:0.2.0"}
+
+    def _more_routes(self):
+        yield web.get("/v1/status", self._read_status)
+        yield web.get("/v1/elections", self._list_elections)
+        yield web.get("/api/v1/services", self._list_agents)
+        yield web.get("/api/v1/nodes", self._refuse)
+        yield web.get(NAMESPACE + "/pods/{pod}/exec", self._execute)
+        yield web.get(NAMESPACE + "/pods/{pod}/log", self._read_log)
+        yield web.get(f"{FOLDER}/deployments/job", self._miss)
+        yield web.get(f"{FOLDER}/deployments/jobs", self._ask_world)
+        yield web.put(f"{FOLDER}/deployments/jobs", self._ask_world)
+        yield web.get(f"{FOLDER}/replicasets", self._ask_world)
+        yield web.delete(FOLDER + "/replicasets/{name}", self._ask_world)
+        for kind in self.beside:
+            group = {"horizontalpodautoscalers": "/apis/autoscaling/v2", "poddisruptionbudgets": "/apis/policy/v1"}
+            yield web.get(f"{group.get(kind, '/api/v1')}/namespaces/shop/{kind}", self._list_beside)
+
+    async def _list(self, request):
+        if "app=jobs" in request.query["labelSelector"]:
+            return await self._ask_world(request)
+        return await super()._list(request)
+
+    async def _ask_world(self, request):
+        self.world.step()
+        only_check = request.query.get("dryRun") == "All"
+        try:
+            if request.method == "PUT":
+                assert request.query["fieldManager"] == "raftq"
+                answer = await self.world.replace(request.path, await request.json(), only_check=only_check)
+            elif request.method == "DELETE":
+                assert not request.query, "the API ignores options there if there is a body"
+                answer = await self.world.delete(request.path, (await request.json())["preconditions"]["uid"])
+            else:
+                answer = await self.world.read(request.path)
+        except RequestRefused as error:
+            return web.json_response({"message": str(error)}, status=error.status)
+        return web.json_response(answer)
+
+    async def _review(self, request):
+        asked = (await request.json())["spec"]["resourceAttributes"]
+        if asked["resource"] == "pods":
+            return await super()._review(request)
+        allowed = await self.world.allows(
+            asked["namespace"], asked["verb"], resource=asked["resource"], group=asked["group"]
+        )
+        return web.json_response({"status": {"allowed": allowed}}, status=201)
+
+    async def _list_beside(self, request):
+        return web.json_response({"items": self.beside[request.path.rpartition("/")[2]] or None})
+
+    async def _list_agents(self, request):
+        return web.json_response({"items": self.agents})
+
+    async def _miss(self, request):
+        return web.json_response({"message": "not found"}, status=404)
+
+    async def _refuse(self, request):
+        return web.json_response({"message": "nodes is forbidden"}, status=403)
+
+    async def _read_status(self, request):
+        async with aiohttp.ClientSession() as session, session.get(f"{self._node_url}/v1/status") as response:
+            return web.json_response(await response.json())
+
+    async def _list_elections(self, request):
+        self.world.step()
+        found = await self.world.elections()
+        return web.json_response(found, dumps=lambda each: json.dumps(msgspec.to_builtins(each)))
+
+    async def _read_log(self, request):
+        if "previous" in request.query:
+            return web.json_response({"message": "previous terminated container not found"}, status=400)
+        return web.Response(text="no agent\nanswers\n")
+
+    async def _execute(self, request):
+        assert request.query.getall("command") == ["cat", "/proc/1/cmdline"]
+        websocket = web.WebSocketResponse(protocols=["v4.channel.k8s.io"])
+        await websocket.prepare(request)
+        await websocket.send_bytes(b"\1" + self.process)
+        await websocket.send_bytes(b"\3" + b'{"status":"Success"}')
+        await websocket.close()
+        return websocket

@@ -1,0 +1,1 @@
+"""Helm releases, workloads and faults on a real Kubernetes cluster."""

@@ -1,0 +1,231 @@
+"""Access to the cluster of the KUBECONFIG: kubectl, helm, and the API over plain HTTP.
+
+One `kubectl proxy` serves all raw requests, so that every kind of credentials works. Pods and Services are reached at
+their own addresses if this machine has a route to them, which works without the API server too, and otherwise through
+the proxy of the API server.
+"""
+
+import http.client
+import json
+import os
+import re
+import socket
+import subprocess
+import threading
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from tests.support import processes
+from tests.support.paths import REPOSITORY
+from tests.support.waiting import Unanswered
+
+CHART = REPOSITORY / "deploy" / "helm" / "raftq"
+MANIFESTS = REPOSITORY / "deploy" / "manifests"
+HTTP_PORT = 7480
+_PROXY_LIFETIME_S = 7 * 24 * 3600.0
+"""One `kubectl proxy` serves a whole soak."""
+
+Object = dict[str, Any]
+
+
+class CommandFailed(Unanswered):
+    """The exit code of a command is not 0. So `eventually` repeats the command."""
+
+
+class Answer(NamedTuple):
+    status: int
+    body: bytes
+
+    def json(self) -> Any:
+        return json.loads(self.body)
+
+
+class Place(NamedTuple):
+    """HTTP endpoint of a pod or a Service."""
+
+    kind: str
+    """`pods` or `services`"""
+    namespace: str
+    name: str
+    address: str
+    port: int = HTTP_PORT
+
+    @property
+    def proxy_path(self) -> str:
+        return f"/api/v1/namespaces/{self.namespace}/{self.kind}/{self.name}:{self.port}/proxy"
+
+
+def run(*words: str | Path, feed: str | None = None, timeout_s: float = 120.0) -> str:
+    """Output of a command. Ctrl-C does not reach it, because it may be undoing a fault."""
+    done = processes.run([str(word) for word in words], input=feed, capture_output=True, text=True, timeout=timeout_s)
+    if done.returncode:
+        raise CommandFailed(f"{' '.join(map(str, words))}\n{done.stdout}{done.stderr}")
+    return done.stdout
+
+
+def kubectl(*words: str | Path, feed: str | None = None, timeout_s: float = 120.0) -> str:
+    return run("kubectl", *words, feed=feed, timeout_s=timeout_s)
+
+
+def helm(*words: str | Path, timeout_s: float = 200.0) -> str:
+    return run("helm", *words, timeout_s=timeout_s)
+
+
+def exchange(
+    host: str, port: int, method: str, path: str, body: bytes | None, timeout_s: float, headers: Mapping[str, str]
+) -> Answer:
+    """One request over a connection of its own. Raises `Unanswered`."""
+    connection = http.client.HTTPConnection(host, port, timeout=timeout_s)
+    try:
+        connection.request(method, path, body, dict(headers))
+        response = connection.getresponse()
+        return Answer(response.status, response.read())
+    except (OSError, http.client.HTTPException) as error:
+        raise Unanswered(f"{method} {host}:{port}{path}: {error or type(error).__name__}") from None
+    finally:
+        connection.close()
+
+
+class EventStream:
+    """Server-sent events of one path, read in one thread until another one closes the stream."""
+
+    def __init__(self, host: str, port: int, path: str) -> None:
+        self._request = host, port, path
+        self._socket: socket.socket | None = None
+        self._closed = False
+
+    def __iter__(self) -> Iterator[Any]:
+        """The data of each event. Connects again when the server is gone."""
+        host, port, path = self._request
+        while not self._closed:
+            connection = http.client.HTTPConnection(host, port, timeout=1)
+            try:
+                connection.request("GET", path)
+                self._socket = connection.sock
+                self._socket.settimeout(20)  # longer than between two keep-alive messages
+                if not self._closed:
+                    yield from (json.loads(line[5:]) for line in connection.getresponse() if line.startswith(b"data:"))
+            except (OSError, http.client.HTTPException):
+                pass
+            finally:
+                connection.close()
+            time.sleep(0.02)
+
+    def close(self) -> None:
+        self._closed = True
+        if self._socket is not None:
+            with suppress(OSError):  # it is closed
+                self._socket.shutdown(socket.SHUT_RDWR)
+
+
+class Access:
+    def __init__(self, proxy_port: int) -> None:
+        self.proxy_port = proxy_port
+        self._reachable: dict[str, bool] = {}
+        """By kind: whether this machine has a route to the addresses."""
+
+    def api(self, method: str, path: str, body: Object | None = None, timeout_s: float = 5.0) -> Answer:
+        payload = None if body is None else json.dumps(body).encode()
+        kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
+        return exchange("127.0.0.1", self.proxy_port, method, path, payload, timeout_s, {"Content-Type": kind})
+
+    def reaches(self, place: Place) -> bool:
+        """Tested once for pods, by one that must be listening, and once for Services, by that of the API server: a new
+        one may not be routed yet."""
+        if place.kind not in self._reachable:
+            address, port = place.address, place.port
+            if place.kind == "services":
+                address = self.api("GET", "/api/v1/namespaces/default/services/kubernetes").json()["spec"]["clusterIP"]
+                port = 443
+            try:
+                socket.create_connection((address, port), timeout=3).close()
+                self._reachable[place.kind] = True
+            except OSError:
+                self._reachable[place.kind] = False
+        return self._reachable[place.kind]
+
+    def ask(
+        self,
+        place: Place,
+        method: str,
+        path: str,
+        value: Any = None,
+        timeout_s: float = 2.0,
+        token: str = "",
+        conditions: Mapping[str, str] | None = None,
+    ) -> Answer:
+        """`conditions`: further headers of the request."""
+        payload = None if method == "GET" else json.dumps(value).encode()
+        headers = {"Content-Type": "application/json"} if payload else {}
+        headers |= conditions or {}
+        if token:
+            headers["Authorization"] = f"Bearer {token}"
+        if self.reaches(place):
+            return exchange(place.address, place.port, method, path, payload, timeout_s, headers)
+        return exchange("127.0.0.1", self.proxy_port, method, place.proxy_path + path, payload, timeout_s, headers)
+
+    def events(self, place: Place, path: str) -> EventStream:
+        if self.reaches(place):
+            return EventStream(place.address, place.port, path)
+        return EventStream("127.0.0.1", self.proxy_port, place.proxy_path + path)
+
+
+@contextmanager
+def open_access() -> Iterator[Access]:
+    process = processes.Popen(
+        ["kubectl", "proxy", "--port=0", "--address=127.0.0.1", "--reject-methods=", "--reject-paths=^$"],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.DEVNULL,
+        text=True,
+        timeout=_PROXY_LIFETIME_S,
+    )
+    try:
+        assert process.stdout is not None
+        line = process.stdout.readline()
+        found = re.search(r"127\.0\.0\.1:(\d+)", line)
+        assert found, f"kubectl proxy said {line!r}"
+        threading.Thread(target=process.stdout.read, daemon=True).start()
+        yield Access(int(found[1]))
+    finally:
+        process.terminate()
+        process.wait(10)
+
+
+class Image(NamedTuple):
+    repository: str
+    tag: str
+    digest: str
+
+    @classmethod
+    def parse(cls, text: str) -> "Image":
+        name, _, digest = text.partition("@")
+        repository, colon, tag = name.rpartition(":")
+        if not colon or "/" in tag:
+            repository, tag = name, "" if digest else "latest"
+        return cls(repository, tag, digest)
+
+    @property
+    def name(self) -> str:
+        """As a container names it."""
+        return f"{self.repository}@{self.digest}" if self.digest else f"{self.repository}:{self.tag}"
+
+    @property
+    def settings(self) -> list[str]:
+        """Options of helm that set the image."""
+        given = {"repository": self.repository, "tag": self.tag, "digest": self.digest}
+        return [word for key, value in given.items() if value for word in ("--set-string", f"image.{key}={value}")]
+
+
+def missing() -> str | None:
+    """Reason why no test can run on a cluster."""
+    if not os.environ.get("KUBECONFIG"):
+        return "KUBECONFIG is not set: there is no cluster to test on"
+    if not os.environ.get("RAFTQ_E2E_IMAGE"):
+        return "RAFTQ_E2E_IMAGE is not set: which image, known to the cluster's nodes, is to be tested?"
+    for program in ("kubectl", "helm"):
+        if not any(os.access(Path(folder) / program, os.X_OK) for folder in os.environ["PATH"].split(os.pathsep)):
+            return f"there is no {program} on the PATH"
+    return None

@@ -1,0 +1,460 @@
+"""One release of the chart in its own namespace, and the state that its pods report."""
+
+import base64
+import json
+import secrets
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import cached_property
+from pathlib import Path
+from typing import Any, NamedTuple, Self
+
+from tests.support.cluster.cluster_access import (
+    CHART,
+    Access,
+    Answer,
+    CommandFailed,
+    EventStream,
+    Image,
+    Object,
+    Place,
+    helm,
+    kubectl,
+)
+from tests.support.cluster.route_history import Pod, State, labelled_at, leaders, routed_at
+from tests.support.cluster.route_watch import RouteWatch
+from tests.support.waiting import Unanswered, eventually
+
+NAME = "raftq"
+STEADY = ("--set", "profile=steady")
+"""Values for tests that compare what several requests see: with the profile `fast`, the leader of a busy machine also
+changes without a fault."""
+
+
+def serving(*namespaces: str) -> tuple[str, ...]:
+    """Values for a release that serves the workloads of other namespaces."""
+    return ("--set", "leaderServices.enabled=true", "--set", f"leaderServices.namespaces={{{','.join(namespaces)}}}")
+
+
+def names(replicas: int) -> tuple[str, ...]:
+    return tuple(f"{NAME}-{ordinal}" for ordinal in range(replicas))
+
+
+MEMBERS = names(3)
+SELECTOR = f"app.kubernetes.io/name=raftq,app.kubernetes.io/instance={NAME}"
+BY_LABEL, DIRECT = f"{NAME}-leader", f"{NAME}-leader-direct"
+"""Services of the leader."""
+RECOVERY_TIMEOUT_S = 150.0
+"""Longer than the kubelet waits before it starts a process again that has ended several times."""
+
+_POLL_S = 0.02
+"""Between two requests of each observer of a failover. More of them slow down what they measure."""
+
+
+class Leader(NamedTuple):
+    """A pod that reports that it leads."""
+
+    name: str
+    term: int
+
+
+class Route(NamedTuple):
+    """How a Service of the leader moved, in seconds from the fault."""
+
+    endpoint_s: float
+    """Until its EndpointSlice had the new leader."""
+    answer_s: float
+    """Until the new leader answered through its ClusterIP."""
+
+
+class Failover(NamedTuple):
+    leader: Leader
+    elected_s: float
+    """From the fault until a pod reports that it leads."""
+    labelled_s: float
+    """From the fault until the watch shows the label."""
+    routes: dict[str, Route]
+    """By Service."""
+
+    def __str__(self) -> str:
+        answers = ", ".join(f"{service} {route.answer_s:.2f} s" for service, route in self.routes.items())
+        return f"elected {self.elected_s:.2f} s, labelled {self.labelled_s:.2f} s, first answer through {answers}"
+
+
+@contextmanager
+def namespace(subject: str) -> Iterator[str]:
+    """Create a namespace that enforces the restricted Pod Security Standard, and delete it without waiting."""
+    name = f"e2e-{subject}-{secrets.token_hex(3)}"
+    level = {f"pod-security.kubernetes.io/{mode}": "restricted" for mode in ("enforce", "warn")}
+    kubectl(
+        *("create", "--filename", "-"),
+        feed=json.dumps({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": level}}),
+    )
+    try:
+        yield name
+    finally:
+        kubectl("delete", "namespace", name, "--wait=false")
+
+
+class Release:
+    """Knows its pods from a watch, so that they can be reached while the API server is down.
+
+    A context manager: the watch lasts until the end. Install the release inside, so that the watch sees its first pod.
+    """
+
+    def __init__(self, access: Access, namespace: str) -> None:
+        self.access = access
+        self.namespace = namespace
+        self.watch = RouteWatch(access, namespace)
+        self.members = MEMBERS
+        """Names of the pods that there should be. Change it together with the number of replicas."""
+        self._values: tuple[str, ...] = ()
+
+    def __enter__(self) -> Self:
+        self.watch.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.watch.stop()
+
+    def install(self, image: Image, *values: str, chart: Path = CHART) -> None:
+        self._values = values
+        options = ("--namespace", self.namespace, *image.settings, *values, "--wait", "--timeout", "180s")
+        try:
+            helm("install", NAME, chart, *options)
+        except CommandFailed as error:
+            raise AssertionError(f"{error}\n{self.evidence()}") from None
+
+    def upgrade(self, image: Image, *values: str) -> None:
+        """With the values of the installation, and these."""
+        helm("upgrade", NAME, CHART, "--namespace", self.namespace, *image.settings, *self._values, *values)
+        self._forget_objects()
+
+    def roll_back(self, revision: int) -> None:
+        helm("rollback", NAME, str(revision), "--namespace", self.namespace)
+        self._forget_objects()
+
+    def _forget_objects(self) -> None:
+        """Another version of the chart may have other Services, and another Secret with the token."""
+        for name in ("services", "token"):
+            vars(self).pop(name, None)
+
+    def scale(self, replicas: int) -> None:
+        self.members = names(replicas)
+        self.kubectl("scale", "statefulset", NAME, f"--replicas={replicas}")
+
+    def delete_all_volumes(self) -> None:
+        """Leaves the StatefulSet without pods."""
+        self.kubectl("scale", "statefulset", NAME, "--replicas=0")
+        self.kubectl("wait", "--for=delete", "pod", "--selector=app.kubernetes.io/name=raftq", "--timeout=90s")
+        self.kubectl("delete", "pvc", "--selector=app.kubernetes.io/name=raftq", "--timeout=60s")
+
+    def lose_volume(self, member: str) -> None:
+        """Delete the claim and the pod of a member, which comes back with an empty volume."""
+        claims = json.loads(self.kubectl("get", "pvc", f"--selector={SELECTOR}", "--output", "json"))["items"]
+        claim = next(name for each in claims if (name := each["metadata"]["name"]).endswith(f"-{member}"))
+        self.kubectl("delete", "pvc", claim, "--wait=false")
+        self.kubectl("delete", "pod", member, "--grace-period=1")
+
+    def lose_all_volumes(self) -> None:
+        """Delete all volumes, and allow that the pods bootstrap another cluster."""
+        self.delete_all_volumes()
+        patch = '{"data":{"cluster":null}}'
+        self.kubectl("patch", "configmap", f"{NAME}-bootstrap", "--type", "merge", "--patch", patch)
+        self.kubectl("scale", "statefulset", NAME, f"--replicas={len(self.members)}")
+
+    def install_again(self, image: Image) -> None:
+        """Uninstall the release, delete its volumes, and install it with the same values, as fast as possible."""
+        helm("uninstall", NAME, "--namespace", self.namespace)
+        self.kubectl("delete", "pods,pvc", f"--selector={SELECTOR}", "--grace-period=1", "--ignore-not-found")
+        self.install(image, *self._values)
+        self._forget_objects()
+
+    def restart(self) -> None:
+        """Replace all pods, one after the other."""
+        self.kubectl("rollout", "restart", f"statefulset/{NAME}")
+        self.wait_rolled_out()
+
+    def wait_rolled_out(self) -> None:
+        """Wait until every pod is ready and has the latest template."""
+        words = ("rollout", "status", f"statefulset/{NAME}", f"--timeout={RECOVERY_TIMEOUT_S:g}s")
+        kubectl("--namespace", self.namespace, *words, timeout_s=RECOVERY_TIMEOUT_S + 10)
+
+    @contextmanager
+    def without(self, kind: str, name: str) -> Iterator[None]:
+        """Delete an object, and create it again at the end."""
+        found = self.get(kind, name)
+        kept = {key: value for key, value in found["metadata"].items() if key in ("name", "labels", "annotations")}
+        self.kubectl("delete", kind, name)
+        try:
+            yield
+        finally:
+            self.kubectl("create", "--filename", "-", feed=json.dumps({**found, "metadata": kept}))
+
+    def kubectl(self, *words: str, feed: str | None = None) -> str:
+        return kubectl("--namespace", self.namespace, *words, feed=feed)
+
+    def listed(self, kind: str) -> dict[str, Object]:
+        """`services` or `elections`, by name, as the command lists them. With a problem in one of them it fails, but
+        lists them all. Raises `Unanswered`."""
+        said = self.kubectl("exec", f"{NAME}-0", "--", "sh", "-c", f"raftq {kind} --json || true")
+        if kind not in (found := json.loads(said or "{}")):
+            raise Unanswered(f"raftq {kind}: {said!r}")
+        return {each["name"]: each for each in found[kind]}
+
+    def get(self, kind: str, name: str) -> Object:
+        found: Object = json.loads(self.kubectl("get", kind, name, "--output", "json"))
+        return found
+
+    # Objects
+
+    @property
+    def pods(self) -> State[Pod]:
+        return {name: pod for name, pod in self.watch.pods.state.items() if name.rpartition("-")[0] == NAME}
+
+    def place(self, pod: Pod) -> Place:
+        if pod.address is None:
+            raise Unanswered(f"{pod.name} has no address yet")
+        return Place("pods", self.namespace, pod.name, pod.address)
+
+    @cached_property
+    def services(self) -> dict[str, Place]:
+        """Services with an address, by name."""
+        shown = json.loads(self.kubectl("get", "services", "--output", "json"))["items"]
+        return {
+            name: Place("services", self.namespace, name, spec["clusterIP"], spec["ports"][0]["port"])
+            for name, spec in ((each["metadata"]["name"], each["spec"]) for each in shown)
+            if spec["clusterIP"] != "None"
+        }
+
+    @property
+    def leader_services(self) -> tuple[str, ...]:
+        return tuple(service for service in (BY_LABEL, DIRECT) if service in self.services)
+
+    @cached_property
+    def token(self) -> str:
+        """Bearer token of clients, or empty if the release has none."""
+        found = self.kubectl("get", "secret", f"{NAME}-auth", "--ignore-not-found", "--output", "json")
+        return base64.b64decode(json.loads(found)["data"]["token"]).decode() if found else ""
+
+    def reachable_without_api(self) -> bool:
+        return self.access.reaches(self.services[NAME]) and all(
+            self.access.reaches(self.place(pod)) for pod in self.pods.values()
+        )
+
+    # Reported state
+
+    def json(self, place: Place, path: str, timeout_s: float = 2.0) -> Any:
+        answer = self.access.ask(place, "GET", path, timeout_s=timeout_s)
+        if answer.status != 200:
+            raise Unanswered(f"{place.name}{path}: {answer.status} {answer.body[:300]!r}")
+        return answer.json()
+
+    def put(self, place: Place, key: str, value: Any, timeout_s: float = 2.0) -> Answer:
+        return self.access.ask(place, "PUT", f"/v1/data/{key}", value, timeout_s, self.token)
+
+    def status(self, name: str) -> Any:
+        """`/v1/status` of a pod that runs."""
+        what = f"the status of {name}"
+        return eventually(what, lambda: self.json(self.place(self.pods[name]), "/v1/status"), 30)
+
+    def clusters(self) -> set[str]:
+        """Ids of the clusters to which the pods belong."""
+        return {self.status(name)["cluster"] for name in self.pods}
+
+    def leader_state(self, pod: Pod, timeout_s: float = 1.0) -> Leader | None:
+        """The leader state of a pod, if it reports that it leads."""
+        word = self.json(self.place(pod), "/leader", timeout_s)
+        return Leader(pod.name, word["term"]) if word["is_me"] and word["established"] else None
+
+    def leading(self) -> Leader | None:
+        """The pod that reports that it leads, with the highest term in case a frozen one still does."""
+        words = []
+        for pod in self.pods.values():
+            try:
+                words.append(self.leader_state(pod))
+            except Unanswered:
+                continue
+        return max((word for word in words if word), key=lambda word: word.term, default=None)
+
+    def all_unready_with(self, text: str) -> bool:
+        """Whether `/readyz` of each pod contains the text."""
+        bodies = []
+        for pod in self.pods.values():
+            try:
+                bodies.append(self.access.ask(self.place(pod), "GET", "/readyz").body.decode())
+            except Unanswered:
+                continue
+        return len(bodies) == len(self.members) and all(text in body for body in bodies)
+
+    def settled(self) -> Leader | None:
+        """The leader, if all members and no others are ready, vote and are correctly labelled, and every Service of the
+        leader routes to it."""
+        pods, leader = self.pods, self.leading()
+        if leader is None or set(pods) != set(self.members):
+            return None
+        roles = {name: "leader" if name == leader.name else "follower" for name in pods}
+        well = all(
+            pod.ready and not pod.terminating and pod.role == roles[name] and pod.term == str(leader.term)
+            for name, pod in pods.items()
+        )
+        routed = all(
+            {(each.pod, each.ready) for each in self.watch.endpoints(service)} == {(leader.name, True)}
+            for service in self.leader_services
+        )
+        if not (well and routed):
+            return None
+        voters = self.json(self.place(pods[leader.name]), "/v1/status")["voters"]
+        return leader if set(voters) == set(self.members) else None
+
+    def wait_settled(self, within_s: float = 30.0) -> Leader:
+        what = f"{len(self.members)} ready pods with correct labels and routes"
+        return eventually(what, self.settled, within_s, every_s=0.1)
+
+    def wait_started_again(self, killed: Pod, within_s: float = RECOVERY_TIMEOUT_S) -> None:
+        """Wait until the API shows the restart. Until then it shows a killed process as ready."""
+
+        def started_again() -> bool:
+            return self.pods[killed.name].restarts > killed.restarts
+
+        eventually("the process started again", started_again, within_s)
+
+    def wait_correctly_labelled(self, within_s: float) -> Leader:
+        """Wait until only the pod that leads has the leader label. Ignores readiness."""
+
+        def correct() -> Leader | None:
+            leader = self.leading()
+            return leader if leader and [pod.name for pod in leaders(self.pods)] == [leader.name] else None
+
+        return eventually("the leader label on the leader only", correct, within_s)
+
+    def wait_elected(self, after: Leader, within_s: float) -> Leader:
+        """Wait for another pod to lead. On a busy machine the old one may win more elections before it ends."""
+
+        def elected() -> Leader | None:
+            leader = self.leading()
+            return leader if leader and leader.name != after.name and leader.term > after.term else None
+
+        return eventually(f"a leader after {after}", elected, within_s, every_s=0.02)
+
+    def transfer(self, successor: str) -> None:
+        """Ask the leader to transfer its leadership, once."""
+        leader = self.leading()
+        if leader and leader.name != successor:
+            place = self.place(self.pods[leader.name])
+            self.access.ask(place, "POST", "/v1/transfer", {"to": successor}, 10.0, self.token)
+
+    def wait_transferred(self, successor: str, within_s: float = 30.0) -> Leader:
+        """Transfer the leadership until the successor leads: on a busy machine one attempt may fail."""
+
+        def transferred() -> Leader | None:
+            self.transfer(successor)
+            leader = self.leading()
+            return leader if leader and leader.name == successor else None
+
+        return eventually(f"{successor} to lead", transferred, within_s)
+
+    def assert_never_two_leaders(self) -> None:
+        self.watch.assert_never_two_leaders(*self.leader_services)
+
+    def agents_may(self, verb: str, resource: str, name: str = "", namespace: str | None = None) -> bool:
+        """Whether the ServiceAccount of the pods has a right in a namespace, by default its own. `resource` is followed
+        by its API group, as in `leases.coordination.k8s.io`."""
+        plural, _, group = resource.partition(".")
+        attributes = {
+            "verb": verb,
+            "resource": plural,
+            "group": group,
+            "name": name,
+            "namespace": self.namespace if namespace is None else namespace,
+        }
+        review = {"spec": {"user": f"system:serviceaccount:{self.namespace}:{NAME}", "resourceAttributes": attributes}}
+        answer = self.access.api("POST", "/apis/authorization.k8s.io/v1/subjectaccessreviews", review).json()
+        allowed: bool = answer["status"]["allowed"]
+        return allowed
+
+    # Faults
+
+    def failover(self, fault: Callable[[], object], leader: Leader | None = None, within_s: float = 30.0) -> Failover:
+        """Cause a fault, and measure when leadership, label and traffic have moved to another pod.
+
+        `leader`: the one that the fault hits. Another one may lead by now. Default: the present leader.
+        """
+        before, services = leader or self.wait_settled(), self.leader_services
+        ended, elected = threading.Event(), dict[Leader, float]()
+        answered: dict[str, dict[str, float]] = {service: {} for service in services}
+
+        def watch_pod(name: str, events: EventStream) -> None:
+            for word in events:
+                if word["is_me"] and word["established"]:
+                    elected.setdefault(Leader(name, word["term"]), time.monotonic())
+
+        def watch_service(service: str) -> None:
+            while not ended.wait(10 * _POLL_S if answered[service] else _POLL_S):  # the new leader has enough to do
+                try:
+                    word = self.json(self.services[service], "/leader", 0.5)
+                except Unanswered:
+                    continue
+                if word["is_me"] and word["id"] != before.name:
+                    answered[service].setdefault(word["id"], time.monotonic())
+
+        def moved() -> Failover | None:
+            """To the first leader for which all these times are known. Another one may have been elected since."""
+            for successor, elected_at in elected.copy().items():
+                name = successor.name
+                if not all(name in found for found in answered.values()):
+                    continue
+                labelled = labelled_at(self.watch.pods.history, name, since=start)
+                routes = {
+                    service: Route(routed - start, answered[service][name] - start)
+                    for service in services
+                    if (routed := routed_at(self.watch.slices.history, service, name, since=start)) is not None
+                }
+                if labelled is not None and len(routes) == len(services):
+                    return Failover(successor, elected_at - start, labelled - start, routes)
+            return None
+
+        others = [pod for pod in self.pods.values() if pod.name != before.name]
+        streams = {pod.name: self.access.events(self.place(pod), "/v1/leader/events") for pod in others}
+        threads = [threading.Thread(target=watch_pod, args=each) for each in streams.items()]
+        threads += [threading.Thread(target=watch_service, args=(service,)) for service in services]
+        for thread in threads:
+            thread.start()
+        try:
+            start = time.monotonic()
+            fault()
+            found = eventually("another leader that answers through each of its Services", moved, within_s)
+            self.wait_correctly_labelled(within_s)
+            return found
+        finally:
+            ended.set()
+            for stream in streams.values():
+                stream.close()
+            for thread in threads:
+                thread.join()
+
+    # Failure output
+
+    def evidence(self) -> str:
+        wanted = [
+            ("get", "pods,endpointslices,pvc", "--output", "wide", "--show-labels"),
+            ("get", "events", "--sort-by=.lastTimestamp"),
+            *(("logs", name, "--tail=100", "--timestamps") for name in self.members),
+            *(("logs", name, "--tail=30", "--previous") for name in self.members),
+        ]
+        found = []
+        for words in wanted:
+            try:
+                said = self.kubectl(*words)
+            except CommandFailed as error:
+                said = str(error)
+            found.append(f"$ kubectl {' '.join(words)}\n{said}")
+        for pod in self.pods.values():
+            try:
+                said = self.access.ask(self.place(pod), "GET", "/v1/status").body.decode()
+            except Unanswered as error:
+                said = str(error)
+            found.append(f"$ GET {pod.name}/v1/status\n{said}")
+        return "\n".join([*found, "labels according to the watch:", self.watch.story()])

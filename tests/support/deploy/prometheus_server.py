@@ -1,0 +1,100 @@
+"""A real Prometheus with the chart's alerts. It scrapes agents on this machine, with the labels that the PodMonitor
+sets."""
+
+import json
+import os
+import subprocess
+import time
+from collections.abc import Mapping
+from math import isfinite
+from pathlib import Path
+from typing import Any
+
+import yaml
+from aiohttp import ClientConnectionError, ClientSession
+
+from raftq_k8s.cli.local_cluster import HOST, free_ports
+from raftq_k8s.run.watchdog import die_with_parent
+from tests.support import processes
+from tests.support.paths import REPOSITORY
+
+RELEASE = {"namespace": "raftq", "cluster": "raftq"}
+ALERTS = REPOSITORY / "deploy" / "monitoring" / "alerts.yaml"
+_EVERY = "500ms"
+
+
+def alert_rules() -> list[dict[str, Any]]:
+    """The alerts of the chart. They fire at once, instead of after some minutes."""
+    (group,) = yaml.safe_load(ALERTS.read_text())["groups"]
+    return [{key: value for key, value in rule.items() if key != "for"} for rule in group["rules"]]
+
+
+class PrometheusServer:
+    """Async context manager."""
+
+    def __init__(self, program: str, folder: Path, ports: Mapping[str, int], rules: list[dict[str, Any]]) -> None:
+        """`ports`: where it reaches the HTTP API of each pod."""
+        self._program = program
+        self._folder = folder
+        self._address = f"{HOST}:{free_ports(1)[0]}"
+        self._http = ClientSession(f"http://{self._address}")
+        targets = [{"targets": [f"{HOST}:{port}"], "labels": {**RELEASE, "pod": pod}} for pod, port in ports.items()]
+        configuration = {
+            "global": {"scrape_interval": _EVERY, "scrape_timeout": _EVERY, "evaluation_interval": _EVERY},
+            "scrape_configs": [{"job_name": "raftq/raftq", "static_configs": targets}],
+            "rule_files": ["rules.yaml"],
+        }
+        groups = {"groups": [{"name": "raftq", "rules": rules}]}
+        for name, content in {"prometheus.yaml": configuration, "rules.yaml": groups}.items():
+            (folder / name).write_text(yaml.safe_dump(content))
+        self.log = folder / "prometheus.log"
+        self.started = time.time()
+
+    async def __aenter__(self) -> "PrometheusServer":
+        self._process = self._start()
+        return self
+
+    def _start(self) -> processes.Popen:
+        command = [self._program, "--config.file", str(self._folder / "prometheus.yaml")]
+        command += ["--storage.tsdb.path", str(self._folder / "series"), "--web.listen-address", self._address]
+        with self.log.open("wb") as log:
+            die = die_with_parent(os.getpid())
+            return processes.Popen(
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                preexec_fn=die,
+                timeout=processes.SHARED_TIMEOUT_S,
+            )
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._http.close()
+        self._process.kill()
+        self._process.wait()
+
+    async def get(self, path: str, **parameters: str) -> Any:
+        """`data` of the response, or `None` while the server starts. An error of a query fails the test."""
+        try:
+            async with self._http.get(f"/api/v1/{path}", params=parameters) as response:
+                text = await response.text()
+        except ClientConnectionError:
+            assert self._process.poll() is None, self.log.read_text()
+            return None
+        if response.status == 503:  # it reads its files
+            return None
+        assert response.status == 200, f"{parameters}: {text}"
+        return json.loads(text)["data"]
+
+    async def now(self, query: str) -> list[dict[str, Any]]:
+        """Series with a value now."""
+        found = await self.get("query", query=query)
+        return [series for series in found["result"] if isfinite(float(series["value"][1]))] if found else []
+
+    async def since_start(self, query: str) -> list[dict[str, Any]]:
+        """Series that had a value since the server started, with one each tenth of a second: a value that only one
+        scrape saw is among them."""
+        period = {"start": str(self.started), "end": str(time.time()), "step": "0.1"}
+        found = await self.get("query_range", query=query, **period)
+        series = found["result"] if found else []
+        return [each for each in series if any(isfinite(float(value)) for _, value in each["values"])]

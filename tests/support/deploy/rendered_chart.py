@@ -1,0 +1,77 @@
+"""The chart's objects and the plain manifests, parsed: what the tests look at. conftest.py has helm render them."""
+
+import re
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import yaml
+
+from tests.support.paths import REPOSITORY
+
+CHART = REPOSITORY / "deploy" / "helm" / "raftq"
+MANIFESTS = REPOSITORY / "deploy" / "manifests"
+
+Object = dict[str, Any]
+
+
+class _AsKubernetes(yaml.CSafeLoader):
+    """Takes 1e3 for a number too, as Kubernetes' own reader does."""
+
+
+_AsKubernetes.add_implicit_resolver(
+    "tag:yaml.org,2002:float", re.compile(r"[-+]?[0-9]+[eE][-+]?[0-9]+$"), "-+0123456789"
+)
+
+
+class Refused(Exception):
+    """Helm rendered nothing; the message is what it said."""
+
+
+class Objects(tuple[Object, ...]):
+    def one(self, kind: str, name: str | None = None) -> Object:
+        found = [each for each in self if each["kind"] == kind and name in (None, each["metadata"]["name"])]
+        assert len(found) == 1, f"{len(found)} of kind {kind}, name {name}"
+        return found[0]
+
+    def pod(self) -> Object:
+        template: Object = self.one("StatefulSet")["spec"]["template"]
+        return template
+
+    def agent(self) -> Object:
+        return next(each for each in self.pod()["spec"]["containers"] if each["name"] == "agent")
+
+    def notes(self) -> str:
+        """Text of NOTES.txt, if the chart is from `copy_with_notes`."""
+        text: str = self.one("ConfigMap", "notes")["data"]["text"]
+        return text
+
+    def names(self) -> set[tuple[str, str]]:
+        return {(each["kind"], each["metadata"]["name"]) for each in self}
+
+
+class Deployment(NamedTuple):
+    template: Callable[..., Objects]
+    """Renders with the values given as keywords.
+
+    Beside them `release`, `namespace`, `files` of values, `tests`: its pod too, another `chart`, and the address of a
+    `cluster` whose objects the chart looks up.
+    """
+    render_manifests: Callable[[], Objects]
+    customize: Callable[[Path], Objects]
+    """What kustomize makes of an overlay."""
+    lint: Callable[[Path], None]
+
+
+def copy_with_notes(copy: Path) -> Path:
+    """Copy of the chart whose ConfigMap `notes` has the text of NOTES.txt, which `helm template` does not print."""
+    shutil.copytree(CHART, copy)
+    notes = '{text: {{ include (print $.Template.BasePath "/NOTES.txt") . | toJson }}}'
+    config_map = f"apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: notes}}\ndata: {notes}\n"
+    (copy / "templates" / "notes.yaml").write_text(config_map)
+    return copy
+
+
+def parse(text: str) -> Objects:
+    return Objects(each for each in yaml.load_all(text, _AsKubernetes) if each)

@@ -1,0 +1,95 @@
+"""Commands in the documentation, and which of them cannot run on this machine alone."""
+
+import re
+from collections.abc import Iterator
+from textwrap import dedent
+from typing import NamedTuple
+
+from tests.support.paths import REPOSITORY
+
+_PAGES = ("*.md", "docs/**/*.md", "deploy/**/*.md", "examples/**/*.md", "simulator/*.md")
+_FENCE = re.compile(r"^(?P<indent> *)```(?P<language>\S*)\n(?P<text>.*?)^(?P=indent)```$", re.MULTILINE | re.DOTALL)
+"""Blocks of list items are indented."""
+
+
+class Block(NamedTuple):
+    page: str
+    """Path in the repository."""
+    language: str
+    text: str
+
+    @property
+    def commands(self) -> str:
+        """A shell script. Of a transcript, the lines after `$` and their continuations."""
+        if self.language == "console":
+            return "\n".join(re.findall(r"^\$ ((?:.*\\\n)*.*)", self.text, re.MULTILINE))
+        return self.text
+
+    def matches(self, place: tuple[str, str]) -> bool:
+        """`place`: how the path of the page and the commands begin."""
+        return self.page.startswith(place[0]) and self.commands.startswith(place[1])
+
+
+def blocks() -> Iterator[Block]:
+    for page in sorted({page for pattern in _PAGES for page in REPOSITORY.glob(pattern)}):
+        for fence in _FENCE.finditer(page.read_text()):
+            yield Block(str(page.relative_to(REPOSITORY)), fence["language"], dedent(fence["text"]))
+
+
+def command_blocks() -> list[Block]:
+    return [block for block in blocks() if block.language in ("sh", "console")]
+
+
+NEED_A_CLUSTER = (
+    ("docs/application.md", "raftq run --name raftq-0 --service"),
+    ("docs/backup.md", "kubectl"),
+    ("docs/failures.md", "kubectl"),
+    ("docs/http.md", "kubectl"),
+    ("docs/install.md", "helm install"),
+    ("docs/install.md", "kubectl"),
+    ("docs/install.md", "make image"),
+    ("docs/leader-services.md", "helm upgrade"),
+    ("docs/leader-services.md", "kubectl"),
+    ("docs/leases.md", "helm upgrade"),
+    ("docs/leases.md", "kubectl"),
+    ("docs/operations.md", "helm u"),
+    ("docs/operations.md", "for i in 0 1 2"),
+    ("docs/releasing.md", "gh attestation"),
+    ("docs/routing.md", "kubectl get events"),
+    ("docs/run-once.md", "kubectl"),
+    ("docs/runbooks/", "kubectl"),
+    ("docs/security.md", "TOKEN="),
+    ("docs/security.md", "helm install"),
+    ("docs/security.md", "kubectl"),
+)
+"""Commands that need a Kubernetes cluster, and some a registry."""
+
+TESTED_ELSEWHERE = {
+    ("README.md", ""): "e2e/test_first_steps.py",
+    ("docs/quick-start.md", ""): "e2e/test_first_steps.py",
+    ("docs/install.md", "make deploy"): "e2e/test_first_steps.py",
+    ("docs/releasing.md", "make release"): "unit/deploy/release/test_main.py",
+    ("docs/cli.md", "python3 -m venv"): "integration/test_installation.py",
+    ("docs/cli.md", "raftq --namespace raftq status"): "unit/cli/test_remote_cluster.py",
+    ("docs/cli.md", "raftq --namespace raftq doctor"): "e2e/test_stuck_install.py",
+    ("docs/leases.md", "raftq leases"): "unit/cli/test_leases.py",
+    ("docs/http.md", "curl -X POST localhost:7480/v1/drain"): "integration/test_agents_recover.py",
+    ("docs/http.md", "curl localhost:7480/v1/services"): "unit/api/test_services.py",
+    ("docs/http.md", "curl localhost:7480/v1/leases"): "unit/api/test_leases.py",
+    ("docs/http.md", "curl localhost:7480/v1/elections"): "unit/api/test_elections.py",
+    ("docs/run-once.md", "raftq run"): "integration/test_run_election.py",
+    ("docs/recovery.md", "raftq recover"): "integration/test_agents_recover.py",
+    ("docs/routing.md", "raftq proxy"): "unit/cli/test_proxy.py",
+    ("simulator/README.md", "python -m simulator"): "simulation/test_simulation.py",
+    ("simulator/README.md", "raftq agent --trace"): "unit/node/test_trace.py",
+    ("examples/README.md", ""): "integration/test_application_examples.py",
+    ("examples/", "docker build"): "e2e/test_elections.py",
+    ("examples/four_nodes/README.md", ""): "integration/test_four_nodes.py",
+}
+"""Those that run until they are stopped, change a cluster for good, or take minutes, with the tests of what they do."""
+
+MEASUREMENTS = (("docs/benchmarks.md", "python -m benchmarks"),)
+"""They take half an hour of a quiet machine."""
+
+EXCEPTIONS = (*NEED_A_CLUSTER, *TESTED_ELSEWHERE, *MEASUREMENTS)
+"""All other commands run in `integration/test_documented_commands.py`."""

@@ -1,0 +1,1 @@
+"""A fake Kubernetes API, and helpers for tests of the controllers."""

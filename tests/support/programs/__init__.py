@@ -1,0 +1,1 @@
+"""Models and fakes for tests of singletons."""

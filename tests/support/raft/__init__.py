@@ -1,0 +1,1 @@
+"""In-memory Raft clusters, transports and volumes."""

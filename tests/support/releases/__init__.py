@@ -1,0 +1,1 @@
+"""Source code, public names and stored data of the released versions."""
