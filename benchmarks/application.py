@@ -53,17 +53,17 @@ class Application:
     def cause(self, crash: Crash) -> float:
         """Cause it, and return the seconds until the program runs again, in any pod."""
         try:
-            eventually("a release in which nothing has crashed", self._is_prepared, RECOVERY_TIMEOUT_S, every_s=0.1)
-            before = eventually("the program", lambda: self._reports.current(NAME), RECOVERY_TIMEOUT_S)
+            eventually(self._is_prepared, "a release in which nothing has crashed", RECOVERY_TIMEOUT_S, every_s=0.1)
+            before = eventually(lambda: self._reports.current(NAME), "the program", RECOVERY_TIMEOUT_S)
             process = before.process if crash.program_only else 1
             kill = self._faults.killer(self._release.namespace, [before.pod], crash.container, process)
             start = time.monotonic()
             kill()
             after = eventually(
-                f"a program after {before}", lambda: self._reports.next_after(start, NAME), RECOVERY_TIMEOUT_S
+                lambda: self._reports.next_after(start, NAME), f"a program after {before}", RECOVERY_TIMEOUT_S
             )
             # What comes back in the old pod must not start a second one.
-            eventually("the restart", lambda: self._release.pods[before.pod].restarts, RECOVERY_TIMEOUT_S)
+            eventually(lambda: self._release.pods[before.pod].restarts, "the restart", RECOVERY_TIMEOUT_S)
             self._release.wait_settled(RECOVERY_TIMEOUT_S)
         except AssertionError as error:
             raise AssertionError(f"{error}\n{self._release.evidence()}") from None

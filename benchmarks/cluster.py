@@ -187,10 +187,10 @@ def _measure_lease(stage: Stage) -> Iterator[Figure]:
 
         for _ in range(stage.few_rounds):
             kubectl("rollout", "status", "statefulset", "election", "--timeout=90s")
-            killed = eventually("a holder of the Lease", leader, 60)
+            killed = eventually(leader, "a holder of the Lease", 60)
             kill, start = stage.faults.killer(name, [killed]), time.monotonic()
             kill()
-            eventually("the next holder of the Lease", partial(leader, killed), 60, every_s=0.005)
+            eventually(partial(leader, killed), "the next holder of the Lease", 60, every_s=0.005)
             seconds.append(time.monotonic() - start)
             kubectl("delete", "pods", "--all")
             kubectl("delete", "lease", "--all")
@@ -298,7 +298,7 @@ def _measure_many_services(stage: Stage) -> Iterator[Figure]:
             half.create_leader_services(count // 2 - 1)
         created = time.monotonic()
         eventually(
-            "all routes", lambda: leader_services.routed_pods(stage.access, first.namespace).total() == count, 300
+            lambda: leader_services.routed_pods(stage.access, first.namespace).total() == count, "all routes", 300
         )
         yield figure(f"{count} leader Services created → all lead to a pod", "s", "", [time.monotonic() - created])
         cpu, after = _watch_idle(release, stage)
@@ -336,7 +336,7 @@ def _measure_many_namespaces(stage: Stage) -> Iterator[Figure]:
         def routed() -> int:
             return sum(leader_services.routed_pods(stage.access, shop).total() for shop in shops)
 
-        eventually("all routes", lambda: routed() == 50 * count, 600, every_s=5)
+        eventually(lambda: routed() == 50 * count, "all routes", 600, every_s=5)
         what = f"{50 * count} leader Services in {count} namespaces"
         term = release.wait_settled(RECOVERY_TIMEOUT_S).term
         cpu, _ = _watch_idle(release, stage)
@@ -441,7 +441,7 @@ def _measure_api_outage(stage: Stage) -> Iterator[Figure]:
 
 
 def _api_answers_at(access: Access) -> float:
-    eventually("the API server", lambda: access.api("GET", "/readyz", timeout_s=1.0).status == 200, 60, every_s=0.02)
+    eventually(lambda: access.api("GET", "/readyz", timeout_s=1.0).status == 200, "the API server", 60, every_s=0.02)
     return time.monotonic()
 
 
@@ -461,7 +461,7 @@ def _measure_rollout(stage: Stage) -> Iterator[Figure]:
         loads = {service: stack.enter_context(RequestLoad(release, service)) for service in services}
         release.restart()
         release.wait_settled(RECOVERY_TIMEOUT_S)
-        eventually("ten thousand requests", lambda: min(load.answered for load in loads.values()) >= 10_000, 300)
+        eventually(lambda: min(load.answered for load in loads.values()) >= 10_000, "ten thousand requests", 300)
     for service, load in loads.items():
         what = f"failed of {load.answered + len(load.failures):,} requests through {service} during a rolling restart"
         yield figure(what, "requests", "0", [len(load.failures)])
@@ -477,7 +477,7 @@ def _measure_install(stage: Stage) -> Iterator[Figure]:
             release, start = Release(stage.access, name), time.monotonic()
             helm("install", NAME, CHART, "--namespace", name, *stage.image.settings)
             service = release.services[BY_LABEL]
-            eventually("a routed request", partial(release.json, service, "/leader", 0.5), 90)
+            eventually(partial(release.json, service, "/leader", 0.5), "a routed request", 90)
             seconds.append(time.monotonic() - start)
     yield figure(f"helm install → first answer through {BY_LABEL}", "s", "15", seconds)
 
@@ -537,7 +537,7 @@ def _measure_throttled(stage: Stage) -> Iterator[Figure]:
         with AcknowledgedWrites(release, "throttled-") as writes:
             time.sleep(stage.idle_seconds)
             pause = writes.wait_continued(start, within_s=60)
-            last = eventually("a leader", release.leading, 60)
+            last = eventually(release.leading, "a leader", 60)
         release.assert_never_two_leaders()
     where = f"in {stage.idle_seconds:g} s with a CPU limit of 200m beside a busy neighbour"
     yield figure(f"elections {where}", "", "", [last.term - first.term])

@@ -59,7 +59,7 @@ def time_second_crash(faults: Faults, workload: ElectedWorkload) -> float:
         _, seconds = workload.time_next_start(faults.killer(workload.namespace, [run.pod]))
         if all(pod.restarts and pod.ready for pod in pods.values()):
             break
-        eventually("the container to be back", partial(_is_back, workload, pods[run.pod]), 120, every_s=0.2)
+        eventually(partial(_is_back, workload, pods[run.pod]), "the container to be back", 120, every_s=0.2)
     for pod in pods:
         workload.delete_pod(pod)
     time.sleep(2)

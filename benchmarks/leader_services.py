@@ -60,7 +60,7 @@ def replace_pods(access: Access, workload: LedWorkload) -> Iterator[tuple[str, C
             step()
             workload.wait_ready()
             time.sleep(5)  # until the last pod has ended
-            eventually("enough requests", lambda: load.answers.total() >= 3_400, 300)
+            eventually(lambda: load.answers.total() >= 3_400, "enough requests", 300)
         yield what, load
 
 
@@ -84,7 +84,7 @@ def cut_off_half(access: Access, halves: Sequence[LedWorkload], faults: Faults) 
     time.sleep(_AFTER_SILENCE_S)
     start = time.monotonic()
     with faults.isolated_node(node):
-        eventually("all routes", lambda: lost not in routed_pods(access, first.namespace), 90)
+        eventually(lambda: lost not in routed_pods(access, first.namespace), "all routes", 90)
         return time.monotonic() - start
 
 

@@ -8,7 +8,7 @@ from hypothesis.internal.conjecture import providers
 
 from tests.support import processes
 
-pytest_plugins = ["tests.support.skips"]
+pytest_plugins = ["tests.support.skips", "tests.support.snapshots"]
 
 gc.set_threshold(20_000)  # imports, models and simulations create millions of objects, and hardly any cycles
 

@@ -130,7 +130,7 @@ def test_agent_corrects_a_term_that_no_agent_wrote(release: Release, broken: str
     def corrected() -> bool:
         return bool(release.get("pod", PEER)["metadata"]["annotations"]["raftq.io/term"] != broken)
 
-    eventually("another term", corrected, 30)
+    eventually(corrected, "another term", 30)
     release.wait_settled()
 
 
@@ -188,8 +188,8 @@ def foreign_slice(installed: Release) -> str:
     installed.kubectl("create", "service", "clusterip", "orders-leader", "--tcp=80")
     selector = "--selector=kubernetes.io/service-name=orders-leader"
     return eventually(
-        "an EndpointSlice of Kubernetes",
         lambda: installed.kubectl("get", "endpointslices", selector, "--output=name").strip().rpartition("/")[2],
+        "an EndpointSlice of Kubernetes",
         30,
     )
 
@@ -213,7 +213,7 @@ def test_leader_service_leads_to_a_pod_under_the_policies(release: Release, fore
     release.kubectl("label", "service", "orders-leader", f"raftq.io/leader-of={NAME}")
     slices = ("get", "endpointslices", "--selector=kubernetes.io/service-name=orders-leader")
     pods = "--output=jsonpath={.items[*].endpoints[*].targetRef.name}"
-    assert eventually("a pod behind orders-leader", lambda: release.kubectl(*slices, pods), 30) in release.members
+    assert eventually(lambda: release.kubectl(*slices, pods), "a pod behind orders-leader", 30) in release.members
 
 
 def test_emptied_secret_gets_its_values_back(release: Release) -> None:
@@ -229,7 +229,7 @@ def test_emptied_secret_gets_its_values_back(release: Release) -> None:
     before = data()
     empty = ("patch", "secret", f"{NAME}-auth", "--type=merge", '--patch={"data": null}')
     assert release.kubectl(*empty, "--output=jsonpath={.data}") == ""
-    assert eventually("the values of before", data_after_sync, 180, every_s=1) == before
+    assert eventually(data_after_sync, "the values of before", 180, every_s=1) == before
 
 
 def test_leadership_moves_under_the_policies(release: Release) -> None:

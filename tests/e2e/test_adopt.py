@@ -114,7 +114,7 @@ def guard_and_release(shop: Shop, deployment: Object, *options: str) -> None:
     before = workload.wait_running()
     workload.kubectl("rollout", "undo", f"deployment/{workload.name}")
     workload.wait_ready()
-    eventually("the program in another pod", lambda: workload.wait_running().pod != before.pod, 60)
+    eventually(lambda: workload.wait_running().pod != before.pod, "the program in another pod", 60)
     assert workload.wait_running().term > before.term
     done = shop.raftq("adopt", place, "--remove", "--yes")
     assert done.returncode == 0, done.stderr
@@ -179,7 +179,7 @@ def with_helm(shop: Shop, chart: Path) -> None:
     workload.kubectl("wait", "--for=delete", "pod", "--selector", "app=chart", "--timeout=60s")
     deployment = merge(deployment, guard)
     release()
-    eventually("a guarded program", lambda: workload.wait_running().term, 60)
+    eventually(lambda: workload.wait_running().term, "a guarded program", 60)
     cleaned = shop.raftq("adopt", place, "--yes", "--json")
     assert len(json.loads(cleaned.stdout)["deleted"]) == 1
     with pytest.raises(CommandFailed):

@@ -28,7 +28,7 @@ def test_leader_is_replaced_during_an_api_outage_and_labelled_afterwards(
 ) -> None:
     release, start = without_api, time.monotonic()
     with faults.control_plane("apiserver", action):
-        old = eventually("a leader", release.leading, 20)
+        old = eventually(release.leading, "a leader", 20)
         labelled = [pod.name for pod in leaders(release.pods)]
         replaced(release, writes, old, faults.killer(release.namespace, [old.name]), figures, f"API {action}")
         assert [pod.name for pod in leaders(release.pods)] == labelled, "no label can have moved"
@@ -48,7 +48,7 @@ def test_leader_is_replaced_without_rights_and_labelled_afterwards(
     with release.without("rolebinding", NAME):
         gone = ("delete", "pod", old.name, "--wait=false")
         replaced(release, writes, old, lambda: release.kubectl(*gone), figures, "API says 403")
-        eventually("a leader", release.leading, 20)
+        eventually(release.leading, "a leader", 20)
         assert old.name not in {pod.name for pod in leaders(release.pods)} or release.pods[old.name].terminating
     back = time.monotonic()
     leader = release.wait_correctly_labelled(40)

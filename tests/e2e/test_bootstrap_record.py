@@ -24,7 +24,7 @@ def data(release: Release) -> dict[str, str]:
 def wait_recorded(release: Release) -> str:
     """Wait until the record has the term of the leader, or of one after it. Returns the cluster's id."""
     leader = release.wait_settled()
-    eventually("the leader's term in the ConfigMap", lambda: int(data(release).get("term", 0)) >= leader.term, 60)
+    eventually(lambda: int(data(release).get("term", 0)) >= leader.term, "the leader's term in the ConfigMap", 60)
     return data(release)["cluster"]
 
 
@@ -34,7 +34,7 @@ def test_51_no_second_cluster_is_created_after_the_loss_of_all_volumes(release: 
     release.delete_all_volumes()
     release.kubectl("scale", "statefulset", NAME, "--replicas=3")
     message = f"names cluster {lost}, but all volumes are empty"
-    eventually("all pods to report the loss", lambda: release.all_unready_with(message), 60, every_s=0.5)
+    eventually(lambda: release.all_unready_with(message), "all pods to report the loss", 60, every_s=0.5)
     assert data(release)["cluster"] == lost
 
     release.kubectl("patch", "configmap", CONFIG_MAP, "--type", "merge", "--patch", '{"data":{"cluster":null}}')
@@ -56,7 +56,7 @@ def test_pods_without_the_role_wait_and_name_the_missing_right(release: Release)
     with release.without("rolebinding", NAME):
         release.kubectl("scale", "statefulset", NAME, "--replicas=3")
         message = f"no right to get and patch ConfigMap {CONFIG_MAP}"
-        eventually("all pods to name the missing right", lambda: release.all_unready_with(message), 60, every_s=0.5)
+        eventually(lambda: release.all_unready_with(message), "all pods to name the missing right", 60, every_s=0.5)
     release.wait_settled(60)
 
 
@@ -66,8 +66,8 @@ def test_members_join_the_cluster_that_was_recovered_without_them(release: Relea
     release.kubectl("wait", "--for=delete", "pod", "--selector=app.kubernetes.io/name=raftq", "--timeout=90s")
     release.kubectl("scale", "statefulset", NAME, "--replicas=1")
     recover = partial(release.kubectl, "exec", f"{NAME}-0", "--", "raftq", "recover", old, "--yes")
-    eventually("the recovery", recover, 60, every_s=1)  # rejected until there was no leader for long enough
-    eventually("the new cluster in the ConfigMap", lambda: data(release)["recovered-from"].split(",")[-1] == old, 30)
+    eventually(recover, "the recovery", 60, every_s=1)  # rejected until there was no leader for long enough
+    eventually(lambda: data(release)["recovered-from"].split(",")[-1] == old, "the new cluster in the ConfigMap", 30)
     assert int(data(release)["term"]) > term
     for replicas in (2, 3):  # one by one: two old members together would be a quorum of the old cluster
         release.kubectl("scale", "statefulset", NAME, f"--replicas={replicas}")
@@ -86,7 +86,7 @@ def test_pods_that_meet_late_bootstrap_one_cluster(release: Release, faults: Fau
     nodes = kubectl("get", "nodes", "--output", "name").replace("node/", "").split()
     with faults.partitioned(*combinations(nodes, 2)):
         release.kubectl("scale", "statefulset", NAME, "--replicas=3")
-        eventually("all pods to wait", lambda: release.all_unready_with(""), 60, every_s=0.5)
+        eventually(lambda: release.all_unready_with(""), "all pods to wait", 60, every_s=0.5)
         assert "cluster" not in data(release)
     release.wait_settled(60)
     clusters = release.clusters()

@@ -28,7 +28,7 @@ def test_doctor_finds_no_problem_in_a_healthy_release(release: Release) -> None:
         states = {finding["check"]: finding["state"] for finding in findings}
         return all(states.get(check) == "ok" for check in checks)
 
-    eventually(f"{', '.join(checks)} to be ok", all_ok, 60)
+    eventually(all_ok, f"{', '.join(checks)} to be ok", 60)
 
 
 def test_status_in_any_pod_names_the_leader(release: Release) -> None:
@@ -38,7 +38,7 @@ def test_status_in_any_pod_names_the_leader(release: Release) -> None:
         return f"leader {leader.name}" in output and all(other in output for other in MEMBERS)
 
     for member in MEMBERS:
-        eventually(f"{member} to show the leader and all members", partial(shown_in, member), 30)
+        eventually(partial(shown_in, member), f"{member} to show the leader and all members", 30)
 
 
 def test_transfer_command_moves_leadership_and_label(release: Release) -> None:
@@ -51,7 +51,7 @@ def test_transfer_command_moves_leadership_and_label(release: Release) -> None:
         after = release.wait_settled()
         return (said, after.name, after.term > before.term) == (f"{successor} is the leader", successor, True)
 
-    eventually("a transfer to the named member", moved, 60)
+    eventually(moved, "a transfer to the named member", 60)
 
 
 def test_data_written_in_one_pod_is_read_in_another(release: Release) -> None:
@@ -91,4 +91,4 @@ def test_documented_command_works(release: Release, command: str) -> None:
     """`raftq status` and `raftq doctor` also fail while a pod does not respond."""
     release.wait_settled()
     words = ("bash", "-c", command.replace("--namespace raftq", f"--namespace {release.namespace}"))
-    eventually("exit code 0", lambda: [run(*words)], 30)
+    eventually(lambda: [run(*words)], "exit code 0", 30)

@@ -25,7 +25,7 @@ def pods_behind(release: Release, service: str) -> list[str]:
 def bind_to(release: Release, subjects: list[Object]) -> None:
     """Give the right to write endpoints to these accounts, and wait until the API server decides by that."""
     release.kubectl("patch", "rolebinding", DIRECT, "--type=merge", "--patch", json.dumps({"subjects": subjects}))
-    eventually("the API server to know the rights", lambda: may_write_endpoints(release) == bool(subjects), 30)
+    eventually(lambda: may_write_endpoints(release) == bool(subjects), "the API server to know the rights", 30)
 
 
 def may_write_endpoints(release: Release) -> bool:
@@ -79,9 +79,9 @@ def test_route_by_label_remains_without_the_right_to_write_endpoints(release: Re
     bind_to(release, [])
     try:
         new = release.wait_transferred(next(name for name in release.members if name != old.name))
-        eventually("the leader behind its Service", leader_is_routed, 10)
+        eventually(leader_is_routed, "the leader behind its Service", 10)
         logged = partial(release.kubectl, "logs", new.name, "--since=60s")
-        eventually("a message", lambda: "the route by label remains" in logged(), 10)
+        eventually(lambda: "the route by label remains" in logged(), "a message", 10)
     finally:
         bind_to(release, subjects)
     release.wait_settled(90)
@@ -95,7 +95,7 @@ def test_namespace_admin_can_install_the_chart_without_the_direct_route(release:
     rendered = helm("template", "other", CHART, *options, "--set", f"directRoute.enabled={json.dumps(enabled)}")
     roles = [part for part in rendered.split("\n---\n") if "\nkind: Role\n" in part]
     create = partial(release.kubectl, "create", "--dry-run=server", "--as=admin-of-one", "--filename", "-")
-    eventually("the rights of the admin", lambda: "created" in create(feed=roles[0]), 10)
+    eventually(lambda: "created" in create(feed=roles[0]), "the rights of the admin", 10)
     assert len(roles) == 1 + enabled
     if enabled:
         with pytest.raises(CommandFailed, match="attempting to grant RBAC permissions not currently held"):

@@ -47,7 +47,7 @@ def jobs(release: Release, workload: ElectedWorkload, reports: Reports) -> Itera
         workload.wait_ready()
     workload.wait_running()
     # One that is being deleted may still wait, but takes over from nobody.
-    eventually("a pod that waits", lambda: workload.pods().keys() & listed(release)["waiting"], 30)
+    eventually(lambda: workload.pods().keys() & listed(release)["waiting"], "a pod that waits", 30)
     yield workload
     runs = reports.of(workload.name)
     assert overlaps(runs) == []
@@ -66,7 +66,7 @@ def test_killed_container_is_replaced_by_the_pod_that_waits(
     patient.create(image, 2, "--lease", "60")
     patient.wait_ready()
     before = patient.wait_running()
-    eventually("a pod that waits", lambda: listed(release, patient.name)["waiting"], 30)
+    eventually(lambda: listed(release, patient.name)["waiting"], "a pod that waits", 30)
     after, seconds = patient.time_next_start(faults.killer(patient.namespace, [before.pod]))
     patient.kubectl("delete", f"deployment/{patient.name}", "--wait=false")
     assert after.pod != before.pod
@@ -88,7 +88,7 @@ def test_container_that_is_killed_again_need_not_be_back(
         has_crashed = False
         while not has_crashed:
             run = unlucky.wait_running()
-            eventually("a pod that waits", lambda: listed(release, unlucky.name)["waiting"], 30)
+            eventually(lambda: listed(release, unlucky.name)["waiting"], "a pod that waits", 30)
             has_crashed = unlucky.pods()[run.pod].restarts > 0
             after, seconds = unlucky.time_next_start(faults.killer(shop, [run.pod]))
     assert after.pod != run.pod
@@ -109,9 +109,9 @@ def test_rollout_moves_the_program_once(release: Release, jobs: ElectedWorkload,
     """If a new pod waits by the time at which the first old one goes. Otherwise the other old one takes over."""
     before, old = jobs.wait_running(), set(jobs.pods())
     with jobs.held_rollout():
-        eventually("a new pod that waits", lambda: (jobs.pods().keys() - old) & set(listed(release)["waiting"]), 90)
+        eventually(lambda: (jobs.pods().keys() - old) & set(listed(release)["waiting"]), "a new pod that waits", 90)
     jobs.wait_ready()
-    eventually("a program in a new pod", lambda: (run := jobs.current()) and run.pod not in old, 30)
+    eventually(lambda: (run := jobs.current()) and run.pod not in old, "a program in a new pod", 30)
     runs = [run for run in reports.of(jobs.name) if run.started > before.started]
     unused_tokens = max(run.term for run in runs) - before.term - len(runs)
     # A new pod that does not begin within a second of its invitation is passed over. Its token stays unused.
@@ -127,7 +127,7 @@ def test_command_moves_the_program(release: Release, jobs: ElectedWorkload) -> N
 
 def test_event_of_the_pod_and_the_list_tell_where_it_runs(release: Release, jobs: ElectedWorkload) -> None:
     run = jobs.wait_running()
-    eventually("an event", lambda: "ProgramStarted" in jobs.kubectl("describe", "pod", run.pod), 10)
+    eventually(lambda: "ProgramStarted" in jobs.kubectl("describe", "pod", run.pod), "an event", 10)
     shown = listed(release)
     assert (shown["namespace"], shown["holder"], shown["token"]) == (jobs.namespace, run.pod, run.term)
 
@@ -172,9 +172,9 @@ def test_leader_service_follows_the_program(
     def route() -> str | None:
         return release.listed("services").get("jobs-leader", {"leader": None})["leader"]
 
-    eventually("a route to the program", lambda: route() == jobs.wait_running().pod, 20)
+    eventually(lambda: route() == jobs.wait_running().pod, "a route to the program", 20)
     release.kubectl("exec", "raftq-0", "--", "raftq", "elections", "move", "jobs")
-    eventually("a route to the next program", lambda: route() == jobs.wait_running().pod, 20)
+    eventually(lambda: route() == jobs.wait_running().pod, "a route to the next program", 20)
 
 
 def test_program_below_a_shell_does_not_start(jobs: ElectedWorkload, image: Image) -> None:
@@ -192,7 +192,7 @@ def test_program_below_a_shell_does_not_start(jobs: ElectedWorkload, image: Imag
         except CommandFailed:
             return False
 
-    eventually("the refusal", refusal, 30)
+    eventually(refusal, "the refusal", 30)
     jobs.kubectl("delete", "pod", "shell", "--wait=false")
 
 
@@ -263,9 +263,9 @@ def test_recipe_runs_once_and_moves(
             return None
         return pod if sign in jobs.kubectl("logs", pod) else None
 
-    first = eventually(f"{name} to work", working, 60)
+    first = eventually(working, f"{name} to work", 60)
     faults.kill(jobs.namespace, [first])
-    eventually(f"{name} to work in the other pod", lambda: working(other_than=first), 60)
+    eventually(lambda: working(other_than=first), f"{name} to work in the other pod", 60)
     assert "conflict" not in jobs.kubectl("logs", stand_in)
     jobs.kubectl("delete", f"deployment/{name}", "--wait=false")
 

@@ -50,7 +50,7 @@ def test_50_cluster_returns_with_all_data_after_all_pods_were_killed(
     start = time.monotonic()
     faults.kill(release.namespace, MEMBERS)
     release.kubectl("delete", "pods", "--selector", SELECTOR, "--grace-period=1", "--wait=false")
-    eventually("three new pods", lambda: all_new(release, before), 60)
+    eventually(lambda: all_new(release, before), "three new pods", 60)
     release.wait_settled(60)
     took = time.monotonic() - start
     writes.wait_continued(time.monotonic())
@@ -62,7 +62,7 @@ def test_50_cluster_returns_with_all_data_after_all_pods_were_killed(
 def test_cluster_returns_with_all_data_after_scaling_to_zero(release: Release, writes: AcknowledgedWrites) -> None:
     before = release.pods
     release.kubectl("scale", "statefulset/raftq", "--replicas=0")
-    eventually("no pod left", lambda: not release.pods, 60)
+    eventually(lambda: not release.pods, "no pod left", 60)
     release.kubectl("scale", "statefulset/raftq", "--replicas=3")
     release.wait_settled(60)
     assert all_new(release, before)

@@ -53,16 +53,16 @@ def test_program_finishes_its_work_in_a_rollout(
         holder = release.listed("elections").get(name, {}).get("holder")
         return holder if holder and "begins" in in_shop("logs", holder) else None
 
-    pod = eventually("a pod that works", working, 120)
+    pod = eventually(working, "a pod that works", 120)
     with followed_log(tmp_path / "log", shop, pod) as log:
-        eventually("its log", lambda: "begins" in log(), 60)
+        eventually(lambda: "begins" in log(), "its log", 60)
         in_shop("rollout", "restart", f"deployment/{name}")
-        eventually("the SIGTERM", lambda: notice in log(), 120)
+        eventually(lambda: notice in log(), "the SIGTERM", 120)
         assert "ends" not in log()
         in_shop("exec", pod, "--", "touch", "/tmp/finish")
-        eventually("the end of the work", lambda: "ends" in log(), 20)
+        eventually(lambda: "ends" in log(), "the end of the work", 20)
         if name == "gunicorn":
-            eventually("its answer", lambda: "answered" in log(), 20)
+            eventually(lambda: "answered" in log(), "its answer", 20)
     in_shop("delete", f"deployment/{name}", "--wait=false")
 
 

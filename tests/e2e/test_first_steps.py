@@ -183,7 +183,7 @@ def test_deploying_again_repairs_a_failed_attempt_and_rolls_out_changed_code(ter
     # An earlier attempt has left pods whose image cannot be pulled.
     missing = ("--set", "image.tag=missing", "--set", "podLabels.kept=yes")
     helm("install", "raftq", CHART, "--namespace", release.namespace, "--create-namespace", *missing)
-    eventually("the pods of the failed attempt", lambda: len(pod_ids()) == len(MEMBERS), 60)
+    eventually(lambda: len(pod_ids()) == len(MEMBERS), "the pods of the failed attempt", 60)
 
     assert roles(terminal.run(command)) == ONE_LEADER
     first = pod_ids()

@@ -123,8 +123,8 @@ def test_editor_of_the_namespace_may_do_everything(
         said = raftq("transfer", successor).stdout.strip()
         return said == f"{successor} is the leader" and f"leader {successor}" in raftq("status").stdout
 
-    eventually("a transfer that status shows", moved, 60)
-    eventually("no problem found", lambda: succeeded(raftq("doctor")), 30)
+    eventually(moved, "a transfer that status shows", 60)
+    eventually(lambda: succeeded(raftq("doctor")), "no problem found", 30)
     assert proxy.tunnels > 0
 
 
@@ -138,7 +138,7 @@ def test_account_that_may_only_read_sees_the_cluster(release: Release, as_accoun
         seen = succeeded(raftq("status"))
         return f"leader {leader.name}" in seen and "rtt" in seen
 
-    eventually("the leader, and what members answered themselves", sees_answers, 30)
+    eventually(sees_answers, "the leader, and what members answered themselves", 30)
     refused = raftq("data", "put", "colour", '"red"')
     assert (refused.returncode, "your Kubernetes account may not do this" in refused.stderr) == (1, True)
 
@@ -155,4 +155,4 @@ def test_viewer_of_the_namespace_sees_what_the_pods_tell(
         leader = release.wait_settled()
         return f"term {leader.term} · leader {leader.name} · tolerates 1 failure" in succeeded(raftq("status"))
 
-    eventually("what the labels say", sees_labels, 30)
+    eventually(sees_labels, "what the labels say", 30)

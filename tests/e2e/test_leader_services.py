@@ -41,7 +41,7 @@ def orders(release: Release, workload: LedWorkload) -> LedWorkload:
     def all_ready() -> bool:
         return len(release.listed("services").get("orders-leader", {"spares": []})["spares"]) == 2
 
-    eventually("two pods that could take over", all_ready, 60)
+    eventually(all_ready, "two pods that could take over", 60)
     return workload
 
 
@@ -70,7 +70,7 @@ def exporter_first(orders: LedWorkload) -> Iterator[None]:
             ports = orders.kubectl("get", "endpointslices", selector, "--output", path).split()
             return ports if port in ports and len(ports) == 2 else None
 
-        return eventually(f"the port {port} in the EndpointSlice", listed, 30)[0] == port
+        return eventually(listed, f"the port {port} in the EndpointSlice", 30)[0] == port
 
     def replace(ports: list[dict[str, object]]) -> None:
         patch = [{"op": "replace", "path": "/spec/ports", "value": ports}]
@@ -94,7 +94,7 @@ def test_port_of_the_leader_service_is_asked_and_no_other(
     release: Release, orders: LedWorkload, faults: Faults
 ) -> None:
     leader = orders.wait_led()
-    eventually("an answer of its port", lambda: release.listed("services")["orders-leader"]["works"], 10)
+    eventually(lambda: release.listed("services")["orders-leader"]["works"], "an answer of its port", 10)
     faults.kill(orders.namespace, [leader])
     orders.wait_led(other_than=leader, within_s=10)
     assert release.listed("services")["orders-leader"]["reason"] == "the process of the previous pod ended"
@@ -129,13 +129,13 @@ def test_command_lists_and_moves(release: Release, orders: LedWorkload) -> None:
         successor = json.loads(_raftq(release, "services", "move", "orders-leader", "--json"))["leader"]
         return orders.wait_led(other_than=leader) == successor
 
-    eventually("the pod that answers in the list", listed, 30)
-    eventually("a move to another pod", moved, 60)
+    eventually(listed, "the pod that answers in the list", 30)
+    eventually(moved, "a move to another pod", 60)
 
 
 def test_event_of_the_service_names_the_pod(orders: LedWorkload) -> None:
     leader = orders.wait_led()
-    eventually("an event", lambda: f"leads to {leader}" in orders.kubectl("describe", "service", "orders-leader"), 10)
+    eventually(lambda: f"leads to {leader}" in orders.kubectl("describe", "service", "orders-leader"), "an event", 10)
 
 
 def test_agents_have_no_other_rights_in_that_namespace(release: Release, orders: LedWorkload) -> None:
@@ -172,7 +172,7 @@ def test_holder_of_a_lease_is_followed(release: Release, orders: LedWorkload) ->
         lease = {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "lock"}, "spec": spec}
         orders.kubectl("apply", "--filename", "-", feed=json.dumps(lease))
         _follow(orders, "lease/lock")
-        eventually(f"a route to {pod}", lambda pod=pod: orders.wait_led() == pod, 30)
+        eventually(lambda pod=pod: orders.wait_led() == pod, f"a route to {pod}", 30)
 
 
 @pytest.mark.usefixtures("stops_to_follow")
@@ -180,7 +180,7 @@ def test_pod_that_answers_its_check_is_followed(release: Release, orders: LedWor
     _follow(orders, "http:8080/primary")
     for pod in sorted(orders.pods())[:2]:
         orders.kubectl("exec", pod, "--", "touch", "/tmp/primary")
-        eventually(f"a route to {pod}", lambda pod=pod: orders.wait_led() == pod, 30)
+        eventually(lambda pod=pod: orders.wait_led() == pod, f"a route to {pod}", 30)
         orders.kubectl("exec", pod, "--", "rm", "/tmp/primary")
 
 
@@ -219,9 +219,9 @@ def test_mistakes_are_named_with_what_to_do(release: Release, orders: LedWorkloa
         return release.listed("services").get(name, {"problem": None})["problem"] or ""
 
     for name, (_, _, expected) in PROBLEMS.items():
-        eventually(expected, lambda name=name, expected=expected: expected in problem(f"{name}-leader"), 10)
+        eventually(lambda name=name, expected=expected: expected in problem(f"{name}-leader"), expected, 10)
         events = partial(orders.kubectl, "describe", "service", f"{name}-leader")
-        eventually(f"an event: {expected}", lambda events=events, expected=expected: expected in events(), 10)
+        eventually(lambda events=events, expected=expected: expected in events(), f"an event: {expected}", 10)
         orders.kubectl("delete", "service", f"{name}-leader")
 
 
@@ -252,7 +252,7 @@ def test_second_leader_service_leads_to_the_same_pod(release: Release, orders: L
     leader = json.loads(_raftq(release, "services", "move", "orders-leader", "--json"))["leader"]
     _create(orders, _leader_service("orders-public-leader", "orders"))
     try:
-        eventually("the same pod", lambda: _routed(orders, "orders-public-leader") == [leader], 15)
+        eventually(lambda: _routed(orders, "orders-public-leader") == [leader], "the same pod", 15)
     finally:
         orders.kubectl("delete", "service", "orders-public-leader")
 
@@ -260,9 +260,9 @@ def test_second_leader_service_leads_to_the_same_pod(release: Release, orders: L
 def test_route_is_emptied_when_the_label_is_removed(orders: LedWorkload) -> None:
     _create(orders, _leader_service("former-leader", "orders"))
     try:
-        eventually("a route", lambda: _routed(orders, "former-leader"), 15)
+        eventually(lambda: _routed(orders, "former-leader"), "a route", 15)
         orders.kubectl("label", "service", "former-leader", "raftq.io/leader-of-")
-        eventually("no route", lambda: not _routed(orders, "former-leader"), 30)
+        eventually(lambda: not _routed(orders, "former-leader"), "no route", 30)
     finally:
         orders.kubectl("delete", "service", "former-leader")
 
@@ -283,9 +283,9 @@ def task(image: Image, orders: LedWorkload) -> Iterator[str]:
         _leader_service("task-leader", "task"),
     )
     try:
-        eventually("a route", lambda: _routed(orders, "task-leader") == ["task"], 60)
+        eventually(lambda: _routed(orders, "task-leader") == ["task"], "a route", 60)
         yield "task"
-        eventually("no route", lambda: not _routed(orders, "task-leader"), 15)
+        eventually(lambda: not _routed(orders, "task-leader"), "no route", 15)
     finally:
         orders.kubectl("delete", "pod/task", "service/task", "service/task-leader")
 
@@ -322,7 +322,7 @@ def _lose_shared_node(release: Release, orders: LedWorkload, faults: Faults, wit
     orders.kubectl("scale", "deployment/orders", "--replicas=4")
     try:
         orders.wait_ready()
-        eventually("three spares", lambda: len(release.listed("services")["orders-leader"]["spares"]) == 3, 30)
+        eventually(lambda: len(release.listed("services")["orders-leader"]["spares"]) == 3, "three spares", 30)
         nodes = Counter(each.node for each in orders.pods().values())
         node, count = nodes.most_common(1)[0]
         if count < 2 or len(nodes) < 2:
@@ -377,7 +377,7 @@ def test_pods_behind_a_firewall_are_hardly_asked(release: Release, orders: LedWo
     """Each dropped packet is an entry in the connection table of a node for two minutes."""
     leader = orders.wait_led()
     with faults.policy(_agents(release), 9, 8080) as dropped:
-        eventually("a dropped packet", dropped, 10)
+        eventually(dropped, "a dropped packet", 10)
         time.sleep(60)  # the attempts become rarer
         before = dropped()
         time.sleep(60)

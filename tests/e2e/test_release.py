@@ -33,7 +33,7 @@ def test_leader_service_routes_to_the_leader(release: Release) -> None:
         words = [release.json(release.services[BY_LABEL], "/leader") for _ in range(10)]
         return {(word["id"], word["is_me"], word["term"]) for word in words} == {(leader.name, True, leader.term)}
 
-    eventually("ten answers of the leader", only_leader, 30)
+    eventually(only_leader, "ten answers of the leader", 30)
 
 
 def test_followers_service_routes_to_all_followers(release: Release) -> None:
@@ -45,7 +45,7 @@ def test_followers_service_routes_to_all_followers(release: Release) -> None:
         reached = {release.json(followers, "/v1/status")["member"] for _ in range(20)}
         return reached == set(MEMBERS) - {leader.name}
 
-    eventually("answers of all followers, and no others", only_followers, 30)
+    eventually(only_followers, "answers of all followers, and no others", 30)
 
 
 def test_write_through_any_pod_is_read_from_every_pod(release: Release) -> None:
@@ -54,11 +54,11 @@ def test_write_through_any_pod_is_read_from_every_pod(release: Release) -> None:
         return release.put(place, f"from-{name}", {"by": name}).status in (200, 201)
 
     for name in MEMBERS:
-        eventually(f"a write through {name}", partial(written, name), 30)
+        eventually(partial(written, name), f"a write through {name}", 30)
     for pod in release.pods.values():
         for name in MEMBERS:
             read = partial(release.json, release.place(pod), f"/v1/data/from-{name}")
-            assert eventually(f"from-{name} on {pod.name}", read, 30) == {"by": name}
+            assert eventually(read, f"from-{name} on {pod.name}", 30) == {"by": name}
 
 
 def test_helm_test_passes(release: Release) -> None:
@@ -89,7 +89,7 @@ def test_agents_have_the_documented_rights_only(release: Release) -> None:
 def test_unchanged_upgrade_restarts_no_pod(release: Release, image: Image) -> None:
     before = release.get("statefulset", NAME)["status"]["updateRevision"]
     release.upgrade(image)
-    after = eventually("the upgrade noticed", lambda: noticed(release.get("statefulset", NAME)), 10)
+    after = eventually(lambda: noticed(release.get("statefulset", NAME)), "the upgrade noticed", 10)
     assert after["status"]["updateRevision"] == before
 
 
@@ -139,5 +139,5 @@ def test_steady_state_causes_no_writes_to_pods(release: Release) -> None:
             name: pod.resource_version for name, pod in release.pods.items()
         }
 
-    eventually(f"{STILL_S:g} s without a change of a pod", still, 3 * STILL_S)
+    eventually(still, f"{STILL_S:g} s without a change of a pod", 3 * STILL_S)
     assert len(leaders(release.pods)) == 1

@@ -161,4 +161,4 @@ def test_commands_of_wheel_and_plugin_show_the_cluster(release: Release, command
         ]
         return all(f"leader {leader.name}" in text for text in shown)
 
-    eventually("the leader in both", seen, 60)
+    eventually(seen, "the leader in both", 60)

@@ -36,12 +36,12 @@ def test_next_program_leads_long_before_the_lease_runs_out(
     faults.kill(jobs.namespace, [before.pod])
     after = jobs.wait_taken(before, LONG_BEFORE_S)
     assert after.transitions == before.transitions + 1
-    eventually("the release in the list", lambda: release.listed("leases")[LEASE]["released"] > 0, 10)
+    eventually(lambda: release.listed("leases")[LEASE]["released"] > 0, "the release in the list", 10)
     wait_told(jobs, f"its holder {before.holder} is dead: the container manager of {before.pod} has ended")
 
 
 def wait_told(jobs: LeasingWorkload, text: str) -> None:
-    eventually(f"an event: {text}", lambda: text in jobs.kubectl("describe", "lease", LEASE), 20)
+    eventually(lambda: text in jobs.kubectl("describe", "lease", LEASE), f"an event: {text}", 20)
 
 
 def test_deleted_pod_gives_its_lease_back(release: Release, jobs: LeasingWorkload) -> None:

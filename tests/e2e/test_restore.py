@@ -40,7 +40,7 @@ def manual(release: Release, image: Image, tmp_path: Path) -> Manual:
     """With a backup in which `colour` is blue. It is red now."""
     manual = Manual(release, image, tmp_path)
     write(release, "blue")
-    eventually("blue on every member", lambda: set(applied(release)) == {"blue"}, 30)
+    eventually(lambda: set(applied(release)) == {"blue"}, "blue on every member", 30)
     manual.run(manual.save)
     write(release, "red")
     return manual
@@ -48,7 +48,7 @@ def manual(release: Release, image: Image, tmp_path: Path) -> Manual:
 
 def write(release: Release, value: str) -> None:
     place = release.services[BY_LABEL]
-    eventually("a write", lambda: release.put(place, "colour", value, 7.0).status in (200, 201), 30)
+    eventually(lambda: release.put(place, "colour", value, 7.0).status in (200, 201), "a write", 30)
 
 
 def applied(release: Release) -> list[Any]:
@@ -58,7 +58,7 @@ def applied(release: Release) -> list[Any]:
 
 
 def colour(release: Release) -> Any:
-    return eventually("an answer", lambda: release.json(release.services[BY_LABEL], "/v1/data/colour"), 10)
+    return eventually(lambda: release.json(release.services[BY_LABEL], "/v1/data/colour"), "an answer", 10)
 
 
 def wait_explained(release: Release) -> list[str]:
@@ -82,7 +82,7 @@ def wait_explained(release: Release) -> list[str]:
         explained = all(not reason or OTHER_CLUSTER.search(reason) for reason in reasons.values())
         return reasons if explained and len(reasons) == len(MEMBERS) else None
 
-    reasons = eventually("all members to be ready or to name another cluster", found, 60, every_s=0.2)
+    reasons = eventually(found, "all members to be ready or to name another cluster", 60, every_s=0.2)
     return [name for name, reason in reasons.items() if reason]
 
 
@@ -110,8 +110,8 @@ def test_backup_restored_on_every_volume_has_one_leader(release: Release, manual
     assert {leader.name, *unready} == {*MEMBERS}
     behind = [(leader.name, True)]
     eventually(
-        f"only {leader.name} behind {BY_LABEL}",
         lambda: [(each.pod, each.ready) for each in release.watch.endpoints(BY_LABEL)] == behind,
+        f"only {leader.name} behind {BY_LABEL}",
         10,
     )
     assert colour(release) == "blue"

@@ -23,9 +23,9 @@ def test_release_that_cannot_join_stops_the_rollout_at_the_first_pod(release: Re
         detail: str = found.json()["detail"] if found.status == 503 else ""
         return detail if "cannot join the others" in detail else None
 
-    eventually("the new pod to give the reason", reason, 150, every_s=1)
+    eventually(reason, "the new pod to give the reason", 150, every_s=1)
     assert {name for name, pod in release.pods.items() if pod.uid == before[name]} == set(MEMBERS) - {LAST}
-    eventually("a leader among the others", release.leading, 30)
+    eventually(release.leading, "a leader among the others", 30)
     release.upgrade(image)
     release.wait_settled(120)
 
@@ -33,7 +33,7 @@ def test_release_that_cannot_join_stops_the_rollout_at_the_first_pod(release: Re
 def test_upgrade_repairs_a_mistyped_image(release: Release, image: Image) -> None:
     before = release.pods[LAST]
     release.upgrade(image, "--set-string", "image.tag=mistyped,image.digest=")
-    eventually("the first pod to be replaced", lambda: release.pods.get(LAST, before).uid != before.uid, 60)
+    eventually(lambda: release.pods.get(LAST, before).uid != before.uid, "the first pod to be replaced", 60)
     release.upgrade(image)
     release.wait_settled(120)
 
@@ -48,5 +48,5 @@ def test_leadership_moves_to_the_preferred_pod(release: Release, image: Image, f
         leader = release.settled()
         return leader is not None and leader.name == preferred
 
-    eventually(f"{preferred} to lead", leads, 150, every_s=1)
+    eventually(leads, f"{preferred} to lead", 150, every_s=1)
     figures.append(f"preferred pod leads {time.monotonic() - start:.0f} s after the end of the rollout")

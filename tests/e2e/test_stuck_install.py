@@ -28,7 +28,7 @@ def diagnose(place: str, expected: str) -> Finding:
         findings: list[Finding] = json.loads(done.stdout)["findings"]
         return findings[0] if len(findings) == done.returncode == 1 and expected in findings[0]["found"] else None
 
-    return eventually(f"a finding with {expected!r}", find, 90)
+    return eventually(find, f"a finding with {expected!r}", 90)
 
 
 def cure(place: str, finding: Finding, **choices: str) -> None:

@@ -70,7 +70,7 @@ def test_pods_with_new_addresses_meet_again_after_a_dns_outage(
 
     with faults.control_plane("dns", "stop"):
         release.kubectl("delete", "pods", "--selector", SELECTOR, "--grace-period=1", "--wait=false")
-        eventually("three pods with new addresses", started, 60)
+        eventually(started, "three pods with new addresses", 60)
     release.wait_settled(60)
 
 
@@ -98,8 +98,8 @@ def test_restarted_leader_removes_the_label_that_nobody_else_can_remove(
     kill = faults.killer(release.namespace, [old.name])
     with faults.partitioned(*((f"{release.namespace}/{name}", "api") for name in others(old))):
         kill()
-        eventually("no pod with the leader label", lambda: not leaders(release.pods), 60)
-        eventually("a leader", release.leading, 20)
+        eventually(lambda: not leaders(release.pods), "no pod with the leader label", 60)
+        eventually(release.leading, "a leader", 20)
     release.wait_correctly_labelled(30)
 
 
@@ -137,7 +137,7 @@ def test_pods_stay_ready_without_a_leader(release: Release, faults: Faults) -> N
     release.wait_settled()
     pods = [f"{release.namespace}/{name}" for name in MEMBERS]
     with faults.partitioned(*combinations(pods, 2)):
-        eventually("no leader", lambda: release.leading() is None, 20)
+        eventually(lambda: release.leading() is None, "no leader", 20)
         end = time.monotonic() + 9.0
         while time.monotonic() < end:
             assert [name for name, pod in release.pods.items() if not pod.ready] == []
@@ -173,9 +173,9 @@ def test_stopping_leader_closes_open_connections_and_fails_no_request(
         assert response.status == 404
         return response.will_close
 
-    old = eventually("a connection to the leader that stays open", leader_that_keeps_it_open, 30)
+    old = eventually(leader_that_keeps_it_open, "a connection to the leader that stays open", 30)
     release.kubectl("delete", "pod", old.name, "--wait=false")
-    eventually("the leader to close the connection", closed_after_a_response, 20, every_s=0.01)
+    eventually(closed_after_a_response, "the leader to close the connection", 20, every_s=0.01)
     wait_replaced(release, old)
 
 
@@ -221,7 +221,7 @@ def test_resumed_leader_does_not_answer_as_one(release: Release, writes: Acknowl
             health = [clients.submit(ask, "/is-leader") for _ in range(5)]
             read = clients.submit(ask, "/leader")
             wait_replaced(release, old)
-            eventually("eight seconds", lambda: time.monotonic() > start + 8, 10)
+            eventually(lambda: time.monotonic() > start + 8, "eight seconds", 10)
         assert not [answer for each in health if (answer := each.result()) and answer.status == 200]
         answer = read.result()
         assert answer is None or answer.status != 200 or not answer.json()["is_me"]
@@ -254,7 +254,7 @@ def test_member_with_a_wiped_volume_joins_again(release: Release, writes: Acknow
     release.kubectl("delete", "pod", member)
     release.wait_settled(90)
     assert release.status(member)["incarnation"] != before
-    eventually("three voters as it sees them", lambda: set(release.status(member)["voters"]) == set(MEMBERS), 20)
+    eventually(lambda: set(release.status(member)["voters"]) == set(MEMBERS), "three voters as it sees them", 20)
 
 
 def test_leader_can_be_evicted_but_no_second_pod(release: Release, writes: AcknowledgedWrites) -> None:
@@ -265,7 +265,7 @@ def test_leader_can_be_evicted_but_no_second_pod(release: Release, writes: Ackno
         eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}}
         return release.access.api("POST", path, eviction).status
 
-    eventually("the budget to count all pods as ready", lambda: evict(leader.name) == 201, 20)
+    eventually(lambda: evict(leader.name) == 201, "the budget to count all pods as ready", 20)
     assert evict(others(leader)[0]) == 429
 
 

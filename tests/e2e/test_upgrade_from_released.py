@@ -70,7 +70,7 @@ def test_upgrade_loses_nothing_and_gives_no_false_answer(
     clients.assert_correct()
     release.assert_never_two_leaders()
     assert cluster(release) == before
-    eventually("the record of this cluster", lambda: recorded(release) == before, 30)
+    eventually(lambda: recorded(release) == before, "the record of this cluster", 30)
 
 
 def wait_replaced(release: Release, clients: CheckedClients) -> None:
@@ -84,12 +84,12 @@ def test_upgrade_after_the_loss_of_all_volumes_creates_no_second_cluster(release
     """Only the ConfigMap of the earlier release remembers the cluster."""
     lost = cluster(release)
     record = f"{NAME}-birth"
-    eventually("the earlier record", lambda: release.get("configmap", record).get("data", {}).get("cluster"), 30)
+    eventually(lambda: release.get("configmap", record).get("data", {}).get("cluster"), "the earlier record", 30)
     release.delete_all_volumes()
     release.upgrade(image, "--reuse-values", "--set", "externalScaling=true")
     release.scale(3)
     message = f"names cluster {lost}, but all volumes are empty"
-    eventually("all pods to report the loss", lambda: release.all_unready_with(message), 90, every_s=0.5)
+    eventually(lambda: release.all_unready_with(message), "all pods to report the loss", 90, every_s=0.5)
     assert recorded(release) == lost
 
 
@@ -106,7 +106,7 @@ def test_way_back_ends_with_the_first_election(release: Release, image: Image) -
         answer = release.access.ask(leader, "POST", "/v1/elections/jobs/join", candidate, 15.0, release.token)
         return answer.status == 200
 
-    eventually("an election with a candidate", joined, 60)
+    eventually(joined, "an election with a candidate", 60)
     release.roll_back(1)
 
     def refused() -> bool:
@@ -114,7 +114,7 @@ def test_way_back_ends_with_the_first_election(release: Release, image: Image) -
             return "version" in release.kubectl("logs", f"{NAME}-2", "--tail=50")
         return False
 
-    eventually("the pod that cannot join", refused, 90)
+    eventually(refused, "the pod that cannot join", 90)
     assert release.wait_correctly_labelled(30).name != f"{NAME}-2"
     release.upgrade(image, "--reuse-values")
     release.wait_rolled_out()

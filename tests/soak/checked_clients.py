@@ -65,7 +65,7 @@ class CheckedClients:
                 state.value > before.get(key, 0) + 3 for key, state in self.keys.copy().items()
             )
 
-        eventually("progress of each client", lambda: continued() or self.false_answers, within_s)
+        eventually(lambda: continued() or self.false_answers, "progress of each client", within_s)
 
     def assert_correct(self) -> None:
         """No answer was false, and the document has each key as it was acknowledged."""
@@ -119,7 +119,7 @@ class CheckedClients:
             answer = self._release.access.ask(self._place, method, path, value, 5.0, self._token, conditions)
             return None if answer.status in _TEMPORARY else answer
 
-        answer = eventually(f"an answer to {method} {path}", ask, 60)
+        answer = eventually(ask, f"an answer to {method} {path}", 60)
         self.unanswered += attempts - 1
         return answer, attempts == 1
 

@@ -64,7 +64,7 @@ class Scene(NamedTuple):
         def is_over() -> bool:
             return self.interrupted.is_set() or bool(condition())
 
-        eventually(what, is_over, within_s)
+        eventually(is_over, what, within_s)
         self.sleep(0)
 
 

@@ -1,5 +1,5 @@
-"""`python -m tests.soak.soak_leases [--faults N] [--minutes M] [--seed S] [--only NAME,NAME] [--json]`: random faults on
-the test cluster at programs whose Leases the agents release.
+"""`python -m tests.soak.soak_leases [--faults N] [--minutes M] [--seed S] [--only NAME,NAME] [--json]`: random faults
+on the test cluster at programs whose Leases the agents release.
 
 Each process says itself that it lives, to its own node, so that an isolated one is heard too. No Lease may be released
 before the last word of its holder (`lease_history.py`). The exit code is 1 otherwise, or if none is released at all,

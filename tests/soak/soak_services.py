@@ -230,7 +230,7 @@ class Soak:
             if worn:
                 workload.kubectl("delete", "pod", *worn, "--grace-period=1")
             workload.wait_ready()
-        eventually("all agents to follow one leader", self._are_agents_back, RECOVERY_TIMEOUT_S, every_s=0.1)
+        eventually(self._are_agents_back, "all agents to follow one leader", RECOVERY_TIMEOUT_S, every_s=0.1)
         time.sleep(1)  # kube-proxy applies changes once a second
 
     def _are_agents_back(self) -> bool:

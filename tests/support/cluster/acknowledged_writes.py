@@ -64,7 +64,7 @@ class AcknowledgedWrites:
             found = self.times[bisect_right(self.times, since) :]
             return found if len(found) >= writes else []
 
-        found = eventually(f"{writes} more acknowledged writes", later, within_s)
+        found = eventually(later, f"{writes} more acknowledged writes", within_s)
         return max(second - first for first, second in pairwise([since, *found]))
 
     def assert_complete(self, within_s: float = 20.0) -> None:
@@ -83,6 +83,6 @@ class AcknowledgedWrites:
             return len(found) == len(self._release.members) and not any(found.values())
 
         try:
-            eventually(f"{len(acknowledged)} acknowledged keys on every pod", complete, within_s, every_s=0.2)
+            eventually(complete, f"{len(acknowledged)} acknowledged keys on every pod", within_s, every_s=0.2)
         except AssertionError as error:
             raise AssertionError(f"{error}; lacking: {lacking()}") from None

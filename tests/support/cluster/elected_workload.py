@@ -53,14 +53,14 @@ class ElectedWorkload(DeployedPods):
         return run if run is not None and run.pod in self.pods() else None
 
     def wait_running(self, within_s: float = 60.0) -> Run:
-        return eventually(f"the program of {self.name}", self.current, within_s, every_s=0.02)
+        return eventually(self.current, f"the program of {self.name}", within_s, every_s=0.02)
 
     def time_next_start(self, cause: Callable[[], object], within_s: float = 90.0) -> tuple[Run, float]:
         """The next program after a fault, and the seconds until it ran."""
         start = time.monotonic()
         cause()
         after = partial(self._reports.next_after, start, self.name)
-        run = eventually(f"the next program of {self.name}", after, within_s, every_s=0.005)
+        run = eventually(after, f"the next program of {self.name}", within_s, every_s=0.005)
         return run, run.started - start
 
 

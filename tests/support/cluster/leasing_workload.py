@@ -67,14 +67,14 @@ class LeasingWorkload(DeployedPods):
             found, ready = self.lease(), [pod.name for pod in self.pods().values() if pod.ready]
             return found if found.pod in ready and len(ready) == 2 and found.held_s > SETTLED_S else None
 
-        return eventually("a holder of the Lease that leads for a while", settled, 120, every_s=0.5)
+        return eventually(settled, "a holder of the Lease that leads for a while", 120, every_s=0.5)
 
     def wait_taken(self, after: Held, within_s: float) -> Held:
         def taken() -> Held | None:
             found = self.lease()
             return found if found.holder not in ("", after.holder) else None
 
-        return eventually("the next holder of the Lease", taken, within_s)
+        return eventually(taken, "the next holder of the Lease", within_s)
 
 
 @contextmanager

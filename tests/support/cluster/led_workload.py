@@ -119,7 +119,7 @@ class LedWorkload:
             name = self._access.ask(place, "GET", "/", timeout_s=0.5).body.decode()
             return name if name != other_than else ""
 
-        return eventually(f"an answer through {self.leader_service}", answering, within_s, every_s=0.01)
+        return eventually(answering, f"an answer through {self.leader_service}", within_s, every_s=0.01)
 
     def time_failover(self, place: Place, leader: str, fault: Callable[[], object] = lambda: None) -> float:
         """Seconds from the fault, or from now, to the first answer of another pod at this place."""

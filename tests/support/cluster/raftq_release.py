@@ -258,7 +258,7 @@ class Release:
     def status(self, name: str) -> Any:
         """`/v1/status` of a pod that runs."""
         what = f"the status of {name}"
-        return eventually(what, lambda: self.json(self.place(self.pods[name]), "/v1/status"), 30)
+        return eventually(lambda: self.json(self.place(self.pods[name]), "/v1/status"), what, 30)
 
     def clusters(self) -> set[str]:
         """Ids of the clusters to which the pods belong."""
@@ -311,7 +311,7 @@ class Release:
 
     def wait_settled(self, within_s: float = 30.0) -> Leader:
         what = f"{len(self.members)} ready pods with correct labels and routes"
-        return eventually(what, self.settled, within_s, every_s=0.1)
+        return eventually(self.settled, what, within_s, every_s=0.1)
 
     def wait_started_again(self, killed: Pod, within_s: float = RECOVERY_TIMEOUT_S) -> None:
         """Wait until the API shows the restart. Until then it shows a killed process as ready."""
@@ -319,7 +319,7 @@ class Release:
         def started_again() -> bool:
             return self.pods[killed.name].restarts > killed.restarts
 
-        eventually("the process started again", started_again, within_s)
+        eventually(started_again, "the process started again", within_s)
 
     def wait_correctly_labelled(self, within_s: float) -> Leader:
         """Wait until only the pod that leads has the leader label. Ignores readiness."""
@@ -328,7 +328,7 @@ class Release:
             leader = self.leading()
             return leader if leader and [pod.name for pod in leaders(self.pods)] == [leader.name] else None
 
-        return eventually("the leader label on the leader only", correct, within_s)
+        return eventually(correct, "the leader label on the leader only", within_s)
 
     def wait_elected(self, after: Leader, within_s: float) -> Leader:
         """Wait for another pod to lead. On a busy machine the old one may win more elections before it ends."""
@@ -337,7 +337,7 @@ class Release:
             leader = self.leading()
             return leader if leader and leader.name != after.name and leader.term > after.term else None
 
-        return eventually(f"a leader after {after}", elected, within_s, every_s=0.02)
+        return eventually(elected, f"a leader after {after}", within_s, every_s=0.02)
 
     def transfer(self, successor: str) -> None:
         """Ask the leader to transfer its leadership, once."""
@@ -354,7 +354,7 @@ class Release:
             leader = self.leading()
             return leader if leader and leader.name == successor else None
 
-        return eventually(f"{successor} to lead", transferred, within_s)
+        return eventually(transferred, f"{successor} to lead", within_s)
 
     def assert_never_two_leaders(self) -> None:
         self.watch.assert_never_two_leaders(*self.leader_services)
@@ -425,7 +425,7 @@ class Release:
         try:
             start = time.monotonic()
             fault()
-            found = eventually("another leader that answers through each of its Services", moved, within_s)
+            found = eventually(moved, "another leader that answers through each of its Services", within_s)
             self.wait_correctly_labelled(within_s)
             return found
         finally:

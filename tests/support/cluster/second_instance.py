@@ -48,7 +48,7 @@ def second_instance(bundle: Path) -> Iterator[Path]:
         finally:
             with suppress(CommandFailed):  # it has ended, for example because its node has crashed
                 run(*runc, "kill", name, "KILL")
-            eventually("the end of the second instance", lambda: _deleted(runc, name), 30)
+            eventually(lambda: _deleted(runc, name), "the end of the second instance", 30)
 
 
 def configuration(first: Any, bundle: Path, name: str) -> Any:

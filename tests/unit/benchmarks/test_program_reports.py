@@ -16,15 +16,15 @@ def test_program_is_seen_from_its_first_moment_until_its_end() -> None:
         environment = {**os.environ, "LISTENER": reports.listener, "HOSTNAME": "raftq-1", "RAFTQ_TERM": "7"}
         with processes.Popen([sys.executable, PROGRAM], env=environment) as program:
             try:
-                run = eventually("a report", lambda: reports.next_after(began, "raftq"), 30)
+                run = eventually(lambda: reports.next_after(began, "raftq"), "a report", 30)
                 assert run[:3] == ("raftq-1", program.pid, 7)
-                eventually("the program to be the current one", lambda: reports.current("raftq") == run, 30)
+                eventually(lambda: reports.current("raftq") == run, "the program to be the current one", 30)
                 killed = time.monotonic()
-                eventually("a later report", lambda: reports.runs[run] > killed, 30)
+                eventually(lambda: reports.runs[run] > killed, "a later report", 30)
             finally:
                 program.kill()
         ended = time.monotonic()
-        eventually("silence", lambda: reports.current("raftq") is None, 30)
+        eventually(lambda: reports.current("raftq") is None, "silence", 30)
         assert began < run.started < killed < reports.runs[run] < ended
 
 
