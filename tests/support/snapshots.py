@@ -23,11 +23,7 @@ _INDENT = "    "
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption(
-        "--update-snapshots",
-        action="store_true",
-        help="record the current messages in tests/snapshots; review the diff",
-    )
+    parser.addoption("--update-snapshots", action="store_true", help="record the current messages in tests/snapshots")
 
 
 def parse(content: str) -> dict[str, str]:
