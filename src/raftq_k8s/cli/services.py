@@ -14,6 +14,7 @@ from raftq_k8s.cli.client_options import AsJson, client_command, refuse_group_op
 from raftq_k8s.cli.live_view import LiveView
 from raftq_k8s.cli.output import Exit, FittedTable, Panel, fail, format_age, print_result, problem_paragraphs
 from raftq_k8s.client import Client
+from raftq_k8s.leader_services.reason import describe
 from raftq_k8s.leader_services.status import ServiceList, ServiceStatus
 
 commands = typer.Typer()
@@ -171,7 +172,7 @@ _COLUMNS: dict[str, Callable[[ServiceStatus], str | Text]] = {
     "for": lambda each: format_age(each.since),
     "spares": lambda each: str(len(each.spares)) if each.spares else Text("none", "yellow"),
     "node": lambda each: each.node or "-",
-    "reason": lambda each: f"follows {each.follows}" if each.follows else each.reason or "-",
+    "reason": lambda each: f"follows {each.follows}" if each.follows else describe(each.reason or "-"),
 }
 """Cell of a leader Service, by heading."""
 _MIN_COLUMNS = 2

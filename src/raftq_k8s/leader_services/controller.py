@@ -11,11 +11,11 @@ from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import EndpointSlice, KubeClient, Lease, Service
 from raftq_k8s.kube.event_queue import EventQueue
 from raftq_k8s.kube.object_watch import ObjectWatch, WatchedKind
-from raftq_k8s.leader_services.decision import Reason
 from raftq_k8s.leader_services.definition import SOURCE_LABEL, followed_lease
 from raftq_k8s.leader_services.leftover_routes import LeftoverRoutes
 from raftq_k8s.leader_services.namespace_view import NamespaceView
 from raftq_k8s.leader_services.pace import Pace
+from raftq_k8s.leader_services.reason import Reason
 from raftq_k8s.leader_services.service_controller import ServiceController
 from raftq_k8s.leader_services.status import ServiceList
 from raftq_k8s.node.raftq import Raftq

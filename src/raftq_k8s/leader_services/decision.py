@@ -53,7 +53,7 @@ Who is asked:
 import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
-from enum import IntEnum, StrEnum
+from enum import IntEnum
 from typing import Final, TypeAlias
 
 import msgspec
@@ -61,6 +61,7 @@ import msgspec
 from raftq_k8s.kube.client import Uid
 from raftq_k8s.leader_services.candidates import Candidate
 from raftq_k8s.leader_services.port_evidence import PortEvidence, PortState
+from raftq_k8s.leader_services.reason import Reason
 
 CALM_S: Final = 10.0
 PATIENCE_S: Final = 5.0
@@ -83,21 +84,6 @@ class Rank(IntEnum):
     DRAINS = 2
     UNPROVEN = 3
     DOWN = 4
-
-
-class Reason(StrEnum):
-    """Why a pod leads, as the route, events and metrics show it."""
-
-    FIRST = "no pod worked before"
-    DELETED = "the previous pod is gone"
-    TERMINATING = "the previous pod terminates"
-    PROCESS_GONE = "the process of the previous pod ended"
-    NODE_LOST = "the node of the previous pod is lost"
-    NOT_READY = "the previous pod is not ready"
-    UNREACHABLE = "the previous pod does not answer"
-    MOVED = "moved on request"
-    FOLLOWED = "the workload elected it"
-    JOINED = "another leader Service of the workload leads to it"
 
 
 _BY_SILENCE: Final = frozenset({Reason.NODE_LOST, Reason.UNREACHABLE})
@@ -138,7 +124,7 @@ class Seen(msgspec.Struct, frozen=True):
     leader: Uid | None = None
     """Pod to which the route leads. It may not be listed any more."""
     reason: str | None = None
-    """Why it does."""
+    """The `Reason` that is stored with the route. It may be a code from a newer version."""
     age_s: float = 0.0
     """For how long it has led there."""
     written: int = 0

@@ -27,8 +27,8 @@ from raftq_k8s.kube.client import MANAGER_LABEL, Endpoint, EndpointConditions, E
 from raftq_k8s.kube.label_protocol import LeaderAnnotations
 from raftq_k8s.kube.slice_writes import MANAGER, CreateSlice, SliceWrite, WriteSlice
 from raftq_k8s.leader_services.candidates import Candidate
-from raftq_k8s.leader_services.decision import Reason
 from raftq_k8s.leader_services.definition import InvalidService
+from raftq_k8s.leader_services.reason import Reason
 
 RELEASE_ANNOTATION: Final = "raftq.io/release"
 REASON_ANNOTATION: Final = "raftq.io/reason"

@@ -28,7 +28,7 @@ from raftq_k8s.kube.event_queue import EventQueue
 from raftq_k8s.kube.label_protocol import LeaderAnnotations
 from raftq_k8s.kube.slice_writes import MANAGER, SliceWrite, WriteSlice, send
 from raftq_k8s.leader_services.candidates import SLICE_CONTROLLER, candidates
-from raftq_k8s.leader_services.decision import PATIENCE_S, Absence, Decider, Decision, Lead, Reason, Seen, Stay, present
+from raftq_k8s.leader_services.decision import PATIENCE_S, Absence, Decider, Decision, Lead, Seen, Stay, present
 from raftq_k8s.leader_services.definition import (
     FOLLOW_ANNOTATION,
     SOURCE_LABEL,
@@ -54,6 +54,7 @@ from raftq_k8s.leader_services.followed_pod import (
 from raftq_k8s.leader_services.namespace_view import MAX_SERVICES, RELIST_S, NamespaceView
 from raftq_k8s.leader_services.pace import Pace
 from raftq_k8s.leader_services.port_probe import ask
+from raftq_k8s.leader_services.reason import Reason, describe
 from raftq_k8s.leader_services.route import (
     REASON_ANNOTATION,
     SINCE_ANNOTATION,
@@ -428,7 +429,8 @@ class ServiceController:
         leader = self._decider.leading
         if reason is not None:
             self.changes[reason] += 1
-        message = f"leads to {leader.pod.name}: {reason}" if leader is not None else "leads nowhere: no pod works"
+        why = describe(reason) if reason is not None else None
+        message = f"leads to {leader.pod.name}: {why}" if leader is not None else "leads nowhere: no pod works"
         log.info("%s/%s %s", self.namespace, self.name, message)
         subject = EventSubject("Service", self.name, definition.uid)
         self._events.create(self._client, subject, "LeaderChanged", message, is_warning=leader is None)

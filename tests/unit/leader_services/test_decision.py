@@ -13,11 +13,11 @@ from raftq_k8s.leader_services.decision import (
     Empty,
     LatestRoute,
     Lead,
-    Reason,
     Seen,
     Stay,
 )
 from raftq_k8s.leader_services.port_evidence import LOST_AFTER_S, TIMEOUT_S, Attempt
+from raftq_k8s.leader_services.reason import Reason
 from tests.support.kube.workload import pod
 
 OLD, NEW, NEWER = pod("orders-5c-x"), pod("orders-7d-a"), pod("orders-7d-b")
@@ -143,7 +143,9 @@ def test_pod_leads_again_whose_route_was_deleted():
     assert scene.decide() == Lead(uid(NEWER), Reason.FIRST)
 
 
-@pytest.mark.parametrize("reason", [Reason.NOT_READY, Reason.NODE_LOST, Reason.JOINED])
+@pytest.mark.parametrize(
+    "reason", [Reason.NOT_READY, Reason.NODE_LOST, Reason.UNREACHABLE, Reason.JOINED], ids=lambda reason: reason.name
+)
 def test_changes_by_opinion_are_rare(reason):
     unready = pod("orders-5c-x", serving=False)
     scene = Scene(NEW, [(unready, ANSWERS), (NEW, ANSWERS)])
@@ -160,11 +162,12 @@ def test_agent_that_was_cut_off_does_not_wait_again():
     assert scene.decide() == Lead(uid(NEW), Reason.NOT_READY)
 
 
-def test_opinion_counts_at_once_after_a_change_by_evidence():
+@pytest.mark.parametrize("reason", [str(Reason.TERMINATING), "a newer code"], ids=["evidence", "unknown code"])
+def test_opinion_counts_at_once_after_a_change_by_evidence(reason):
     """A node may be lost just after another one was drained."""
     unready = pod("orders-5c-x", serving=False)
     scene = Scene(NEW, [(unready, ANSWERS), (NEW, ANSWERS)])
-    scene.decider.look(seen(unready, unready, NEW, reason=str(Reason.TERMINATING)), 0.0)
+    scene.decider.look(seen(unready, unready, NEW, reason=reason), 0.0)
     assert scene.decide() == Lead(uid(NEW), Reason.NOT_READY)
 
 

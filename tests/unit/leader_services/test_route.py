@@ -4,8 +4,8 @@ import pytest
 from raftq_k8s.kube.client import EndpointPort
 from raftq_k8s.kube.label_protocol import LeaderAnnotations
 from raftq_k8s.kube.slice_writes import CreateSlice, WriteSlice
-from raftq_k8s.leader_services.decision import Reason
 from raftq_k8s.leader_services.definition import InvalidService
+from raftq_k8s.leader_services.reason import Reason
 from raftq_k8s.leader_services.route import Author, Change, Route, next_writes, routed_pod
 from tests.support.kube.workload import HTTP, pod, slice_of
 

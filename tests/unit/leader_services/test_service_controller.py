@@ -8,12 +8,12 @@ import pytest
 
 from raftq_k8s.kube.client import EndpointPort, EndpointSlice, KubeClient, KubeClientConfig
 from raftq_k8s.kube.event_queue import EventQueue
-from raftq_k8s.leader_services import decision, port_evidence, port_probe, service_controller
-from raftq_k8s.leader_services.decision import Reason
+from raftq_k8s.leader_services import decision, port_evidence, port_probe, reason, service_controller
 from raftq_k8s.leader_services.definition import InvalidService
 from raftq_k8s.leader_services.namespace_view import NamespaceView
 from raftq_k8s.leader_services.pace import Pace
 from raftq_k8s.leader_services.port_evidence import Attempt
+from raftq_k8s.leader_services.reason import Reason
 from raftq_k8s.leader_services.service_controller import ServiceController
 from raftq_k8s.node.errors import NoLeader
 from tests.support.kube.fake_kube_api import FakeKubeApi
@@ -98,12 +98,17 @@ async def shop():
         await client.close()
 
 
-async def test_leads_to_a_working_pod_and_says_why(shop):
-    await shop.start("a")
-    await shop.leads_to("a")
+async def test_event_describes_the_reason_while_route_and_status_hold_its_code(shop, monkeypatch):
+    monkeypatch.setitem(reason._DESCRIPTIONS, Reason.FIRST, "a reworded text")
+    await shop.start("orders-a")
+    await shop.leads_to("orders-a")
     await shop.api.until(lambda: shop.api.events)
     (event,) = shop.api.events.values()
-    assert (event["involvedObject"]["kind"], event["message"]) == ("Service", f"leads to a: {Reason.FIRST}")
+    assert (event["involvedObject"]["kind"], event["reason"]) == ("Service", "LeaderChanged")
+    assert "orders-a" in event["message"]
+    assert "a reworded text" in event["message"]
+    stored = shop.api.slices["orders-leader-raftq-ipv4"]["metadata"]["annotations"]["raftq.io/reason"]
+    assert stored == shop.controller.status().reason == Reason.FIRST
 
 
 async def test_crashed_program_is_replaced_though_kubernetes_calls_its_pod_ready(shop):

@@ -1,0 +1,43 @@
+"""Why a leader Service routes to its pod: the codes that agents compare, and the texts that people read."""
+
+from collections.abc import Mapping
+from enum import StrEnum
+from typing import Final
+
+
+class Reason(StrEnum):
+    """The codes in the annotation `raftq.io/reason`, and in the field `reason` of `GET /v1/services`.
+
+    The values look like sentences, but they must never change. During an upgrade, agents of different versions read
+    each other's annotations to decide whether the calm period applies. To reword a reason, edit `_DESCRIPTIONS`.
+    """
+
+    FIRST = "no pod worked before"
+    DELETED = "the previous pod is gone"
+    TERMINATING = "the previous pod terminates"
+    PROCESS_GONE = "the process of the previous pod ended"
+    NODE_LOST = "the node of the previous pod is lost"
+    NOT_READY = "the previous pod is not ready"
+    UNREACHABLE = "the previous pod does not answer"
+    MOVED = "moved on request"
+    FOLLOWED = "the workload elected it"
+    JOINED = "another leader Service of the workload leads to it"
+
+
+_DESCRIPTIONS: Final[Mapping[str, str]] = {
+    Reason.FIRST: "no pod worked before",
+    Reason.DELETED: "the previous pod is gone",
+    Reason.TERMINATING: "the previous pod terminates",
+    Reason.PROCESS_GONE: "the process of the previous pod ended",
+    Reason.NODE_LOST: "the node of the previous pod is lost",
+    Reason.NOT_READY: "the previous pod is not ready",
+    Reason.UNREACHABLE: "the previous pod does not answer",
+    Reason.MOVED: "moved on request",
+    Reason.FOLLOWED: "the workload elected it",
+    Reason.JOINED: "another leader Service of the workload leads to it",
+}
+
+
+def describe(code: str) -> str:
+    """Return the text for logs, events and tables. A code from a newer version is returned unchanged."""
+    return _DESCRIPTIONS.get(code, code)
