@@ -60,3 +60,7 @@ def test_only_the_kubelet_ends_a_pod():
     assert recorded_pod({"manager": stopped(10, 20)}, over=True).is_over
     assert not recorded_pod({"manager": stopped(10, 20)}).is_over
     assert not recorded_pod({"manager": stopped(10, 20)}, status={"phase": "Failed"}).is_over
+
+
+def test_running_pod_with_the_reason_pod_failed_is_not_over():
+    assert not recorded_pod({"manager": stopped(10, 20)}, over=True, status={"phase": "Running"}).is_over

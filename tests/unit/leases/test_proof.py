@@ -162,6 +162,17 @@ def test_holder_renews_after_the_end():
     assert refusal(held(renewed=30), over) is Refusal.DOUBTFUL_TIMES
 
 
+def test_renewal_exactly_one_second_after_the_recorded_end_is_too_late():
+    """The end at 28.7 s is recorded as 28 s, so it happened before 29 s."""
+    assert prove_end(held(renewed=28.999999), dead(), None, {C1}).container == "manager"
+    assert refusal(held(renewed=29), dead()) is Refusal.DOUBTFUL_TIMES
+
+
+def test_running_pod_with_the_reason_pod_failed_may_restart_its_holder():
+    pod = recorded_pod({"manager": stopped(10, 28.7)}, over=True, status={"phase": "Running"})
+    assert refusal(held(POD), pod) is Refusal.KEPT_IDENTITY
+
+
 def test_pod_of_a_stateful_set_may_live_on_beside_the_next_one_of_its_name():
     pod = recorded_pod({"manager": stopped(10, 28.7)}, over=True, metadata={"name": "orders-0", "generateName": None})
     assert refusal(held("orders-0"), pod) is Refusal.UNSUPPORTED
