@@ -17,7 +17,7 @@ PYTEST_PARALLEL = $(PYTEST) --dist loadgroup --no-loadscope-reorder --numprocess
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo deploy check test tools soak lint unit coverage format docs lock e2e soak-cluster \
+.PHONY: help demo deploy check test tools soak lint unit coverage format docs lock e2e e2e-full soak-cluster \
     soak-programs soak-services soak-leases bench image manifests release clean
 
 help: ## show this list
@@ -69,13 +69,11 @@ lock: .venv/dev.stamp ## update constraints.txt to the newest versions that pypr
 	.venv/bin/pip --disable-pip-version-check install --quiet uv
 	.venv/bin/python .ci/lock.py
 
-e2e: .venv/dev.stamp ## tests on the Kubernetes cluster of KUBECONFIG; its nodes need the image RAFTQ_E2E_IMAGE
-	@if [ -z "$$KUBECONFIG" ]; then \
-	    echo "e2e skipped: KUBECONFIG is not set, so there is no cluster to run it on"; \
-	else \
-	    $(PYTEST) tests/e2e -m "not disruptive" --numprocesses 3 --dist loadfile $(ARGS) && \
-	    $(PYTEST) tests/e2e -m disruptive $(ARGS); \
-	fi
+e2e: .venv/dev.stamp ## test each feature once on the Kubernetes cluster of KUBECONFIG (see CONTRIBUTING.md)
+	PATH="$$PATH:$(CURDIR)/.venv/bin" $(PYTEST) tests/e2e $(ARGS)
+
+e2e-full: .venv/dev.stamp ## run all tests on the same cluster
+	PATH="$$PATH:$(CURDIR)/.venv/bin" $(PYTEST) tests/e2e --long $(ARGS)
 
 soak-cluster: .venv/dev.stamp ## random faults on the Kubernetes cluster of `make e2e`, as long as you say (MINUTES=10)
 	.venv/bin/python -m tests.soak.soak_cluster --minutes $(MINUTES) $(ARGS)

@@ -11,10 +11,11 @@ from typing import NamedTuple
 
 from prometheus_client.parser import text_string_to_metric_families
 
+from tests.support import timeouts
 from tests.support.cluster.cluster_access import Image, Place
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.program_reports import PROGRAM, Reports, overlaps
-from tests.support.cluster.raftq_release import NAME, RECOVERY_TIMEOUT_S, Release
+from tests.support.cluster.raftq_release import NAME, Release
 from tests.support.paths import REPOSITORY
 from tests.support.waiting import eventually
 
@@ -53,18 +54,18 @@ class Application:
     def cause(self, crash: Crash) -> float:
         """Cause it, and return the seconds until the program runs again, in any pod."""
         try:
-            eventually(self._is_prepared, "a release in which nothing has crashed", RECOVERY_TIMEOUT_S, every_s=0.1)
-            before = eventually(lambda: self._reports.current(NAME), "the program", RECOVERY_TIMEOUT_S)
+            eventually(self._is_prepared, "a release in which nothing has crashed", timeouts.RECOVERY_S, every_s=0.1)
+            before = eventually(lambda: self._reports.current(NAME), "the program", timeouts.RECOVERY_S)
             process = before.process if crash.program_only else 1
             kill = self._faults.killer(self._release.namespace, [before.pod], crash.container, process)
             start = time.monotonic()
             kill()
             after = eventually(
-                lambda: self._reports.next_after(start, NAME), f"a program after {before}", RECOVERY_TIMEOUT_S
+                lambda: self._reports.next_after(start, NAME), f"a program after {before}", timeouts.RECOVERY_S
             )
             # What comes back in the old pod must not start a second one.
-            eventually(lambda: self._release.pods[before.pod].restarts, "the restart", RECOVERY_TIMEOUT_S)
-            self._release.wait_settled(RECOVERY_TIMEOUT_S)
+            eventually(lambda: self._release.pods[before.pod].restarts, "the restart", timeouts.RECOVERY_S)
+            self._release.wait_settled()
         except AssertionError as error:
             raise AssertionError(f"{error}\n{self._release.evidence()}") from None
         if new := overlaps(self._reports.runs)[len(self.overlaps) :]:

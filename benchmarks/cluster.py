@@ -21,6 +21,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 
 from benchmarks import application, elections, leader_services, leases
+from tests.support import timeouts
 from tests.support.cluster import cluster_access, cluster_faults
 from tests.support.cluster.acknowledged_writes import AcknowledgedWrites
 from tests.support.cluster.cluster_access import CHART, Access, Image, Object, Place, helm
@@ -29,16 +30,7 @@ from tests.support.cluster.elected_workload import elected
 from tests.support.cluster.leasing_workload import LeasingWorkload, releasing
 from tests.support.cluster.led_workload import LedWorkload
 from tests.support.cluster.program_reports import Run
-from tests.support.cluster.raftq_release import (
-    BY_LABEL,
-    DIRECT,
-    NAME,
-    RECOVERY_TIMEOUT_S,
-    STEADY,
-    Release,
-    namespace,
-    serving,
-)
+from tests.support.cluster.raftq_release import BY_LABEL, DIRECT, NAME, STEADY, Release, namespace, serving
 from tests.support.cluster.request_load import RequestLoad
 from tests.support.cluster.route_history import labelled_at
 from tests.support.waiting import eventually
@@ -153,9 +145,9 @@ def _measure_kills(stage: Stage) -> Iterator[Figure]:
     """SIGKILL to the first process of the leader's pod, which is then replaced, because the kubelet delays restarts."""
     release, found = stage.release, []
     for _ in range(stage.rounds):
-        release.wait_settled(RECOVERY_TIMEOUT_S)
+        release.wait_settled()
         time.sleep(_CALM_S)
-        leader = release.wait_settled(RECOVERY_TIMEOUT_S)
+        leader = release.wait_settled()
         found.append(release.failover(stage.faults.killer(release.namespace, [leader.name])))
         release.kubectl("delete", "pod", leader.name, "--grace-period=1")
     release.assert_never_two_leaders()
@@ -293,7 +285,7 @@ def _measure_many_services(stage: Stage) -> Iterator[Figure]:
         second = LedWorkload(stage.access, first.namespace, "invoices")
         second.create(stage.image)
         second.wait_ready()
-        before = _scrape(release, release.wait_settled(RECOVERY_TIMEOUT_S).name)
+        before = _scrape(release, release.wait_settled().name)
         for half in (first, second):
             half.create_leader_services(count // 2 - 1)
         created = time.monotonic()
@@ -312,7 +304,7 @@ def _measure_many_services(stage: Stage) -> Iterator[Figure]:
 def _watch_idle(release: Release, stage: Stage) -> tuple[float, list[Sample]]:
     """Percentage of a core that Raft's leader takes, and its metrics."""
     time.sleep(20)  # until what was created has settled
-    leader, start = release.wait_settled(RECOVERY_TIMEOUT_S).name, time.monotonic()
+    leader, start = release.wait_settled().name, time.monotonic()
     before = _scrape(release, leader)
     time.sleep(min(60.0, stage.idle_seconds))
     after, passed_s = _scrape(release, leader), time.monotonic() - start
@@ -338,10 +330,10 @@ def _measure_many_namespaces(stage: Stage) -> Iterator[Figure]:
 
         eventually(lambda: routed() == 50 * count, "all routes", 600, every_s=5)
         what = f"{50 * count} leader Services in {count} namespaces"
-        term = release.wait_settled(RECOVERY_TIMEOUT_S).term
+        term = release.wait_settled().term
         cpu, _ = _watch_idle(release, stage)
         yield figure(f"CPU of Raft's leader with {what}", "% of a core", "50", [cpu])
-        elections = release.wait_settled(RECOVERY_TIMEOUT_S).term - term
+        elections = release.wait_settled().term - term
         yield figure(f"elections meanwhile with {what}", "elections", "0", [elections])
 
 
@@ -381,10 +373,10 @@ def _measure_program_outages(stage: Stage) -> Iterator[Figure]:
         with stage.faults.control_plane("apiserver", "stop"), stage.faults.control_plane("dns", "stop"):
             time.sleep(min(300.0, stage.idle_seconds))
         for _ in range(stage.few_rounds):
-            leader = release.wait_settled(RECOVERY_TIMEOUT_S)
+            leader = release.wait_settled()
             stage.faults.kill(release.namespace, [leader.name])
-            release.wait_elected(leader, RECOVERY_TIMEOUT_S)
-        release.wait_settled(RECOVERY_TIMEOUT_S)
+            release.wait_elected(leader, timeouts.RECOVERY_S)
+        release.wait_settled()
         runs = [run for run in reports.of("jobs") if run.started >= before.started]
         yield figure("programs stopped while API, DNS and Raft's leader were away", "times", "0", [len(runs) - 1])
 
@@ -392,7 +384,7 @@ def _measure_program_outages(stage: Stage) -> Iterator[Figure]:
 def _measure_many_elections(stage: Stage) -> Iterator[Figure]:
     """The clients speak the protocol of `raftq run --election`, and run nothing."""
     count, release = 200, stage.release
-    leader = release.wait_settled(RECOVERY_TIMEOUT_S).name
+    leader = release.wait_settled().name
 
     def cpu_seconds() -> float:
         return _total(_scrape(release, leader), "process_cpu_seconds_total")
@@ -409,7 +401,7 @@ def _measure_lost_node(stage: Stage) -> Iterator[Figure]:
     """The time that the program of the test cluster takes to cut the node off is included."""
     release, found = stage.release, []
     for _ in range(stage.few_rounds):
-        node = release.pods[release.wait_settled(RECOVERY_TIMEOUT_S).name].node or ""
+        node = release.pods[release.wait_settled().name].node or ""
         with ExitStack() as stack:
             found.append(release.failover(partial(stack.enter_context, stage.faults.isolated_node(node))))
     yield figure("node of the leader cut off → successor labelled", "s", "2", [each.labelled_s for each in found])
@@ -419,7 +411,7 @@ def _measure_api_outage(stage: Stage) -> Iterator[Figure]:
     """The API server is away for a minute, and the leader is killed after a third of it."""
     release, pauses, lags = stage.release, [], []
     for number in range(stage.few_rounds):
-        old = release.wait_settled(RECOVERY_TIMEOUT_S)
+        old = release.wait_settled()
         kill = stage.faults.killer(release.namespace, [old.name])
         with ThreadPoolExecutor() as observer, AcknowledgedWrites(release, f"outage-{number}-") as writes:
             with stage.faults.control_plane("apiserver", "stop"):
@@ -431,10 +423,10 @@ def _measure_api_outage(stage: Stage) -> Iterator[Figure]:
                 time.sleep(max(0.0, start + 60 - time.monotonic()))
                 returned = observer.submit(_api_answers_at, stage.access)
             back = returned.result()
-            leader = release.wait_correctly_labelled(RECOVERY_TIMEOUT_S)
+            leader = release.wait_correctly_labelled(timeouts.RECOVERY_S)
             labelled = labelled_at(release.watch.pods.history, leader.name, since=killed) or back
             lags.append(max(0.0, labelled - back))
-            release.wait_settled(RECOVERY_TIMEOUT_S)
+            release.wait_settled()
         writes.assert_complete()
     yield figure("leader killed while the API is away → writes resume", "s", "1", pauses)
     yield figure("API back → the right label", "s", "1", lags)
@@ -455,12 +447,12 @@ def _measure_rollout(stage: Stage) -> Iterator[Figure]:
     answered, and sends a new one from the same port there, too.
     """
     release = stage.release
-    release.wait_settled(RECOVERY_TIMEOUT_S)
+    release.wait_settled()
     services = [service for service in (NAME, DIRECT) if service in release.services]
     with ExitStack() as stack:
         loads = {service: stack.enter_context(RequestLoad(release, service)) for service in services}
         release.restart()
-        release.wait_settled(RECOVERY_TIMEOUT_S)
+        release.wait_settled()
         eventually(lambda: min(load.answered for load in loads.values()) >= 10_000, "ten thousand requests", 300)
     for service, load in loads.items():
         what = f"failed of {load.answered + len(load.failures):,} requests through {service} during a rolling restart"
@@ -492,7 +484,7 @@ often find nothing."""
 def _measure_idle(stage: Stage) -> Iterator[Figure]:
     """Agents count their requests to the API. The watch of the pods is not among them."""
     release = stage.release
-    leader = release.wait_settled(RECOVERY_TIMEOUT_S)
+    leader = release.wait_settled()
     time.sleep(30)  # until what earlier rows caused is over
     before, start = {name: _scrape(release, name) for name in release.members}, time.monotonic()
     time.sleep(max(_MIN_IDLE_S, stage.idle_seconds))
@@ -533,7 +525,7 @@ def _measure_throttled(stage: Stage) -> Iterator[Figure]:
     with _installed(stage.access, stage.image, *values) as release:
         release.kubectl("create", "--filename", "-", feed=msgspec.json.encode(_busy_pods(stage.image)).decode())
         release.kubectl("rollout", "status", "daemonset/busy", "--timeout=60s")
-        first, start = release.wait_settled(RECOVERY_TIMEOUT_S), time.monotonic()
+        first, start = release.wait_settled(), time.monotonic()
         with AcknowledgedWrites(release, "throttled-") as writes:
             time.sleep(stage.idle_seconds)
             pause = writes.wait_continued(start, within_s=60)

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from tests.support.cluster.cluster_access import Access, Image
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.led_workload import ConnectionLoad, LedWorkload
-from tests.support.cluster.raftq_release import RECOVERY_TIMEOUT_S, Release, namespace, serving
+from tests.support.cluster.raftq_release import Release, namespace, serving
 from tests.support.waiting import eventually
 
 _CALM_S = 2.0
@@ -97,11 +97,11 @@ def cut_off_nodes(release: Release, workload: LedWorkload, faults: Faults, round
         time.sleep(_AFTER_SILENCE_S)
         leader = workload.wait_led()
         node = workload.pods()[leader].node
-        raft = release.wait_settled(RECOVERY_TIMEOUT_S).name
+        raft = release.wait_settled().name
         there = next((name for name, pod in release.pods.items() if pod.node == node), raft)
         if number % 2 == 0 and there != raft:
             release.kubectl("exec", raft, "--", "raftq", "transfer", there)
-            release.wait_settled(RECOVERY_TIMEOUT_S)
+            release.wait_settled()
         place = workload.place(workload.leader_service)
         with faults.isolated_node(node):
             seconds.append(workload.time_failover(place, leader))

@@ -1,29 +1,61 @@
-"""End-to-end tests on the cluster of KUBECONFIG, with the image RAFTQ_E2E_IMAGE, which its nodes must have or can pull.
+"""End-to-end tests on the cluster of KUBECONFIG. They run one at a time; CONTRIBUTING.md describes the two tiers.
 
-Each module installs one release of the chart in its own namespace, with default values and those of its VALUES, and
-watches its pods and EndpointSlices from the beginning. If the module sets SERVES_SHOP, the release also serves the
-workloads of the namespace `shop`. After each test the watch must never have shown two pods with the leader label, or
-two behind a Service of the leader.
+All images are built before the first test. Each module then installs one Helm release in its own namespace, with the
+default values and those in its VALUES, and watches its pods and EndpointSlices from the beginning. If the module sets
+SERVES_SHOP, the release also serves the workloads of the namespace `shop`. After each test, the watch must never have
+shown two pods with the leader label, or two pods behind a Service of the leader.
 """
 
-import os
 import re
 from collections.abc import Generator, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import cluster_access, cluster_faults
+from tests.support import timeouts
+from tests.support.cluster import cluster_access, cluster_faults, images
 from tests.support.cluster.acknowledged_writes import AcknowledgedWrites
-from tests.support.cluster.cluster_access import Access, Image
+from tests.support.cluster.cluster_access import Access, CommandFailed, Image
 from tests.support.cluster.cluster_faults import Faults
-from tests.support.cluster.raftq_release import RECOVERY_TIMEOUT_S, Release, namespace, serving
+from tests.support.cluster.raftq_release import Release, namespace, serving
+from tests.support.cluster.recovery import wait_recovered
 
 
+def _own(items: list[pytest.Item]) -> list[pytest.Item]:
+    return [item for item in items if item.path.is_relative_to(Path(__file__).parent)]
+
+
+@pytest.hookimpl(tryfirst=True)  # before `-m` selects tests
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    for item in items:
-        if item.path.is_relative_to(Path(__file__).parent):
-            item.add_marker(pytest.mark.timeout(420))
+    for item in _own(items):
+        if item.get_closest_marker("timeout") is None:
+            item.add_marker(pytest.mark.timeout(timeouts.CLUSTER_TEST_S))
+        if "fault_injector" in item.fixturenames:
+            item.add_marker(pytest.mark.cluster_faults)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtestloop(session: pytest.Session) -> None:
+    """Check the cluster, and build the images now, so that no build competes with the pods of a test."""
+    items = _own(session.items)
+    if not items or session.config.option.collectonly or session.testsfailed:
+        return
+    if reason := cluster_access.unusable():
+        pytest.exit(f'{reason}. See "Cluster tests" in CONTRIBUTING.md.', pytest.ExitCode.USAGE_ERROR)
+    report = session.config.get_terminal_writer()
+    needed = dict.fromkeys(mark.args for item in items for mark in item.iter_markers("needs_image"))
+    try:
+        report.line("preparing the image under test")
+        report.flush()
+        images.current()
+        for build, source in needed:
+            report.line(f"building the image of {Path(source).name}")
+            report.flush()
+            with suppress(images.CannotBuild, pytest.skip.Exception):  # the tests that need it report that
+                build(source)
+    except (images.CannotBuild, CommandFailed) as error:
+        pytest.exit(str(error), pytest.ExitCode.USAGE_ERROR)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -46,7 +78,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 
 @pytest.fixture
 def figures(request: pytest.FixtureRequest) -> Iterator[list[str]]:
-    """Measurements for the summary at the end of the run."""
+    """Collect measurements for the summary at the end of the run."""
     lines: list[str] = []
     yield lines
     request.node.user_properties += [("figure", line) for line in lines]
@@ -54,34 +86,51 @@ def figures(request: pytest.FixtureRequest) -> Iterator[list[str]]:
 
 @pytest.fixture(scope="session")
 def access() -> Iterator[Access]:
-    if reason := cluster_access.missing():
-        pytest.skip(reason)
     with cluster_access.open_access() as access:
         yield access
 
 
 @pytest.fixture(scope="session")
-def image(access: Access) -> Image:
-    return Image.parse(os.environ["RAFTQ_E2E_IMAGE"])
+def image() -> Image:
+    return images.current()
+
+
+@pytest.fixture
+def extra_image(request: pytest.FixtureRequest) -> Image:
+    """Return the image that the test names in its marker `needs_image`."""
+    build, source = request.node.get_closest_marker("needs_image").args
+    try:
+        return build(source)
+    except images.CannotBuild as error:
+        pytest.skip(str(error))
 
 
 @pytest.fixture(scope="session")
-def faults(access: Access) -> Faults:
+def fault_injector() -> Faults:
     found = cluster_faults.find()
     if isinstance(found, str):
         pytest.skip(found)
     return found
 
 
+@pytest.fixture
+def faults(fault_injector: Faults, access: Access, image: Image) -> Iterator[Faults]:
+    """Inject faults. After a cluster-wide fault, the next test starts only when Kubernetes has recovered."""
+    yield fault_injector
+    if fault_injector.has_disturbed_cluster:
+        fault_injector.has_disturbed_cluster = False
+        wait_recovered(access, image)
+
+
 @pytest.fixture(scope="module")
-def own_namespace(access: Access, request: pytest.FixtureRequest) -> Iterator[str]:
+def own_namespace(request: pytest.FixtureRequest) -> Iterator[str]:
     subject = re.sub(r"^test_|[^a-z]", "", Path(request.node.path).stem)
     with namespace(subject[:20]) as name:
         yield name
 
 
 @pytest.fixture(scope="module")
-def shop(access: Access) -> Iterator[str]:
+def shop() -> Iterator[str]:
     with namespace("shop") as name:
         yield name
 
@@ -97,10 +146,12 @@ def installed(access: Access, image: Image, own_namespace: str, request: pytest.
 
 
 @pytest.fixture
-def release(installed: Release) -> Iterator[Release]:
-    """Release of the module, healthy at the start of the test, and never with two leaders that traffic could reach."""
+def release(installed: Release, request: pytest.FixtureRequest) -> Iterator[Release]:
+    """Return the module's release when it is healthy. Afterwards, check that traffic never had two leaders."""
     try:
-        installed.wait_settled(RECOVERY_TIMEOUT_S)
+        installed.wait_settled()
+        if "faults" in request.fixturenames:
+            installed.replace_restarted_pods()
     except AssertionError as error:
         raise AssertionError(f"{error}\n{installed.evidence()}") from None
     yield installed
@@ -109,9 +160,8 @@ def release(installed: Release) -> Iterator[Release]:
 
 @pytest.fixture
 def writes(release: Release, request: pytest.FixtureRequest) -> Iterator[AcknowledgedWrites]:
-    """A client that writes through the Service NAME during the test. Afterwards there must be a leader again, and no
-    acknowledged write may be missing."""
+    """Write through the Service NAME during the test. Afterwards, check that no acknowledged write is missing."""
     with AcknowledgedWrites(release, re.sub(r"[^a-z0-9]+", "-", request.node.name) + "-") as writes:
         yield writes
-        release.wait_settled(60)
+        release.wait_settled()
     writes.assert_complete()

@@ -16,18 +16,39 @@ from urllib.request import Request, urlopen
 import pytest
 import yaml
 
+from tests.support import timeouts
 from tests.support.cluster.cluster_access import MANIFESTS, kubectl
 from tests.support.cluster.raftq_release import DIRECT, NAME, Release
 from tests.support.waiting import eventually
 
 VALUES = ("--set", "leaderServices.enabled=true")
 WRITER, PEER = f"{NAME}-1", f"{NAME}-2"
+POLICIES = MANIFESTS / "admission.yaml"
+
+# The validations of the policies, each as the name of its policy and its position there.
+Rule = tuple[str, int]
+ONLY_METADATA, ONLY_ROLE_LABEL, ONLY_OWN_ANNOTATIONS, ONLY_OWN_POD, POD_TERM = (("raftq-pods", n) for n in range(5))
+SECRET_VALUES, BOOTSTRAP_RECORD = ("raftq-secrets", 0), ("raftq-bootstrap-records", 0)
+ONLY_OWN_ADDRESS, ROUTE_TERM = (("raftq-endpointslices", n) for n in range(2))
+ONLY_LEADER_SERVICES, ONLY_OWN_SLICES, NOT_OWN_RELEASE = (("raftq-leader-services", n) for n in range(3))
+
+
+def violated_rule(response: str) -> Rule:
+    """Return the validation whose message is in the API server's response."""
+    [rule] = [
+        (policy["metadata"]["name"], position)
+        for policy in yaml.safe_load_all(POLICIES.read_text())
+        if policy and policy["kind"] == "ValidatingAdmissionPolicy" and f"'{policy['metadata']['name']}." in response
+        for position, validation in enumerate(policy["spec"]["validations"])
+        if response.endswith(validation["message"])
+    ]
+    return rule
 
 
 @pytest.fixture(scope="module", autouse=True)
 def policies(own_namespace: str) -> Iterator[None]:
     """Before the release is installed, so that its agents do everything under them."""
-    text = (MANIFESTS / "admission.yaml").read_text()
+    text = POLICIES.read_text()
     objects = [each for each in yaml.safe_load_all(text) if each]
     for each in objects:
         each["metadata"]["name"] += f".{own_namespace}"
@@ -55,8 +76,8 @@ class AgentAccount:
         self._token = release.kubectl("create", "token", NAME, *bound).strip()
         self._namespace = release.namespace
 
-    def denial(self, resource: str, name: str, patch: dict[str, Any] | None, kind: str = "merge") -> str:
-        """Message of the policy that rejects a patch, or nothing if it is accepted. `None`: deletes the object."""
+    def denial(self, resource: str, name: str, patch: dict[str, Any] | None, kind: str = "merge") -> Rule | None:
+        """Return the rule that rejects a patch, or `None` if it is accepted. The patch `None` deletes the object."""
         group = "apis/discovery.k8s.io/v1" if resource == "endpointslices" else "api/v1"
         headers = {"Authorization": f"Bearer {self._token}"}
         url = f"{self._url}/{group}/namespaces/{self._namespace}/{resource}/{name}?dryRun=All"
@@ -70,8 +91,8 @@ class AgentAccount:
         except HTTPError as error:
             message: str = json.load(error)["message"]
             assert "ValidatingAdmissionPolicy" in message
-            return message
-        return ""
+            return violated_rule(message)
+        return None
 
 
 @pytest.fixture(scope="module")
@@ -91,36 +112,36 @@ OWNER = {"apiVersion": "v1", "kind": "ConfigMap", "name": "gone", "uid": "000000
 
 @pytest.mark.parametrize("pod", [WRITER, PEER])
 @pytest.mark.parametrize(
-    ("patch", "message"),
+    ("patch", "rule"),
     [
-        (IMAGE, "nothing of a pod but"),
-        ({"metadata": {"finalizers": ["example.com/blocks-deletion"]}}, "nothing of a pod but"),
-        ({"metadata": {"ownerReferences": [OWNER]}}, "nothing of a pod but"),
-        (metadata(labels={"app.kubernetes.io/instance": "other"}), "no label of a pod but"),
-        (metadata(labels={"app.kubernetes.io/instance": None}), "no label of a pod but"),
-        (metadata(labels={"added": "yes"}), "no label of a pod but"),
-        (metadata(annotations={"added": "yes"}), "no annotations of a pod but"),
-        (metadata(labels={"role": "follower"}, annotations={"raftq.io/term": "0"}), "never decreases"),
-        (metadata(labels={"role": "follower"}, annotations={"raftq.io/term": None}), "never decreases"),
-        (metadata(labels={"role": "follower"}, annotations={"raftq.io/term": "many"}), "never decreases"),
+        (IMAGE, ONLY_METADATA),
+        ({"metadata": {"finalizers": ["example.com/blocks-deletion"]}}, ONLY_METADATA),
+        ({"metadata": {"ownerReferences": [OWNER]}}, ONLY_METADATA),
+        (metadata(labels={"app.kubernetes.io/instance": "other"}), ONLY_ROLE_LABEL),
+        (metadata(labels={"app.kubernetes.io/instance": None}), ONLY_ROLE_LABEL),
+        (metadata(labels={"added": "yes"}), ONLY_ROLE_LABEL),
+        (metadata(annotations={"added": "yes"}), ONLY_OWN_ANNOTATIONS),
+        (metadata(labels={"role": "follower"}, annotations={"raftq.io/term": "0"}), POD_TERM),
+        (metadata(labels={"role": "follower"}, annotations={"raftq.io/term": None}), POD_TERM),
+        (metadata(labels={"role": "follower"}, annotations={"raftq.io/term": "many"}), POD_TERM),
     ],
     ids=str,
 )
 def test_agent_changes_no_pod_beyond_role_and_term(
-    writer: AgentAccount, pod: str, patch: dict[str, Any], message: str
+    writer: AgentAccount, pod: str, patch: dict[str, Any], rule: Rule
 ) -> None:
-    assert message in writer.denial("pods", pod, patch, "strategic-merge")
+    assert writer.denial("pods", pod, patch, "strategic-merge") == rule
 
 
 def test_agent_labels_no_pod_as_leader_but_its_own(writer: AgentAccount) -> None:
     leader = metadata(labels={"role": "leader"}, annotations={"raftq.io/term": "1000"})
-    assert "labels no pod as leader but its own" in writer.denial("pods", PEER, leader)
-    assert writer.denial("pods", WRITER, leader) == ""
+    assert writer.denial("pods", PEER, leader) == ONLY_OWN_POD
+    assert writer.denial("pods", WRITER, leader) is None
 
 
 def test_agent_fences_other_pods(writer: AgentAccount) -> None:
     fence = metadata(labels={"role": "follower"}, annotations={"raftq.io/term": "1000", "raftq.io/cluster": "c"})
-    assert writer.denial("pods", PEER, fence) == ""
+    assert writer.denial("pods", PEER, fence) is None
 
 
 @pytest.mark.parametrize("broken", ["many", str(1 << 40)])
@@ -130,19 +151,19 @@ def test_agent_corrects_a_term_that_no_agent_wrote(release: Release, broken: str
     def corrected() -> bool:
         return bool(release.get("pod", PEER)["metadata"]["annotations"]["raftq.io/term"] != broken)
 
-    eventually(corrected, "another term", 30)
+    eventually(corrected, "another term")
     release.wait_settled()
 
 
 @pytest.mark.parametrize("value", [None, "", "b3RoZXI="])
 @pytest.mark.parametrize("key", ["secret", "token"])
 def test_agent_does_not_replace_values_of_the_secret(writer: AgentAccount, key: str, value: str | None) -> None:
-    assert "only adds what the Secret lacks" in writer.denial("secrets", f"{NAME}-auth", {"data": {key: value}})
+    assert writer.denial("secrets", f"{NAME}-auth", {"data": {key: value}}) == SECRET_VALUES
 
 
 @pytest.mark.parametrize("data", [{"cluster": None}, {"term": "0"}, {"term": None}], ids=str)
 def test_agent_does_not_weaken_the_bootstrap_record(writer: AgentAccount, data: dict[str, str | None]) -> None:
-    assert "does not remove the record" in writer.denial("configmaps", f"{NAME}-bootstrap", {"data": data})
+    assert writer.denial("configmaps", f"{NAME}-bootstrap", {"data": data}) == BOOTSTRAP_RECORD
 
 
 @pytest.mark.parametrize(("target", "accepted"), [(WRITER, True), (PEER, False), (None, False)])
@@ -154,32 +175,30 @@ def test_agent_routes_clients_to_no_pod_but_its_own(
         uid = installed.get("pod", target)["metadata"]["uid"]
         endpoint["targetRef"] = {"kind": "Pod", "name": target, "uid": uid}
     said = writer.denial("endpointslices", f"{DIRECT}-ipv4", {"endpoints": [endpoint]})
-    assert (said == "") == accepted
-    assert accepted or "to no pod but its own" in said
+    assert said == (None if accepted else ONLY_OWN_ADDRESS)
 
 
 def test_term_of_the_direct_route_never_decreases(writer: AgentAccount) -> None:
     older = metadata(annotations={"raftq.io/term": "0"})
-    assert "never decreases" in writer.denial("endpointslices", f"{DIRECT}-ipv4", older | {"endpoints": []})
+    assert writer.denial("endpointslices", f"{DIRECT}-ipv4", older | {"endpoints": []}) == ROUTE_TERM
 
 
 @pytest.mark.parametrize(
-    ("service", "message"),
+    ("service", "rule"),
     [
-        ("orders-leader", ""),
-        ("orders", "Services whose names end in -leader"),
-        ("orders-leader-headless", "Services whose names end in -leader"),
-        (f"{NAME}-leader", "Services of its own release"),
-        (DIRECT, "Services of its own release"),
+        ("orders-leader", None),
+        ("orders", ONLY_LEADER_SERVICES),
+        ("orders-leader-headless", ONLY_LEADER_SERVICES),
+        (f"{NAME}-leader", NOT_OWN_RELEASE),
+        (DIRECT, NOT_OWN_RELEASE),
     ],
 )
-def test_agent_routes_no_services_but_leader_services(writer: AgentAccount, service: str, message: str) -> None:
+def test_agent_routes_no_services_but_leader_services(writer: AgentAccount, service: str, rule: Rule | None) -> None:
     name = f"{service}-raftq-ipv4"
     labels = {"kubernetes.io/service-name": service, "endpointslice.kubernetes.io/managed-by": "raftq"}
     new = {"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "metadata": {"name": name, "labels": labels}}
     said = writer.denial("endpointslices", name, {**new, "addressType": "IPv4", "endpoints": []}, "apply")
-    assert message in said
-    assert bool(said) == bool(message)
+    assert said == rule
 
 
 @pytest.fixture(scope="module")
@@ -190,7 +209,6 @@ def foreign_slice(installed: Release) -> str:
     return eventually(
         lambda: installed.kubectl("get", "endpointslices", selector, "--output=name").strip().rpartition("/")[2],
         "an EndpointSlice of Kubernetes",
-        30,
     )
 
 
@@ -198,7 +216,7 @@ def foreign_slice(installed: Release) -> str:
 def test_agent_changes_no_endpoint_slice_of_kubernetes(
     writer: AgentAccount, foreign_slice: str, patch: dict[str, Any] | None
 ) -> None:
-    assert "of another controller" in writer.denial("endpointslices", foreign_slice, patch)
+    assert writer.denial("endpointslices", foreign_slice, patch) == ONLY_OWN_SLICES
 
 
 def test_people_and_accounts_with_all_rights_are_not_concerned(installed: Release, foreign_slice: str) -> None:
@@ -213,9 +231,10 @@ def test_leader_service_leads_to_a_pod_under_the_policies(release: Release, fore
     release.kubectl("label", "service", "orders-leader", f"raftq.io/leader-of={NAME}")
     slices = ("get", "endpointslices", "--selector=kubernetes.io/service-name=orders-leader")
     pods = "--output=jsonpath={.items[*].endpoints[*].targetRef.name}"
-    assert eventually(lambda: release.kubectl(*slices, pods), "a pod behind orders-leader", 30) in release.members
+    assert eventually(lambda: release.kubectl(*slices, pods), "a pod behind orders-leader") in release.members
 
 
+@pytest.mark.long
 def test_emptied_secret_gets_its_values_back(release: Release) -> None:
     """The kubelet shows it to an agent when it syncs the pod: at once if the pod changes, otherwise within 90 s."""
 
@@ -229,11 +248,12 @@ def test_emptied_secret_gets_its_values_back(release: Release) -> None:
     before = data()
     empty = ("patch", "secret", f"{NAME}-auth", "--type=merge", '--patch={"data": null}')
     assert release.kubectl(*empty, "--output=jsonpath={.data}") == ""
-    assert eventually(data_after_sync, "the values of before", 180, every_s=1) == before
+    assert eventually(data_after_sync, "the values of before", timeouts.RECOVERY_S, every_s=1) == before
 
 
+@pytest.mark.long
 def test_leadership_moves_under_the_policies(release: Release) -> None:
     before = release.wait_settled()
     release.kubectl("delete", "pod", before.name, "--wait=false")
-    release.wait_elected(before, 20)
-    release.wait_settled(60)
+    release.wait_elected(before)
+    release.wait_settled()

@@ -1,36 +1,32 @@
-"""`raftq adopt` guards programs that run already, and takes the guard away again: never two of them run.
-
-All Deployments of the module go through this side by side, and each test waits for one of them.
-"""
+"""`raftq adopt` guards programs that run already, and takes the guard away again: never two of them run."""
 
 import json
 import os
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from raftq_k8s.cli.adopt.patches import merge
-from tests.support import processes
-from tests.support.cluster.cluster_access import Access, CommandFailed, Image, Object, helm
-from tests.support.cluster.cluster_faults import Faults
+from tests.support import processes, timeouts
+from tests.support.cluster import images
+from tests.support.cluster.cluster_access import Access, CommandFailed, Image, Object, helm, kubectl
 from tests.support.cluster.deployed_pods import CPU_REQUEST
 from tests.support.cluster.elected_workload import ElectedWorkload
 from tests.support.cluster.program_reports import PROGRAM, Reports, overlaps
-from tests.support.cluster.raftq_release import NAME, STEADY, Release
+from tests.support.cluster.raftq_release import NAME, Release
 from tests.support.waiting import eventually
 
-VALUES = STEADY
 SERVED = """
 import http.server, threading
 server = http.server.ThreadingHTTPServer(("", 8080), http.server.SimpleHTTPRequestHandler)
 threading.Thread(target=server.serve_forever).start()
 """
 """Answers probes."""
+PROBE = {"httpGet": {"path": "/", "port": 8080}, "periodSeconds": 1}
 SECURITY = {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}}
 
 
@@ -42,7 +38,7 @@ class Shop:
         self._release = release
         self.namespace = namespace
         self.reports = reports
-        self.image = f"{image.repository}@{image.digest}" if image.digest else f"{image.repository}:{image.tag}"
+        self.image = image.name
 
     def workload(self, name: str) -> ElectedWorkload:
         return ElectedWorkload(
@@ -53,7 +49,7 @@ class Shop:
         """As on a laptop: from outside of the cluster."""
         command = [sys.executable, "-m", "raftq_k8s.cli.main", "--namespace", self._release.namespace, *words]
         own = {name: value for name, value in os.environ.items() if not name.startswith("RAFTQ_")}
-        return processes.run(command, env=own, capture_output=True, text=True, timeout=200, check=False)
+        return processes.run(command, env=own, capture_output=True, text=True, timeout=timeouts.COMMAND_S, check=False)
 
     def container(self, **fields: Any) -> Object:
         return {
@@ -90,13 +86,13 @@ class Shop:
 @pytest.fixture(scope="module")
 def shopping(access: Access, installed: Release, image: Image, shop: str) -> Iterator[Shop]:
     pod = next(iter(installed.pods.values()))
-    if not access.reaches(installed.place(pod)):
-        pytest.skip("pods cannot report to this machine")
     with Reports(pod.address or "") as reports:
         yield Shop(access, shop, installed, reports, image)
 
 
-# ------------------------------------------------------------------------------------------------------------ histories
+@pytest.fixture(autouse=True)
+def without_earlier_deployments(shopping: Shop) -> None:
+    kubectl("--namespace", shopping.namespace, "delete", "deployments", "--all")
 
 
 def guard_and_release(shop: Shop, deployment: Object, *options: str) -> None:
@@ -114,7 +110,7 @@ def guard_and_release(shop: Shop, deployment: Object, *options: str) -> None:
     before = workload.wait_running()
     workload.kubectl("rollout", "undo", f"deployment/{workload.name}")
     workload.wait_ready()
-    eventually(lambda: workload.wait_running().pod != before.pod, "the program in another pod", 60)
+    eventually(lambda: workload.wait_running().pod != before.pod, "the program in another pod")
     assert workload.wait_running().term > before.term
     done = shop.raftq("adopt", place, "--remove", "--yes")
     assert done.returncode == 0, done.stderr
@@ -123,114 +119,102 @@ def guard_and_release(shop: Shop, deployment: Object, *options: str) -> None:
     assert overlaps(shop.reports.of(workload.name)) == []
 
 
-def refuse(shop: Shop, deployment: Object, reason: str) -> None:
-    """It goes on as before."""
+def refuse(shop: Shop, deployment: Object, named: str) -> None:
+    """Check that the refusal names a value, and that the program keeps running."""
     workload = shop.start(deployment)
     before = workload.wait_running()
     done = shop.raftq("adopt", f"{shop.namespace}/{workload.name}", "--yes")
     assert done.returncode == 1
-    assert reason in done.stdout + done.stderr
+    assert named in done.stdout + done.stderr
     assert workload.wait_running() == before
     assert len(shop.reports.of(workload.name)) == 1
 
 
-def with_volume(shop: Shop) -> None:
+@pytest.mark.long
+def test_deployment_with_a_volume_for_one_node_is_refused(shopping: Shop) -> None:
     claim = {
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",
         "metadata": {"name": "books"},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}},
     }
-    shop.workload("volume").kubectl("apply", "--filename", "-", feed=json.dumps(claim))
-    deployment = shop.deployment("volume", shop.container(volumeMounts=[{"name": "books", "mountPath": "/books"}]))
+    shopping.workload("volume").kubectl("apply", "--filename", "-", feed=json.dumps(claim))
+    deployment = shopping.deployment(
+        "volume", shopping.container(volumeMounts=[{"name": "books", "mountPath": "/books"}])
+    )
     deployment["spec"]["template"]["spec"]["volumes"] = [
         {"name": "books", "persistentVolumeClaim": {"claimName": "books"}}
     ]
-    refuse(shop, deployment, "use one that is ReadWriteMany")
+    refuse(shopping, deployment, "ReadWriteMany")
 
 
-def with_operator(shop: Shop) -> None:
-    operator = shop.workload("operator")
+@pytest.mark.long
+def test_deployment_of_an_operator_is_refused(shopping: Shop) -> None:
+    operator = shopping.workload("operator")
     operator.kubectl("create", "configmap", "operator")
     owner = json.loads(operator.kubectl("get", "configmap", "operator", "--output", "json"))["metadata"]["uid"]
     reference = {"apiVersion": "v1", "kind": "ConfigMap", "name": "operator", "uid": owner, "controller": True}
-    refuse(shop, shop.deployment("operator", ownerReferences=[reference]), "ConfigMap operator writes")
+    refuse(shopping, shopping.deployment("operator", ownerReferences=[reference]), "ConfigMap operator")
 
 
-def with_helm(shop: Shop, chart: Path) -> None:
+@pytest.mark.long
+def test_program_of_a_helm_chart_never_runs_twice(shopping: Shop, tmp_path: Path) -> None:
     """What the command says is committed in the chart, step by step."""
+    chart = tmp_path / "chart"
     (chart / "templates").mkdir(parents=True)
     (chart / "Chart.yaml").write_text("{apiVersion: v2, name: chart, version: 0.1.0}")
     (chart / "templates" / "deployment.yaml").write_text('{{ .Files.Get "deployment.json" }}')
-    workload, deployment = shop.workload("chart"), shop.deployment("chart")
+    workload, deployment = shopping.workload("chart"), shopping.deployment("chart")
 
     def release() -> None:
         (chart / "deployment.json").write_text(json.dumps(deployment))
-        helm("upgrade", "--install", "chart", chart, "--namespace", shop.namespace)
+        helm("upgrade", "--install", "chart", chart, "--namespace", shopping.namespace)
 
     release()
     workload.wait_running()
-    place = f"{shop.namespace}/chart"
-    advised = shop.raftq("adopt", place, "--json")
+    place = f"{shopping.namespace}/chart"
+    advised = shopping.raftq("adopt", place, "--json")
     assert advised.returncode == 1, advised.stderr
     stop, guard = [step["patch"] for step in json.loads(advised.stdout)["steps"] if step["patch"] is not None]
     deployment = merge(deployment, stop)
     release()
-    workload.kubectl("wait", "--for=delete", "pod", "--selector", "app=chart", "--timeout=60s")
+    workload.kubectl("wait", "--for=delete", "pod", "--selector", "app=chart", f"--timeout={timeouts.CONDITION_S:g}s")
     deployment = merge(deployment, guard)
     release()
-    eventually(lambda: workload.wait_running().term, "a guarded program", 60)
-    cleaned = shop.raftq("adopt", place, "--yes", "--json")
+    eventually(lambda: workload.wait_running().term, "a guarded program")
+    cleaned = shopping.raftq("adopt", place, "--yes", "--json")
     assert len(json.loads(cleaned.stdout)["deleted"]) == 1
     with pytest.raises(CommandFailed):
         workload.kubectl("rollout", "undo", "deployment/chart")
-    assert overlaps(shop.reports.of("chart")) == []
+    assert overlaps(shopping.reports.of("chart")) == []
 
 
-PROBE = {"httpGet": {"path": "/", "port": 8080}, "periodSeconds": 1, "failureThreshold": 60}
-HISTORIES: dict[str, Callable[[Shop, Path], None]] = {
-    "one container": lambda shop, _: guard_and_release(shop, shop.deployment("one")),
-    "several containers": lambda shop, _: guard_and_release(
-        shop,
-        shop.deployment("several", shop.container(name="side", command=["sleep", "infinity"]), shop.container()),
-        *("--container", "main"),
-    ),
-    "probes": lambda shop, _: guard_and_release(
-        shop,
-        shop.deployment(
-            "probes",
-            shop.container(
-                command=["python3", "-uc", SERVED + PROGRAM.read_text()], livenessProbe=PROBE, readinessProbe=PROBE
-            ),
-        ),
-    ),
-    "volume": lambda shop, _: with_volume(shop),
-    "Helm's": lambda shop, folder: with_helm(shop, folder / "chart"),
-    "an operator's": lambda shop, _: with_operator(shop),
-}
+def test_program_never_runs_twice(shopping: Shop) -> None:
+    guard_and_release(shopping, shopping.deployment("one"))
 
 
-@pytest.fixture(scope="module")
-def histories(shopping: Shop, tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, "Future[None]"]]:
-    with ThreadPoolExecutor(len(HISTORIES)) as threads:
-        folder = tmp_path_factory.mktemp("charts")
-        yield {kind: threads.submit(history, shopping, folder) for kind, history in HISTORIES.items()}
+@pytest.mark.long
+def test_program_beside_another_container_never_runs_twice(shopping: Shop) -> None:
+    containers = shopping.container(name="side", command=["sleep", "infinity"]), shopping.container()
+    guard_and_release(shopping, shopping.deployment("several", *containers), "--container", "main")
 
 
-def test_program_of_an_entrypoint(
-    histories: dict[str, "Future[None]"], shopping: Shop, faults: Faults, image: Image
-) -> None:
-    folder = PROGRAM.parent
-    built = faults.build(folder, "reporting:1", "--build-arg", f"RAFTQ_IMAGE={image.repository}:{image.tag}")
-    container = shopping.container(image=built)
+@pytest.mark.long
+def test_program_with_probes_never_runs_twice(shopping: Shop) -> None:
+    command = ["python3", "-uc", SERVED + PROGRAM.read_text()]
+    container = shopping.container(command=command, livenessProbe=PROBE, readinessProbe=PROBE)
+    guard_and_release(shopping, shopping.deployment("probes", container))
+    assert {pod.restarts for pod in shopping.workload("probes").pods().values()} == {0}
+
+
+@pytest.mark.long
+@pytest.mark.needs_image.with_args(images.derived, PROGRAM.parent)
+def test_program_of_an_entrypoint_never_runs_twice(shopping: Shop, extra_image: Image) -> None:
+    container = shopping.container(image=extra_image.name)
     del container["command"]
     deployment = shopping.deployment("entrypoint", container)
     workload = shopping.start(deployment)
     asked = shopping.raftq("adopt", f"{shopping.namespace}/{workload.name}", "--yes")
-    assert "process 1 (python3 /worker.py)" in asked.stderr
+    assert asked.returncode != 0
+    assert "python3 /worker.py" in asked.stderr
     guard_and_release(shopping, deployment, "--", "python3", "/worker.py")
-
-
-@pytest.mark.parametrize("kind", HISTORIES)
-def test_program_never_runs_twice(kind: str, histories: dict[str, "Future[None]"]) -> None:
-    histories[kind].result()

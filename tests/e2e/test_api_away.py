@@ -7,40 +7,31 @@ import pytest
 
 from tests.support.cluster.acknowledged_writes import AcknowledgedWrites
 from tests.support.cluster.cluster_faults import Faults
-from tests.support.cluster.raftq_release import NAME, RECOVERY_TIMEOUT_S, Leader, Release
+from tests.support.cluster.raftq_release import NAME, Leader, Release
 from tests.support.cluster.route_history import Listed, leaders, states
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.disruptive
 
-
-@pytest.fixture
-def without_api(release: Release) -> Release:
-    if not release.reachable_without_api():
-        pytest.skip("pods and Services cannot be reached from here without the API server")
-    return release
-
-
-@pytest.mark.cluster_faults
-@pytest.mark.parametrize("action", ["stop", "freeze"])
+@pytest.mark.parametrize("action", ["stop", pytest.param("freeze", marks=pytest.mark.long)])
 def test_leader_is_replaced_during_an_api_outage_and_labelled_afterwards(
-    without_api: Release, writes: AcknowledgedWrites, faults: Faults, figures: list[str], action: str
+    release: Release, writes: AcknowledgedWrites, faults: Faults, figures: list[str], action: str
 ) -> None:
-    release, start = without_api, time.monotonic()
+    start = time.monotonic()
     with faults.control_plane("apiserver", action):
-        old = eventually(release.leading, "a leader", 20)
+        old = eventually(release.leading, "a leader")
         labelled = [pod.name for pod in leaders(release.pods)]
         replaced(release, writes, old, faults.killer(release.namespace, [old.name]), figures, f"API {action}")
         assert [pod.name for pod in leaders(release.pods)] == labelled, "no label can have moved"
     back = time.monotonic()
-    leader = release.wait_correctly_labelled(20)
+    leader = release.wait_correctly_labelled()
     figures.append(f"API back after {action} to the right label: {time.monotonic() - back:.2f} s")
     assert leader.term > old.term
     # Kubernetes updates the EndpointSlice of NAME-leader, and its controller can take over a minute to reconnect.
-    release.wait_settled(RECOVERY_TIMEOUT_S)
+    release.wait_settled()
     figures.append(f"API {action}: {gap(release, since=start, old=old)}")
 
 
+@pytest.mark.long
 def test_leader_is_replaced_without_rights_and_labelled_afterwards(
     release: Release, writes: AcknowledgedWrites, figures: list[str]
 ) -> None:
@@ -48,10 +39,10 @@ def test_leader_is_replaced_without_rights_and_labelled_afterwards(
     with release.without("rolebinding", NAME):
         gone = ("delete", "pod", old.name, "--wait=false")
         replaced(release, writes, old, lambda: release.kubectl(*gone), figures, "API says 403")
-        eventually(release.leading, "a leader", 20)
+        eventually(release.leading, "a leader")
         assert old.name not in {pod.name for pod in leaders(release.pods)} or release.pods[old.name].terminating
     back = time.monotonic()
-    leader = release.wait_correctly_labelled(40)
+    leader = release.wait_correctly_labelled()
     figures.append(f"API allows again to the right label: {time.monotonic() - back:.2f} s")
     assert leader.term > old.term
 
@@ -62,7 +53,7 @@ def replaced(
     """Cause a fault, and wait until another pod leads and writes continue."""
     start = time.monotonic()
     fault()
-    release.wait_elected(old, 20)
+    release.wait_elected(old)
     elected_s = time.monotonic() - start
     pause = writes.wait_continued(start)
     figures.append(f"{how}: elected {elected_s:.2f} s after the leader's end, longest pause of writes {pause:.2f} s")

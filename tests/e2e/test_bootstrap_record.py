@@ -6,12 +6,14 @@ from itertools import combinations
 
 import pytest
 
+from tests.support import timeouts
 from tests.support.cluster.cluster_access import Image, kubectl
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.raftq_release import MEMBERS, NAME, Release
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.disruptive
+pytestmark = pytest.mark.long
+
 
 CONFIG_MAP = f"{NAME}-bootstrap"
 
@@ -24,7 +26,7 @@ def data(release: Release) -> dict[str, str]:
 def wait_recorded(release: Release) -> str:
     """Wait until the record has the term of the leader, or of one after it. Returns the cluster's id."""
     leader = release.wait_settled()
-    eventually(lambda: int(data(release).get("term", 0)) >= leader.term, "the leader's term in the ConfigMap", 60)
+    eventually(lambda: int(data(release).get("term", 0)) >= leader.term, "the leader's term in the ConfigMap")
     return data(release)["cluster"]
 
 
@@ -33,12 +35,11 @@ def test_51_no_second_cluster_is_created_after_the_loss_of_all_volumes(release: 
     term = int(data(release)["term"])
     release.delete_all_volumes()
     release.kubectl("scale", "statefulset", NAME, "--replicas=3")
-    message = f"names cluster {lost}, but all volumes are empty"
-    eventually(lambda: release.all_unready_with(message), "all pods to report the loss", 60, every_s=0.5)
+    eventually(lambda: release.all_unready_with(lost, CONFIG_MAP), "all pods to report the loss", every_s=0.5)
     assert data(release)["cluster"] == lost
 
     release.kubectl("patch", "configmap", CONFIG_MAP, "--type", "merge", "--patch", '{"data":{"cluster":null}}')
-    assert release.wait_settled(60).term > term
+    assert release.wait_settled().term > term
     assert wait_recorded(release) != lost
     assert set(json.loads(data(release)["record"])["members"]) == set(MEMBERS)
 
@@ -55,30 +56,32 @@ def test_pods_without_the_role_wait_and_name_the_missing_right(release: Release)
     release.kubectl("patch", "configmap", CONFIG_MAP, "--type", "merge", "--patch", '{"data":null}')
     with release.without("rolebinding", NAME):
         release.kubectl("scale", "statefulset", NAME, "--replicas=3")
-        message = f"no right to get and patch ConfigMap {CONFIG_MAP}"
-        eventually(lambda: release.all_unready_with(message), "all pods to name the missing right", 60, every_s=0.5)
-    release.wait_settled(60)
+        eventually(
+            lambda: release.all_unready_with(CONFIG_MAP, "403"), "all pods to name the missing right", every_s=0.5
+        )
+    release.wait_settled()
 
 
 def test_members_join_the_cluster_that_was_recovered_without_them(release: Release) -> None:
     old, term = wait_recorded(release), int(data(release)["term"])
     release.kubectl("scale", "statefulset", NAME, "--replicas=0")  # down to 1 at once, the others would leave
-    release.kubectl("wait", "--for=delete", "pod", "--selector=app.kubernetes.io/name=raftq", "--timeout=90s")
+    release.kubectl(
+        "wait", "--for=delete", "pod", "--selector=app.kubernetes.io/name=raftq", f"--timeout={timeouts.RECOVERY_S:g}s"
+    )
     release.kubectl("scale", "statefulset", NAME, "--replicas=1")
     recover = partial(release.kubectl, "exec", f"{NAME}-0", "--", "raftq", "recover", old, "--yes")
-    eventually(recover, "the recovery", 60, every_s=1)  # rejected until there was no leader for long enough
-    eventually(lambda: data(release)["recovered-from"].split(",")[-1] == old, "the new cluster in the ConfigMap", 30)
+    eventually(recover, "the recovery", every_s=1)  # rejected until there was no leader for long enough
+    eventually(lambda: data(release)["recovered-from"].split(",")[-1] == old, "the new cluster in the ConfigMap")
     assert int(data(release)["term"]) > term
     for replicas in (2, 3):  # one by one: two old members together would be a quorum of the old cluster
         release.kubectl("scale", "statefulset", NAME, f"--replicas={replicas}")
         release.wait_rolled_out()
-    release.wait_settled(60)
+    release.wait_settled()
     clusters = release.clusters()
     assert clusters == {data(release)["cluster"]}
     assert old not in clusters
 
 
-@pytest.mark.cluster_faults
 def test_pods_that_meet_late_bootstrap_one_cluster(release: Release, faults: Faults) -> None:
     lost = wait_recorded(release)
     release.delete_all_volumes()
@@ -86,9 +89,9 @@ def test_pods_that_meet_late_bootstrap_one_cluster(release: Release, faults: Fau
     nodes = kubectl("get", "nodes", "--output", "name").replace("node/", "").split()
     with faults.partitioned(*combinations(nodes, 2)):
         release.kubectl("scale", "statefulset", NAME, "--replicas=3")
-        eventually(lambda: release.all_unready_with(""), "all pods to wait", 60, every_s=0.5)
+        eventually(lambda: release.all_unready_with(), "all pods to wait", every_s=0.5)
         assert "cluster" not in data(release)
-    release.wait_settled(60)
+    release.wait_settled()
     clusters = release.clusters()
     assert clusters == {wait_recorded(release)}
     assert lost not in clusters

@@ -8,11 +8,9 @@ from functools import partial
 import pytest
 
 from tests.support.cluster.cluster_access import Image, run
-from tests.support.cluster.raftq_release import MEMBERS, STEADY, Release
+from tests.support.cluster.raftq_release import MEMBERS, Release
 from tests.support.documented_commands import command_blocks
 from tests.support.waiting import eventually
-
-VALUES = STEADY
 
 
 def in_pod(release: Release, member: str, *words: str) -> str:
@@ -28,17 +26,17 @@ def test_doctor_finds_no_problem_in_a_healthy_release(release: Release) -> None:
         states = {finding["check"]: finding["state"] for finding in findings}
         return all(states.get(check) == "ok" for check in checks)
 
-    eventually(all_ok, f"{', '.join(checks)} to be ok", 60)
+    eventually(all_ok, f"{', '.join(checks)} to be ok")
 
 
 def test_status_in_any_pod_names_the_leader(release: Release) -> None:
     def shown_in(member: str) -> bool:
         leader = release.wait_settled()
-        output = in_pod(release, member, "status")
-        return f"leader {leader.name}" in output and all(other in output for other in MEMBERS)
+        shown = json.loads(in_pod(release, member, "status", "--json"))
+        return (shown["leader"], {each["name"] for each in shown["members"]}) == (leader.name, {*MEMBERS})
 
     for member in MEMBERS:
-        eventually(partial(shown_in, member), f"{member} to show the leader and all members", 30)
+        eventually(partial(shown_in, member), f"{member} to show the leader and all members")
 
 
 def test_transfer_command_moves_leadership_and_label(release: Release) -> None:
@@ -47,11 +45,11 @@ def test_transfer_command_moves_leadership_and_label(release: Release) -> None:
     def moved() -> bool:
         before = release.wait_settled()
         successor = next(member for member in MEMBERS if member != before.name)
-        said = in_pod(release, before.name, "transfer", successor).strip()
+        said = in_pod(release, before.name, "transfer", successor)
         after = release.wait_settled()
-        return (said, after.name, after.term > before.term) == (f"{successor} is the leader", successor, True)
+        return successor in said and after.name == successor and after.term > before.term
 
-    eventually(moved, "a transfer to the named member", 60)
+    eventually(moved, "a transfer to the named member")
 
 
 def test_data_written_in_one_pod_is_read_in_another(release: Release) -> None:
@@ -86,9 +84,10 @@ def commands() -> Iterator[str]:
                     yield command
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", dict.fromkeys(commands()))
 def test_documented_command_works(release: Release, command: str) -> None:
     """`raftq status` and `raftq doctor` also fail while a pod does not respond."""
     release.wait_settled()
     words = ("bash", "-c", command.replace("--namespace raftq", f"--namespace {release.namespace}"))
-    eventually(lambda: [run(*words)], "exit code 0", 30)
+    eventually(lambda: [run(*words)], "exit code 0")

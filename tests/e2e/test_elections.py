@@ -1,31 +1,30 @@
 """`raftq run --election` in Deployments of another namespace: a program runs in one pod at a time."""
 
 import json
+import secrets
 import time
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
-from tests.support.cluster.cluster_access import Access, CommandFailed, Image
+from tests.support import timeouts
+from tests.support.cluster import images
+from tests.support.cluster.cluster_access import Access, Image
 from tests.support.cluster.cluster_faults import Faults
-from tests.support.cluster.deployed_pods import CPU_REQUEST
 from tests.support.cluster.elected_workload import ElectedWorkload, let_agents_read_pods
 from tests.support.cluster.led_workload import LedWorkload
-from tests.support.cluster.program_reports import Reports, overlaps
-from tests.support.cluster.raftq_release import NAME, STEADY, Release, namespace
+from tests.support.cluster.program_reports import Reports, Run, overlaps
+from tests.support.cluster.raftq_release import NAME, Release
 from tests.support.paths import REPOSITORY, SUPPORT
 from tests.support.waiting import eventually
 
 SERVES_SHOP = True
-VALUES = STEADY
 
 
 @pytest.fixture(scope="module")
 def reports(access: Access, installed: Release) -> Iterator[Reports]:
     pod = next(iter(installed.pods.values()))
-    if not access.reaches(installed.place(pod)):
-        pytest.skip("pods cannot report to this machine")
     with Reports(pod.address or "") as reports:
         yield reports
 
@@ -47,7 +46,7 @@ def jobs(release: Release, workload: ElectedWorkload, reports: Reports) -> Itera
         workload.wait_ready()
     workload.wait_running()
     # One that is being deleted may still wait, but takes over from nobody.
-    eventually(lambda: workload.pods().keys() & listed(release)["waiting"], "a pod that waits", 30)
+    eventually(lambda: workload.pods().keys() & listed(release)["waiting"], "a pod that waits")
     yield workload
     runs = reports.of(workload.name)
     assert overlaps(runs) == []
@@ -59,59 +58,76 @@ def listed(release: Release, name: str = "jobs") -> dict[str, Any]:
     return release.listed("elections").get(name, {"waiting": [], "holder": None})
 
 
-def test_killed_container_is_replaced_by_the_pod_that_waits(
-    release: Release, workload: ElectedWorkload, image: Image, reports: Reports, faults: Faults, figures: list[str]
+@pytest.fixture
+def patient(access: Access, release: Release, image: Image, shop: str, reports: Reports) -> Iterator[ElectedWorkload]:
+    """Run a singleton with the longest lease, so that only a proof of its end lets a standby take over early."""
+    name = f"patient-{secrets.token_hex(2)}"
+    made = ElectedWorkload(access, shop, f"http://{NAME}.{release.namespace}:7480", reports, name)
+    made.create(image, 2, "--lease", "60")
+    made.wait_ready()
+    yield made
+    made.kubectl("delete", f"deployment/{name}", "--wait=false")
+    assert overlaps(reports.of(name)) == []
+
+
+def wait_with_standby(release: Release, workload: ElectedWorkload) -> Run:
+    """Wait until the program runs and the other pod is on standby, and return the running program."""
+
+    def running() -> Run | None:
+        run = workload.current()
+        return run if run and set(listed(release, workload.name)["waiting"]) - {run.pod} else None
+
+    return eventually(running, "a running program and a standby")
+
+
+def test_killed_container_is_replaced_before_its_lease_expires(
+    release: Release, patient: ElectedWorkload, faults: Faults, figures: list[str]
 ) -> None:
-    patient = workload.named("patient")
-    patient.create(image, 2, "--lease", "60")
-    patient.wait_ready()
-    before = patient.wait_running()
-    eventually(lambda: listed(release, patient.name)["waiting"], "a pod that waits", 30)
-    after, seconds = patient.time_next_start(faults.killer(patient.namespace, [before.pod]))
-    patient.kubectl("delete", f"deployment/{patient.name}", "--wait=false")
+    before = wait_with_standby(release, patient)
+    after, seconds = patient.time_next_start(faults.killer(patient.namespace, [before.pod]), timeouts.BEFORE_EXPIRY_S)
     assert after.pod != before.pod
-    assert overlaps(reports.of(patient.name)) == []
     figures.append(f"container of a program killed: it runs again after {seconds:.2f} s")
-    assert seconds < 40  # otherwise the lease has decided
 
 
+@pytest.mark.long
 def test_container_that_is_killed_again_need_not_be_back(
-    access: Access, release: Release, image: Image, reports: Reports, faults: Faults, figures: list[str]
+    release: Release, patient: ElectedWorkload, faults: Faults, figures: list[str]
 ) -> None:
-    """Its lease lasts a minute, and Kubernetes starts it again after ten seconds."""
-    agents = f"http://{NAME}.{release.namespace}:7480"
-    with namespace("unlucky") as shop:
-        let_agents_read_pods(shop, release.namespace)
-        unlucky = ElectedWorkload(access, shop, agents, reports, "unlucky")
-        unlucky.create(image, 2, "--lease", "60")
-        unlucky.wait_ready()
-        has_crashed = False
-        while not has_crashed:
-            run = unlucky.wait_running()
-            eventually(lambda: listed(release, unlucky.name)["waiting"], "a pod that waits", 30)
-            has_crashed = unlucky.pods()[run.pod].restarts > 0
-            after, seconds = unlucky.time_next_start(faults.killer(shop, [run.pod]))
+    """After its second crash the container is in restart back-off, so the proof must come from the pod's status."""
+    let_agents_read_pods(patient.namespace, release.namespace)
+    restarts = 0
+    while not restarts:
+        run = wait_with_standby(release, patient)
+        restarts = patient.pods()[run.pod].restarts
+        after, seconds = patient.time_next_start(faults.killer(patient.namespace, [run.pod]), timeouts.BEFORE_EXPIRY_S)
     assert after.pod != run.pod
-    assert overlaps(reports.of(unlucky.name)) == []
+    assert patient.pods()[run.pod].restarts == restarts
     figures.append(f"container of a program killed again: it runs again after {seconds:.2f} s")
-    assert seconds < 10
 
 
-def test_program_that_ends_runs_elsewhere_at_once(jobs: ElectedWorkload, faults: Faults, figures: list[str]) -> None:
-    before = jobs.wait_running()
-    kill = faults.killer(jobs.namespace, [before.pod], process=before.process)
-    after, seconds = jobs.time_next_start(kill)
+@pytest.mark.long
+def test_program_that_ends_runs_elsewhere_before_its_lease_expires(
+    release: Release, patient: ElectedWorkload, faults: Faults, figures: list[str]
+) -> None:
+    before = wait_with_standby(release, patient)
+    kill = faults.killer(patient.namespace, [before.pod], process=before.process)
+    after, seconds = patient.time_next_start(kill, timeouts.BEFORE_EXPIRY_S)
     assert after.pod != before.pod
     figures.append(f"program killed: it runs again after {seconds:.2f} s")
 
 
+@pytest.mark.long
 def test_rollout_moves_the_program_once(release: Release, jobs: ElectedWorkload, reports: Reports) -> None:
     """If a new pod waits by the time at which the first old one goes. Otherwise the other old one takes over."""
     before, old = jobs.wait_running(), set(jobs.pods())
     with jobs.held_rollout():
-        eventually(lambda: (jobs.pods().keys() - old) & set(listed(release)["waiting"]), "a new pod that waits", 90)
+        eventually(
+            lambda: (jobs.pods().keys() - old) & set(listed(release)["waiting"]),
+            "a new pod that waits",
+            timeouts.RECOVERY_S,
+        )
     jobs.wait_ready()
-    eventually(lambda: (run := jobs.current()) and run.pod not in old, "a program in a new pod", 30)
+    eventually(lambda: (run := jobs.current()) and run.pod not in old, "a program in a new pod")
     runs = [run for run in reports.of(jobs.name) if run.started > before.started]
     unused_tokens = max(run.term for run in runs) - before.term - len(runs)
     # A new pod that does not begin within a second of its invitation is passed over. Its token stays unused.
@@ -127,21 +143,20 @@ def test_command_moves_the_program(release: Release, jobs: ElectedWorkload) -> N
 
 def test_event_of_the_pod_and_the_list_tell_where_it_runs(release: Release, jobs: ElectedWorkload) -> None:
     run = jobs.wait_running()
-    eventually(lambda: "ProgramStarted" in jobs.kubectl("describe", "pod", run.pod), "an event", 10)
+    eventually(lambda: "ProgramStarted" in jobs.event_reasons(run.pod), "an event")
     shown = listed(release)
     assert (shown["namespace"], shown["holder"], shown["token"]) == (jobs.namespace, run.pod, run.term)
 
 
+@pytest.mark.long
 def test_program_goes_on_while_the_leader_of_raft_changes(
     release: Release, jobs: ElectedWorkload, faults: Faults, reports: Reports
 ) -> None:
     before = jobs.wait_running()
     for _ in range(2):
         leader = release.wait_settled()
-        killed = release.pods[leader.name]
         faults.kill(release.namespace, [leader.name])
-        release.wait_elected(leader, 20)
-        release.wait_started_again(killed)  # the next kill would cost the quorum before
+        release.wait_elected(leader)
     time.sleep(5)  # half of its lease: what was not renewed is asked to stop by then
     assert jobs.wait_running() == before
 
@@ -172,27 +187,27 @@ def test_leader_service_follows_the_program(
     def route() -> str | None:
         return release.listed("services").get("jobs-leader", {"leader": None})["leader"]
 
-    eventually(lambda: route() == jobs.wait_running().pod, "a route to the program", 20)
+    eventually(lambda: route() == jobs.wait_running().pod, "a route to the program")
     release.kubectl("exec", "raftq-0", "--", "raftq", "elections", "move", "jobs")
-    eventually(lambda: route() == jobs.wait_running().pod, "a route to the next program", 20)
+    eventually(lambda: route() == jobs.wait_running().pod, "a route to the next program")
 
 
+@pytest.mark.long
 def test_program_below_a_shell_does_not_start(jobs: ElectedWorkload, image: Image) -> None:
-    command = ["sh", "-c", "raftq run --election shell --server http://raftq:7480 -- sleep 1; sleep 60"]
+    command = ["sh", "-c", "raftq run --election shell --server http://raftq:7480 -- echo PROGRAM-RAN; echo code=$?"]
     pod = json.loads(jobs.kubectl("get", "pod", jobs.wait_running().pod, "--output", "json"))["spec"]
     container = {"name": "main", "image": image.name, "command": command}
     container["securityContext"] = pod["containers"][0]["securityContext"]
-    spec = {"securityContext": pod["securityContext"], "terminationGracePeriodSeconds": 1, "containers": [container]}
+    spec = {"securityContext": pod["securityContext"], "restartPolicy": "Never", "containers": [container]}
     shell = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "shell"}, "spec": spec}
     jobs.kubectl("apply", "--filename", "-", feed=json.dumps(shell))
-
-    def refusal() -> bool:
-        try:
-            return "COMMAND is not started" in jobs.kubectl("logs", "shell")
-        except CommandFailed:
-            return False
-
-    eventually(refusal, "the refusal", 30)
+    jobs.kubectl(
+        "wait", "--for=jsonpath={.status.phase}=Succeeded", "pod/shell", f"--timeout={timeouts.CONDITION_S:g}s"
+    )
+    log = jobs.kubectl("logs", "shell")
+    assert "PROGRAM-RAN" not in log
+    assert "code=0" not in log
+    assert "shareProcessNamespace" in log
     jobs.kubectl("delete", "pod", "shell", "--wait=false")
 
 
@@ -235,27 +250,33 @@ def stand_in(workload: ElectedWorkload, image: Image) -> str:
     }
     for each in (pod, service):
         workload.kubectl("apply", "--filename", "-", feed=json.dumps(each))
-    workload.kubectl("wait", "--for=condition=Ready", "pod/stand-in", "--timeout=60s")
+    workload.kubectl("wait", "--for=condition=Ready", "pod/stand-in", f"--timeout={timeouts.CONDITION_S:g}s")
     return "stand-in"
 
 
-@pytest.mark.parametrize("folder", RECIPES)
+def with_image(folder: str) -> object:
+    return pytest.param(
+        folder, marks=pytest.mark.needs_image.with_args(images.derived, REPOSITORY / "examples" / folder)
+    )
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("folder", [*map(with_image, RECIPES)])
 def test_recipe_runs_once_and_moves(
-    folder: str, release: Release, jobs: ElectedWorkload, image: Image, faults: Faults, stand_in: str
+    folder: str, release: Release, jobs: ElectedWorkload, extra_image: Image, faults: Faults, stand_in: str
 ) -> None:
     name, addresses, sign = RECIPES[folder]
     recipe = REPOSITORY / "examples" / folder
-    built = faults.build(recipe, f"{name}:1", "--build-arg", f"RAFTQ_IMAGE={image.repository}:{image.tag}")
-    deployment = (recipe / "deployment.yaml").read_text().replace(f"localhost/{name}:1", built)
+    deployment = (recipe / "deployment.yaml").read_text().replace(f"localhost/{name}:1", extra_image.name)
     assert len(deployment.splitlines()) <= 30
     deployment = deployment.replace("http://raftq.raftq:7480", f"http://{NAME}.{release.namespace}:7480")
     deployment = deployment.replace("    spec:\n", "    spec:\n      " + _SECURITY_OF_POD + "\n", 1)
-    deployment = deployment.replace(f"- name: {name}\n", f"- {_SECURITY}\n          {_CPU}\n          name: {name}\n")
+    deployment = deployment.replace(f"- name: {name}\n", f"- {_SECURITY}\n          name: {name}\n")
     for address, address_here in addresses.items():
         assert address in deployment
         deployment = deployment.replace(address, address_here)
     jobs.kubectl("apply", "--filename", "-", feed=deployment)  # once: another rollout would delete the pod that runs it
-    jobs.kubectl("rollout", "status", f"deployment/{name}", "--timeout=90s")
+    jobs.kubectl("rollout", "status", f"deployment/{name}", f"--timeout={timeouts.RECOVERY_S:g}s")
 
     def working(other_than: str = "") -> str | None:
         pod = listed(release, name)["holder"]
@@ -263,14 +284,13 @@ def test_recipe_runs_once_and_moves(
             return None
         return pod if sign in jobs.kubectl("logs", pod) else None
 
-    first = eventually(working, f"{name} to work", 60)
+    first = eventually(working, f"{name} to work", every_s=0.5)
     faults.kill(jobs.namespace, [first])
-    eventually(lambda: working(other_than=first), f"{name} to work in the other pod", 60)
+    eventually(lambda: working(other_than=first), f"{name} to work in the other pod", every_s=0.5)
     assert "conflict" not in jobs.kubectl("logs", stand_in)
     jobs.kubectl("delete", f"deployment/{name}", "--wait=false")
 
 
-_CPU = f"resources: {json.dumps({'requests': CPU_REQUEST})}"
 _SECURITY_OF_POD = "securityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}"
 _SECURITY = "securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}"
 """What the namespaces of the tests ask for."""

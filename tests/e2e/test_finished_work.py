@@ -8,15 +8,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import processes
+from tests.support import processes, timeouts
+from tests.support.cluster import images
 from tests.support.cluster.cluster_access import Image, Object, kubectl
-from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.deployed_pods import CPU_REQUEST
-from tests.support.cluster.raftq_release import NAME, STEADY, Release, namespace
+from tests.support.cluster.raftq_release import NAME, Release
 from tests.support.paths import SUPPORT
 from tests.support.waiting import eventually
 
-VALUES = STEADY
+pytestmark = pytest.mark.long
+
 PROGRAMS = {
     "celery": (["celery", "--app", "pool", "worker", "--concurrency", "2"], "Warm shutdown"),
     "gunicorn": (["gunicorn", "--config", "server.py", "server:application"], "Handling signal: term"),
@@ -25,44 +26,32 @@ PROGRAMS = {
 """The command line, and what it prints when it gets SIGTERM."""
 
 
-@pytest.fixture(scope="module")
-def programs(faults: Faults, image: Image) -> str:
-    """Image with all of them."""
-    folder = SUPPORT / "cluster" / "finishing_programs"
-    return faults.build(folder, "finishing:1", "--build-arg", f"RAFTQ_IMAGE={image.repository}:{image.tag}")
-
-
-@pytest.fixture(scope="module")
-def shop() -> Iterator[str]:
-    with namespace("finishing") as name:
-        yield name
-
-
+@pytest.mark.needs_image.with_args(images.derived, SUPPORT / "cluster" / "finishing_programs")
 @pytest.mark.parametrize("name", PROGRAMS)
 def test_program_finishes_its_work_in_a_rollout(
-    name: str, release: Release, shop: str, programs: str, tmp_path: Path
+    name: str, release: Release, shop: str, extra_image: Image, tmp_path: Path
 ) -> None:
     command, notice = PROGRAMS[name]
     in_shop = partial(kubectl, "--namespace", shop)
     agents = f"http://{NAME}.{release.namespace}:7480"
-    in_shop("apply", "--filename", "-", feed=json.dumps(deployment(name, programs, command, agents)))
-    in_shop("rollout", "status", f"deployment/{name}", "--timeout=90s")
+    in_shop("apply", "--filename", "-", feed=json.dumps(deployment(name, extra_image.name, command, agents)))
+    in_shop("rollout", "status", f"deployment/{name}", f"--timeout={timeouts.RECOVERY_S:g}s")
 
     def working() -> str | None:
         """A pod that was only invited may be passed over."""
         holder = release.listed("elections").get(name, {}).get("holder")
         return holder if holder and "begins" in in_shop("logs", holder) else None
 
-    pod = eventually(working, "a pod that works", 120)
+    pod = eventually(working, "a pod that works", timeouts.RECOVERY_S, every_s=0.5)
     with followed_log(tmp_path / "log", shop, pod) as log:
-        eventually(lambda: "begins" in log(), "its log", 60)
+        eventually(lambda: "begins" in log(), "its log")
         in_shop("rollout", "restart", f"deployment/{name}")
-        eventually(lambda: notice in log(), "the SIGTERM", 120)
+        eventually(lambda: notice in log(), "the SIGTERM", timeouts.RECOVERY_S)
         assert "ends" not in log()
         in_shop("exec", pod, "--", "touch", "/tmp/finish")
-        eventually(lambda: "ends" in log(), "the end of the work", 20)
+        eventually(lambda: "ends" in log(), "the end of the work")
         if name == "gunicorn":
-            eventually(lambda: "answered" in log(), "its answer", 20)
+            eventually(lambda: "answered" in log(), "its answer")
     in_shop("delete", f"deployment/{name}", "--wait=false")
 
 

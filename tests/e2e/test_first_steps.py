@@ -19,16 +19,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import processes
+from tests.support import processes, timeouts
 from tests.support.cluster.cluster_access import CHART, Access, helm, kubectl
 from tests.support.cluster.cluster_faults import Faults
-from tests.support.cluster.raftq_release import MEMBERS, RECOVERY_TIMEOUT_S, Release
+from tests.support.cluster.raftq_release import MEMBERS, Release, delete_namespace
 from tests.support.committed_copy import committed_copy
 from tests.support.documented_commands import command_blocks
 from tests.support.free_ports import first_of_free_ports
 from tests.support.waiting import eventually
-
-pytestmark = pytest.mark.disruptive  # building an image takes all processors
 
 REGISTRY = "registry.example.org"
 NOT_RUN = re.compile(r"^make test|^kind |podMonitor\.enabled")
@@ -87,7 +85,7 @@ class Terminal:
         keyboard, stdin = pty.openpty()
         with os.fdopen(keyboard, "wb", buffering=0) as keys, os.fdopen(stdin, "rb") as terminal:
             keys.write(b"y\n" if "IMAGE=" in command else b"\n")
-            done = processes.run(words, stdin=terminal, text=True, timeout=400, **options)
+            done = processes.run(words, stdin=terminal, text=True, timeout=timeouts.IMAGE_BUILD_S, **options)
         print(f"$ {command}\n{done.stdout}")
         assert done.returncode == 0, command
         if re.match(r"\w+=", command):
@@ -118,7 +116,7 @@ def terminal(access: Access, faults: Faults, tmp_path: Path) -> Iterator[Termina
             yield Terminal(tmp_path, release, faults, running)
             release.assert_never_two_leaders()
     finally:
-        kubectl("delete", "namespace", name, "--wait=false", "--ignore-not-found")
+        delete_namespace(name)
 
 
 def follow(page: str, terminal: Terminal) -> dict[str, str]:
@@ -134,9 +132,9 @@ def follow(page: str, terminal: Terminal) -> dict[str, str]:
             before = terminal.release.wait_settled() if "delete pod" in command else None
             outputs[command] = terminal.run(command)
             if before:
-                terminal.release.wait_elected(before, 60)
+                terminal.release.wait_elected(before)
             if before or command.startswith("make deploy"):
-                terminal.release.wait_settled(RECOVERY_TIMEOUT_S)
+                terminal.release.wait_settled()
     return outputs
 
 
@@ -160,7 +158,8 @@ def test_commands_of_the_readme_work(terminal: Terminal) -> None:
     assert roles(output_of(outputs, "get pods")) == ONE_LEADER
 
 
-@pytest.mark.timeout(600)
+@pytest.mark.long
+@pytest.mark.timeout(timeouts.ROLLOUTS_TEST_S)
 def test_commands_of_the_quick_start_work(terminal: Terminal) -> None:
     outputs = follow("docs/quick-start.md", terminal)
     assert "[y/N]" not in outputs["make deploy"]
@@ -173,7 +172,8 @@ def test_commands_of_the_quick_start_work(terminal: Terminal) -> None:
     assert terminal.release.namespace not in kubectl("get", "namespaces")
 
 
-@pytest.mark.timeout(600)
+@pytest.mark.long
+@pytest.mark.timeout(timeouts.ROLLOUTS_TEST_S)
 def test_deploying_again_repairs_a_failed_attempt_and_rolls_out_changed_code(terminal: Terminal) -> None:
     release, command = terminal.release, f"make deploy IMAGE={REGISTRY}/raftq"
 
@@ -183,7 +183,7 @@ def test_deploying_again_repairs_a_failed_attempt_and_rolls_out_changed_code(ter
     # An earlier attempt has left pods whose image cannot be pulled.
     missing = ("--set", "image.tag=missing", "--set", "podLabels.kept=yes")
     helm("install", "raftq", CHART, "--namespace", release.namespace, "--create-namespace", *missing)
-    eventually(lambda: len(pod_ids()) == len(MEMBERS), "the pods of the failed attempt", 60)
+    eventually(lambda: len(pod_ids()) == len(MEMBERS), "the pods of the failed attempt", every_s=0.5)
 
     assert roles(terminal.run(command)) == ONE_LEADER
     first = pod_ids()

@@ -11,15 +11,15 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from tests.support import processes
+from tests.support import processes, timeouts
 from tests.support.cluster.cluster_access import CommandFailed, kubectl
-from tests.support.cluster.raftq_release import MEMBERS, STEADY, Release
+from tests.support.cluster.raftq_release import MEMBERS, Release
 from tests.support.waiting import eventually
 
-VALUES = STEADY
 Command = Callable[..., subprocess.CompletedProcess[str]]
 
 READER = """
@@ -94,7 +94,9 @@ def as_account(release: Release, proxy: HttpsProxy, tmp_path: Path) -> Callable[
             command = [sys.executable, "-m", "raftq_k8s.cli.main", "--context", "laptop", *words]
             own = {name: value for name, value in os.environ.items() if not name.startswith("RAFTQ_")}
             environment = own | {"KUBECONFIG": str(file)}
-            return processes.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
+            return processes.run(
+                command, env=environment, capture_output=True, text=True, timeout=timeouts.COMMAND_S, check=False
+            )
 
         return run
 
@@ -106,6 +108,10 @@ def succeeded(done: subprocess.CompletedProcess[str]) -> str:
     if done.returncode:
         raise CommandFailed(f"{done.stdout}{done.stderr}")
     return done.stdout
+
+
+def status(raftq: Command) -> Any:
+    return json.loads(succeeded(raftq("status", "--json")))
 
 
 def test_editor_of_the_namespace_may_do_everything(
@@ -120,14 +126,15 @@ def test_editor_of_the_namespace_may_do_everything(
     def moved() -> bool:
         leader = release.wait_settled()
         successor = next(name for name in MEMBERS if name != leader.name)
-        said = raftq("transfer", successor).stdout.strip()
-        return said == f"{successor} is the leader" and f"leader {successor}" in raftq("status").stdout
+        succeeded(raftq("transfer", successor))
+        return bool(status(raftq)["leader"] == successor)
 
-    eventually(moved, "a transfer that status shows", 60)
-    eventually(lambda: succeeded(raftq("doctor")), "no problem found", 30)
+    eventually(moved, "a transfer that status shows")
+    eventually(lambda: succeeded(raftq("doctor")), "no problem found")
     assert proxy.tunnels > 0
 
 
+@pytest.mark.long
 def test_account_that_may_only_read_sees_the_cluster(release: Release, as_account: Callable[[str], Command]) -> None:
     raftq = as_account("reader")
     kubectl("--namespace", release.namespace, "apply", "--filename=-", feed=READER)
@@ -135,14 +142,15 @@ def test_account_that_may_only_read_sees_the_cluster(release: Release, as_accoun
 
     def sees_answers() -> bool:
         leader = release.wait_settled()
-        seen = succeeded(raftq("status"))
-        return f"leader {leader.name}" in seen and "rtt" in seen
+        seen = status(raftq)
+        return seen["leader"] == leader.name and any(each["rtt_ms"] is not None for each in seen["members"])
 
-    eventually(sees_answers, "the leader, and what members answered themselves", 30)
+    eventually(sees_answers, "the leader, and what members answered themselves")
     refused = raftq("data", "put", "colour", '"red"')
-    assert (refused.returncode, "your Kubernetes account may not do this" in refused.stderr) == (1, True)
+    assert (refused.returncode, "pods/portforward" in refused.stderr) == (1, True)
 
 
+@pytest.mark.long
 def test_viewer_of_the_namespace_sees_what_the_pods_tell(
     release: Release, as_account: Callable[[str], Command]
 ) -> None:
@@ -153,6 +161,7 @@ def test_viewer_of_the_namespace_sees_what_the_pods_tell(
 
     def sees_labels() -> bool:
         leader = release.wait_settled()
-        return f"term {leader.term} · leader {leader.name} · tolerates 1 failure" in succeeded(raftq("status"))
+        seen = status(raftq)
+        return (seen["term"], seen["leader"], seen["tolerates"]) == (leader.term, leader.name, 1)
 
-    eventually(sees_labels, "what the labels say", 30)
+    eventually(sees_labels, "what the labels say")

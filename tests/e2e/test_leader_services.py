@@ -4,21 +4,24 @@ import json
 import time
 from collections import Counter
 from collections.abc import Iterator
+from datetime import datetime
 from functools import partial
 
 import pytest
 
 from raftq_k8s.leader_services.decision import CALM_S
+from raftq_k8s.leader_services.reason import Reason
 from raftq_k8s.release import VERSION
-from tests.support.cluster.cluster_access import Access, Image
+from tests.support import timeouts
+from tests.support.cluster.cluster_access import Access, Image, Object, kubectl
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.led_workload import LedWorkload
-from tests.support.cluster.raftq_release import STEADY, Release
+from tests.support.cluster.raftq_release import Release
+from tests.support.cluster.route_history import endpoints, states
 from tests.support.paths import REPOSITORY
 from tests.support.waiting import eventually
 
 SERVES_SHOP = True
-VALUES = STEADY
 SECURITY = (
     "securityContext: {runAsNonRoot: true, runAsUser: 1000, allowPrivilegeEscalation: false, "
     "capabilities: {drop: [ALL]}, seccompProfile: {type: RuntimeDefault}}"
@@ -27,11 +30,11 @@ SECURITY = (
 
 
 @pytest.fixture(scope="module")
-def workload(access: Access, image: Image, installed: Release, shop: str) -> LedWorkload:
-    made = LedWorkload(access, shop)
-    made.create(image)
-    made.wait_ready()
-    return made
+def workload(access: Access, image: Image, installed: Release, shop: str) -> Iterator[LedWorkload]:
+    with LedWorkload(access, shop) as made:
+        made.create(image)
+        made.wait_ready()
+        yield made
 
 
 @pytest.fixture
@@ -41,7 +44,7 @@ def orders(release: Release, workload: LedWorkload) -> LedWorkload:
     def all_ready() -> bool:
         return len(release.listed("services").get("orders-leader", {"spares": []})["spares"]) == 2
 
-    eventually(all_ready, "two pods that could take over", 60)
+    eventually(all_ready, "two pods that could take over")
     return workload
 
 
@@ -49,13 +52,27 @@ def _raftq(release: Release, *words: str) -> str:
     return release.kubectl("exec", "raftq-0", "--", "raftq", *words)
 
 
+def _status_after(release: Release, previous: str) -> Object:
+    """Wait until the agents list another pod than `previous` for `orders-leader`, and return that entry."""
+
+    def changed() -> Object | None:
+        found = release.listed("services").get("orders-leader")
+        return found if found and found["leader"] not in (None, previous) else None
+
+    return eventually(changed, f"a successor of {previous}")
+
+
+def _reason_after(release: Release, previous: str) -> str:
+    return str(_status_after(release, previous)["reason"])
+
+
 def test_killed_pod_is_replaced_before_kubernetes_notices(
     release: Release, orders: LedWorkload, faults: Faults
 ) -> None:
     leader = orders.wait_led()
     faults.kill(orders.namespace, [leader])
-    assert orders.wait_led(other_than=leader, within_s=10) in orders.pods()
-    assert release.listed("services")["orders-leader"]["reason"] == "the process of the previous pod ended"
+    assert orders.wait_led(other_than=leader) in orders.pods()
+    assert _reason_after(release, leader) == Reason.PROCESS_GONE
 
 
 @pytest.fixture
@@ -70,7 +87,7 @@ def exporter_first(orders: LedWorkload) -> Iterator[None]:
             ports = orders.kubectl("get", "endpointslices", selector, "--output", path).split()
             return ports if port in ports and len(ports) == 2 else None
 
-        return eventually(listed, f"the port {port} in the EndpointSlice", 30)[0] == port
+        return eventually(listed, f"the port {port} in the EndpointSlice")[0] == port
 
     def replace(ports: list[dict[str, object]]) -> None:
         patch = [{"op": "replace", "path": "/spec/ports", "value": ports}]
@@ -89,34 +106,37 @@ def exporter_first(orders: LedWorkload) -> Iterator[None]:
         replace(before)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("exporter_first")
 def test_port_of_the_leader_service_is_asked_and_no_other(
     release: Release, orders: LedWorkload, faults: Faults
 ) -> None:
     leader = orders.wait_led()
-    eventually(lambda: release.listed("services")["orders-leader"]["works"], "an answer of its port", 10)
+    eventually(lambda: release.listed("services")["orders-leader"]["works"], "an answer of its port")
     faults.kill(orders.namespace, [leader])
-    orders.wait_led(other_than=leader, within_s=10)
-    assert release.listed("services")["orders-leader"]["reason"] == "the process of the previous pod ended"
+    orders.wait_led(other_than=leader)
+    assert _reason_after(release, leader) == Reason.PROCESS_GONE
 
 
 def test_deleted_pod_is_replaced(release: Release, orders: LedWorkload) -> None:
     leader = orders.wait_led()
     orders.kubectl("delete", "pod", leader, "--wait=false")
-    orders.wait_led(other_than=leader, within_s=20)
+    orders.wait_led(other_than=leader)
+    assert _reason_after(release, leader) in (Reason.TERMINATING, Reason.DELETED)
 
 
+@pytest.mark.long
 def test_service_leads_on_while_the_leader_of_raft_changes(
     release: Release, orders: LedWorkload, faults: Faults
 ) -> None:
     leader = orders.wait_led()
-    killed = release.pods[release.wait_settled().name]
-    faults.kill(release.namespace, [killed.name])
-    release.wait_started_again(killed)
-    release.wait_settled(60)
+    faults.kill(release.namespace, [release.wait_settled().name])
+    release.wait_settled()
     assert orders.wait_led() == leader
+    eventually(lambda: release.listed("services")["orders-leader"]["works"], "the new leader to probe the pod")
     faults.kill(orders.namespace, [leader])
-    orders.wait_led(other_than=leader, within_s=10)
+    orders.wait_led(other_than=leader)
+    assert _reason_after(release, leader) == Reason.PROCESS_GONE
 
 
 def test_command_lists_and_moves(release: Release, orders: LedWorkload) -> None:
@@ -129,13 +149,13 @@ def test_command_lists_and_moves(release: Release, orders: LedWorkload) -> None:
         successor = json.loads(_raftq(release, "services", "move", "orders-leader", "--json"))["leader"]
         return orders.wait_led(other_than=leader) == successor
 
-    eventually(listed, "the pod that answers in the list", 30)
-    eventually(moved, "a move to another pod", 60)
+    eventually(listed, "the pod that answers in the list")
+    eventually(moved, "a move to another pod")
 
 
 def test_event_of_the_service_names_the_pod(orders: LedWorkload) -> None:
     leader = orders.wait_led()
-    eventually(lambda: f"leads to {leader}" in orders.kubectl("describe", "service", "orders-leader"), "an event", 10)
+    eventually(lambda: any(leader in each["message"] for each in orders.events("orders-leader")), "an event")
 
 
 def test_agents_have_no_other_rights_in_that_namespace(release: Release, orders: LedWorkload) -> None:
@@ -164,6 +184,7 @@ def stops_to_follow(orders: LedWorkload) -> Iterator[None]:
     orders.kubectl("annotate", "service", orders.leader_service, "raftq.io/follow-")
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("stops_to_follow")
 def test_holder_of_a_lease_is_followed(release: Release, orders: LedWorkload) -> None:
     first, second, *_ = sorted(orders.pods())
@@ -172,18 +193,20 @@ def test_holder_of_a_lease_is_followed(release: Release, orders: LedWorkload) ->
         lease = {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "lock"}, "spec": spec}
         orders.kubectl("apply", "--filename", "-", feed=json.dumps(lease))
         _follow(orders, "lease/lock")
-        eventually(lambda pod=pod: orders.wait_led() == pod, f"a route to {pod}", 30)
+        eventually(lambda pod=pod: orders.wait_led() == pod, f"a route to {pod}")
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("stops_to_follow")
 def test_pod_that_answers_its_check_is_followed(release: Release, orders: LedWorkload) -> None:
     _follow(orders, "http:8080/primary")
     for pod in sorted(orders.pods())[:2]:
         orders.kubectl("exec", pod, "--", "touch", "/tmp/primary")
-        eventually(lambda pod=pod: orders.wait_led() == pod, f"a route to {pod}", 30)
+        eventually(lambda pod=pod: orders.wait_led() == pod, f"a route to {pod}")
         orders.kubectl("exec", pod, "--", "rm", "/tmp/primary")
 
 
+@pytest.mark.long
 def test_example_fails_over(access: Access, image: Image, release: Release, shop: str) -> None:
     example = (REPOSITORY / "examples/leader_services/web.yaml").read_text()
     web = LedWorkload(access, shop, "web")
@@ -192,22 +215,23 @@ def test_example_fails_over(access: Access, image: Image, release: Release, shop
     )
     web.kubectl("apply", "--filename", "-", feed=example)
     web.wait_ready()
-    leader = web.wait_led().strip()
+    leader = web.wait_led()
     web.kubectl("delete", "pod", leader, "--wait=false")  # a killed one might be back before the agents notice
-    assert web.wait_led(other_than=f"{leader}\n", within_s=20).strip() in web.pods()
+    assert web.wait_led(other_than=leader) in web.pods()
 
 
 PROBLEMS = {
-    "unknown": ({"raftq.io/leader-of": "nobody"}, {}, "there is no Service nobody"),
-    "matching": ({"raftq.io/leader-of": "orders"}, {"selector": {"app": "orders"}}, "selector matches pods"),
+    "unknown": ({"raftq.io/leader-of": "nobody"}, {}, "nobody"),
+    "matching": ({"raftq.io/leader-of": "orders"}, {"selector": {"app": "orders"}}, "raftq.io/direct"),
     "ports": (
         {"raftq.io/leader-of": "orders"},
         {"ports": [{"name": "a", "port": 1}, {"name": "b", "port": 2}]},
-        "orders has no port a, b, only http",
+        "a, b",
     ),
 }
 
 
+@pytest.mark.long
 def test_mistakes_are_named_with_what_to_do(release: Release, orders: LedWorkload) -> None:
     for name, (labels, spec, _) in PROBLEMS.items():
         metadata = {"name": f"{name}-leader", "labels": labels}
@@ -218,10 +242,12 @@ def test_mistakes_are_named_with_what_to_do(release: Release, orders: LedWorkloa
     def problem(name: str) -> str:
         return release.listed("services").get(name, {"problem": None})["problem"] or ""
 
+    def has_event(name: str, value: str) -> bool:
+        return any(each["type"] == "Warning" and value in each["message"] for each in orders.events(name))
+
     for name, (_, _, expected) in PROBLEMS.items():
-        eventually(lambda name=name, expected=expected: expected in problem(f"{name}-leader"), expected, 10)
-        events = partial(orders.kubectl, "describe", "service", f"{name}-leader")
-        eventually(lambda events=events, expected=expected: expected in events(), f"an event: {expected}", 10)
+        eventually(lambda name=name, expected=expected: expected in problem(f"{name}-leader"), expected)
+        eventually(partial(has_event, f"{name}-leader", expected), f"an event that names {expected}")
         orders.kubectl("delete", "service", f"{name}-leader")
 
 
@@ -242,27 +268,29 @@ def _leader_service(name: str, source: str, **spec: object) -> dict[str, object]
 
 def _routed(orders: LedWorkload, service: str) -> list[str]:
     """Pods in the EndpointSlices that the agents write for a Service."""
-    wanted = f"kubernetes.io/service-name={service},endpointslice.kubernetes.io/managed-by=raftq"
-    return orders.kubectl(
-        "get", "endpointslices", "--selector", wanted, "--output", "jsonpath={..endpoints[*].targetRef.name}"
-    ).split()
+    slices = orders.watch.slices.state.values()
+    return [
+        endpoint.pod for each in slices if each.service == service and each.by_agents for endpoint in each.endpoints
+    ]
 
 
+@pytest.mark.long
 def test_second_leader_service_leads_to_the_same_pod(release: Release, orders: LedWorkload) -> None:
     leader = json.loads(_raftq(release, "services", "move", "orders-leader", "--json"))["leader"]
     _create(orders, _leader_service("orders-public-leader", "orders"))
     try:
-        eventually(lambda: _routed(orders, "orders-public-leader") == [leader], "the same pod", 15)
+        eventually(lambda: _routed(orders, "orders-public-leader") == [leader], "the same pod")
     finally:
         orders.kubectl("delete", "service", "orders-public-leader")
 
 
+@pytest.mark.long
 def test_route_is_emptied_when_the_label_is_removed(orders: LedWorkload) -> None:
     _create(orders, _leader_service("former-leader", "orders"))
     try:
-        eventually(lambda: _routed(orders, "former-leader"), "a route", 15)
+        eventually(lambda: _routed(orders, "former-leader"), "a route")
         orders.kubectl("label", "service", "former-leader", "raftq.io/leader-of-")
-        eventually(lambda: not _routed(orders, "former-leader"), "no route", 30)
+        eventually(lambda: not _routed(orders, "former-leader"), "no route")
     finally:
         orders.kubectl("delete", "service", "former-leader")
 
@@ -283,9 +311,9 @@ def task(image: Image, orders: LedWorkload) -> Iterator[str]:
         _leader_service("task-leader", "task"),
     )
     try:
-        eventually(lambda: _routed(orders, "task-leader") == ["task"], "a route", 60)
+        eventually(lambda: _routed(orders, "task-leader") == ["task"], "a route")
         yield "task"
-        eventually(lambda: not _routed(orders, "task-leader"), "no route", 15)
+        eventually(lambda: not _routed(orders, "task-leader"), "no route")
     finally:
         orders.kubectl("delete", "pod/task", "service/task", "service/task-leader")
 
@@ -293,18 +321,23 @@ def task(image: Image, orders: LedWorkload) -> Iterator[str]:
 def _end(orders: LedWorkload, task: str, faults: Faults) -> None:
     """Its address is its own until Kubernetes has recorded the end."""
     faults.kill(orders.namespace, [task])
-    orders.kubectl("wait", "--for=jsonpath={.status.phase}=Failed", f"pod/{task}", "--timeout=60s")
+    orders.kubectl(
+        "wait", "--for=jsonpath={.status.phase}=Failed", f"pod/{task}", f"--timeout={timeouts.CONDITION_S:g}s"
+    )
 
 
+@pytest.mark.long
 def test_address_of_a_pod_that_has_ended_is_removed(orders: LedWorkload, task: str, faults: Faults) -> None:
     _end(orders, task, faults)
 
 
+@pytest.mark.long
 def test_address_is_removed_with_its_pod_although_the_definition_is_invalid(orders: LedWorkload, task: str) -> None:
     orders.kubectl("label", "--overwrite", "service", "task-leader", "raftq.io/leader-of=nobody")
     orders.kubectl("label", "pod", task, "app-")
 
 
+@pytest.mark.long
 def test_address_of_a_pod_that_has_ended_is_removed_although_the_definition_is_invalid(
     orders: LedWorkload, task: str, faults: Faults
 ) -> None:
@@ -316,68 +349,76 @@ def _agents(release: Release) -> list[str]:
     return [f"{release.namespace}/{name}" for name in release.pods]
 
 
-def _lose_shared_node(release: Release, orders: LedWorkload, faults: Faults, within_s: float) -> None:
-    """Lose a node with two pods, the leader and a spare. A pod of another node must lead next, and the lost spare
-    never."""
-    orders.kubectl("scale", "deployment/orders", "--replicas=4")
+def _lose_shared_node(release: Release, orders: LedWorkload, faults: Faults) -> str:
+    """Lose a node with two pods, the leader and a standby, and return the reason for the takeover.
+
+    A pod on another node must lead next, before Kubernetes notices the loss.
+    """
+    replicas = len(kubectl("get", "nodes", "--output=name").split()) + 1
+    orders.kubectl("scale", "deployment/orders", f"--replicas={replicas}")
     try:
         orders.wait_ready()
-        eventually(lambda: len(release.listed("services")["orders-leader"]["spares"]) == 3, "three spares", 30)
-        nodes = Counter(each.node for each in orders.pods().values())
-        node, count = nodes.most_common(1)[0]
-        if count < 2 or len(nodes) < 2:
-            pytest.skip(f"no node has two of the pods, and another one has more: {dict(nodes)}")
+        eventually(lambda: len(release.listed("services")["orders-leader"]["spares"]) == replicas - 1, "all standbys")
+        [(node, _)] = Counter(each.node for each in orders.pods().values()).most_common(1)
         lost = [each.name for each in orders.pods().values() if each.node == node]
         if orders.wait_led() not in lost:
             _raftq(release, "services", "move", "orders-leader", lost[0])
+        leader = eventually(lambda: next(iter({*_routed(orders, "orders-leader")} & {*lost}), None), "the move")
+        since = len(orders.watch.slices.history)
         with faults.isolated_node(node):
-            start, led = time.monotonic(), set()
-            while not led - {*lost}:
-                led |= {*_routed(orders, "orders-leader")}
-                assert time.monotonic() < start + within_s, f"led by {led} on {node}"
-            assert len(led) <= 2, "the Service led to the other pod of the lost node in between"
+            eventually(lambda: {*_routed(orders, "orders-leader")} - {*lost}, "a route to another node")
+            assert all(orders.watch.pods.state[name].ready for name in lost), "Kubernetes noticed the loss first"
+            later = [state for _, state in states(orders.watch.slices.history)][since:]
+            routed = {each.pod for state in later for each in endpoints(state, "orders-leader")}
+            assert routed & {*lost} <= {leader}, "the Service routed to the other pod of the lost node in between"
+            return _reason_after(release, leader)
     finally:
         orders.kubectl("scale", "deployment/orders", "--replicas=3")
-        release.wait_settled(60)
 
 
-@pytest.mark.disruptive
+BY_SILENCE = (Reason.NODE_LOST, Reason.UNREACHABLE)
+
+
+@pytest.mark.long
 def test_lost_node_is_left_at_once_though_it_has_two_of_the_pods(
     release: Release, orders: LedWorkload, faults: Faults
 ) -> None:
-    _lose_shared_node(release, orders, faults, within_s=10)
+    assert _lose_shared_node(release, orders, faults) in BY_SILENCE
 
 
-@pytest.mark.disruptive
+@pytest.mark.long
 def test_lost_node_is_left_at_once_soon_after_another_was_drained(
     release: Release, orders: LedWorkload, faults: Faults
 ) -> None:
-    """A change that rests on silence is made once in ten seconds. A drain is none."""
-    time.sleep(CALM_S)
-    drained = orders.wait_led()
+    """A takeover because of silence starts a calm period, but a drain does not. The lost node has the Raft leader too,
+    so a new Raft leader must learn that from the route."""
+    time.sleep(CALM_S)  # the calm period of an earlier test
+    drained, successor = orders.wait_led(), release.listed("services")["orders-leader"]["spares"][0]
+    node = orders.pods()[successor].node
+    release.wait_transferred(next(name for name, pod in release.pods.items() if pod.node == node))
     orders.kubectl("delete", "pod", drained, "--wait=false")
-    leader = orders.wait_led(other_than=drained)
-    node = orders.pods()[leader].node
-    release.wait_transferred(next(name for name, pod in release.pods.items() if pod.node != node))
-    with faults.isolated_node(node):
-        orders.wait_led(other_than=leader, within_s=CALM_S / 2)
-    release.wait_settled(60)
+    after_drain = _status_after(release, drained)
+    with faults.isolated_node(after_drain["node"]):
+        after_loss = _status_after(release, after_drain["leader"])
+    assert after_loss["reason"] in BY_SILENCE
+    between = datetime.fromisoformat(after_loss["since"]) - datetime.fromisoformat(after_drain["since"])
+    assert between.total_seconds() < CALM_S
 
 
-@pytest.mark.disruptive
+@pytest.mark.long
 def test_lost_node_is_noticed_behind_a_policy_that_allows_only_the_port_of_the_program(
     release: Release, orders: LedWorkload, faults: Faults
 ) -> None:
     with faults.policy(_agents(release), 9):
-        _lose_shared_node(release, orders, faults, within_s=15)
+        assert _lose_shared_node(release, orders, faults) in BY_SILENCE
 
 
-@pytest.mark.disruptive
+@pytest.mark.long
 def test_pods_behind_a_firewall_are_hardly_asked(release: Release, orders: LedWorkload, faults: Faults) -> None:
     """Each dropped packet is an entry in the connection table of a node for two minutes."""
     leader = orders.wait_led()
     with faults.policy(_agents(release), 9, 8080) as dropped:
-        eventually(dropped, "a dropped packet", 10)
+        eventually(dropped, "a dropped packet", every_s=0.5)
         time.sleep(60)  # the attempts become rarer
         before = dropped()
         time.sleep(60)

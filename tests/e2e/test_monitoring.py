@@ -76,7 +76,7 @@ def operator_kinds(access: Access) -> Iterator[None]:
             kubectl("create", "--filename", "-", feed=json.dumps(definition(kind)))
             created.append(name)
     listed = partial(kubectl, "api-resources", f"--api-group={GROUP}", "--output=name")
-    eventually(lambda: names <= {*listed().split()}, "the API to list these kinds, so that helm finds them", 60)
+    eventually(lambda: names <= {*listed().split()}, "the API to list these kinds, so that helm finds them")
     yield
     for name in created:
         kubectl("delete", "customresourcedefinition", name, "--wait=false")

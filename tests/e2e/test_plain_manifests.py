@@ -35,4 +35,4 @@ def test_plain_manifests_create_a_cluster(release: Release) -> None:
         word = release.json(release.services[BY_LABEL], "/leader")
         return (word["id"], word["is_me"]) == (leader.name, True)
 
-    eventually(answers, "an answer of the leader", 30)
+    eventually(answers, "an answer of the leader")

@@ -1,4 +1,4 @@
-"""The chart with default values but one: leader, routing, rights of the agents, upgrades."""
+"""The chart with its default values: leader, routing, rights of the agents, upgrades."""
 
 import json
 import time
@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster.cluster_access import CHART, CommandFailed, Image, Object, helm, kubectl
-from tests.support.cluster.raftq_release import BY_LABEL, MEMBERS, NAME, STEADY, Release
+from tests.support import timeouts
+from tests.support.cluster.cluster_access import CHART, CommandFailed, Image, Object, helm
+from tests.support.cluster.raftq_release import BY_LABEL, MEMBERS, NAME, Release
 from tests.support.cluster.route_history import leaders
 from tests.support.waiting import eventually
 
-VALUES = STEADY
 STILL_S = 35.0
 """Longer than the interval of 32 s at which agents check the labels."""
 
@@ -20,7 +20,7 @@ STILL_S = 35.0
 def test_three_pods_on_three_nodes_have_one_leader(release: Release) -> None:
     pods = release.pods
     assert set(pods) == set(MEMBERS)
-    nodes = json.loads(kubectl("get", "nodes", "--output", "json"))["items"]
+    nodes = [each for each in release.access.get("/api/v1/nodes")["items"] if not each["spec"].get("taints")]
     assert len({pod.node for pod in pods.values()}) == min(len(nodes), len(MEMBERS))
     assert [pod.role for pod in pods.values()].count("leader") == 1
     assert [pod.role for pod in pods.values()].count("follower") == 2
@@ -33,7 +33,7 @@ def test_leader_service_routes_to_the_leader(release: Release) -> None:
         words = [release.json(release.services[BY_LABEL], "/leader") for _ in range(10)]
         return {(word["id"], word["is_me"], word["term"]) for word in words} == {(leader.name, True, leader.term)}
 
-    eventually(only_leader, "ten answers of the leader", 30)
+    eventually(only_leader, "ten answers of the leader")
 
 
 def test_followers_service_routes_to_all_followers(release: Release) -> None:
@@ -45,7 +45,7 @@ def test_followers_service_routes_to_all_followers(release: Release) -> None:
         reached = {release.json(followers, "/v1/status")["member"] for _ in range(20)}
         return reached == set(MEMBERS) - {leader.name}
 
-    eventually(only_followers, "answers of all followers, and no others", 30)
+    eventually(only_followers, "answers of all followers, and no others")
 
 
 def test_write_through_any_pod_is_read_from_every_pod(release: Release) -> None:
@@ -54,15 +54,20 @@ def test_write_through_any_pod_is_read_from_every_pod(release: Release) -> None:
         return release.put(place, f"from-{name}", {"by": name}).status in (200, 201)
 
     for name in MEMBERS:
-        eventually(partial(written, name), f"a write through {name}", 30)
+        eventually(partial(written, name), f"a write through {name}")
     for pod in release.pods.values():
         for name in MEMBERS:
             read = partial(release.json, release.place(pod), f"/v1/data/from-{name}")
-            assert eventually(read, f"from-{name} on {pod.name}", 30) == {"by": name}
+            assert eventually(read, f"from-{name} on {pod.name}") == {"by": name}
+
+
+def test_write_without_the_token_is_rejected(release: Release) -> None:
+    place = release.place(release.pods[release.wait_settled().name])
+    assert release.access.ask(place, "PUT", "/v1/data/anonymous", 1, timeouts.CONDITION_S).status == 401
 
 
 def test_helm_test_passes(release: Release) -> None:
-    assert "Succeeded" in helm("test", NAME, "--namespace", release.namespace, "--timeout", "60s")
+    assert "Succeeded" in helm("test", NAME, "--namespace", release.namespace, f"--timeout={timeouts.CONDITION_S:g}s")
 
 
 def test_agents_have_the_documented_rights_only(release: Release) -> None:
@@ -84,12 +89,13 @@ def test_agents_have_the_documented_rights_only(release: Release) -> None:
     assert may("patch", "secrets", f"{NAME}-auth")
     assert not may("get", "secrets")
     assert not may("list", "pods", namespace="")
+    assert not [verb for verb in ("get", "list", "create", "update", "patch") if may(verb, "endpoints")]
 
 
 def test_unchanged_upgrade_restarts_no_pod(release: Release, image: Image) -> None:
     before = release.get("statefulset", NAME)["status"]["updateRevision"]
     release.upgrade(image)
-    after = eventually(lambda: noticed(release.get("statefulset", NAME)), "the upgrade noticed", 10)
+    after = eventually(lambda: noticed(release.get("statefulset", NAME)), "the upgrade noticed")
     assert after["status"]["updateRevision"] == before
 
 
@@ -98,19 +104,24 @@ def noticed(statefulset: Object) -> Object | None:
 
 
 def test_upgrade_with_another_name_is_rejected(release: Release, image: Image) -> None:
-    with pytest.raises(CommandFailed, match='name "other": this release already has the StatefulSet'):
+    with pytest.raises(CommandFailed, match='"other"'):
         release.upgrade(image, "--set", "fullnameOverride=other")
 
 
 def test_upgrade_with_another_volume_size_is_rejected(release: Release, image: Image) -> None:
-    with pytest.raises(CommandFailed, match=r"persistence\.size 2Gi: the volumes were created with 1Gi"):
+    with pytest.raises(CommandFailed, match=r"persistence\.size.*2Gi.*1Gi"):
         release.upgrade(image, "--set", "persistence.size=2Gi")
 
 
-def test_admin_of_a_namespace_may_install_the_chart(release: Release) -> None:
+def test_admin_of_a_namespace_may_install_the_chart_only_without_the_direct_route(release: Release) -> None:
     """Kubernetes lets nobody grant rights that they lack."""
     release.kubectl("create", "rolebinding", "installer", "--clusterrole=admin", "--user=installer")
     as_installer = ("--namespace", release.namespace, "--kube-as-user", "installer")
+    can_install = partial(release.kubectl, "auth", "can-i", "create", "roles", "--as=installer")
+    eventually(can_install, "the API server to know the rights")
+    with pytest.raises(CommandFailed, match="attempting to grant RBAC permissions not currently held"):
+        helm("install", "direct", CHART, *as_installer, "--set", "replicaCount=0")
+    helm("uninstall", "direct", *as_installer)
     helm("install", "other", CHART, *as_installer, "--set", "directRoute.enabled=false,replicaCount=0")
     helm("uninstall", "other", *as_installer)
 
@@ -127,6 +138,7 @@ def test_api_accepts_all_fields_of_the_chart(release: Release, values: Path) -> 
     assert "configured" not in release.kubectl(*words, feed=rendered)
 
 
+@pytest.mark.long
 def test_steady_state_causes_no_writes_to_pods(release: Release) -> None:
     """What earlier tests spent without changing a pod counts."""
 

@@ -2,7 +2,6 @@
 never more than one member leads, and the others say why they are not ready.
 """
 
-import re
 from pathlib import Path
 from typing import Any
 
@@ -14,8 +13,9 @@ from tests.support.cluster.raftq_release import BY_LABEL, MEMBERS, Release
 from tests.support.documented_commands import blocks
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.long
+
 PAGE, IMAGE = "docs/backup.md", f"localhost/raftq:{VERSION}"
-OTHER_CLUSTER = re.compile("belongs to cluster|different clusters")
 FIRST, SECOND, _ = MEMBERS
 
 
@@ -40,7 +40,7 @@ def manual(release: Release, image: Image, tmp_path: Path) -> Manual:
     """With a backup in which `colour` is blue. It is red now."""
     manual = Manual(release, image, tmp_path)
     write(release, "blue")
-    eventually(lambda: set(applied(release)) == {"blue"}, "blue on every member", 30)
+    eventually(lambda: set(applied(release)) == {"blue"}, "blue on every member")
     manual.run(manual.save)
     write(release, "red")
     return manual
@@ -48,7 +48,7 @@ def manual(release: Release, image: Image, tmp_path: Path) -> Manual:
 
 def write(release: Release, value: str) -> None:
     place = release.services[BY_LABEL]
-    eventually(lambda: release.put(place, "colour", value, 7.0).status in (200, 201), "a write", 30)
+    eventually(lambda: release.put(place, "colour", value, 7.0).status in (200, 201), "a write")
 
 
 def applied(release: Release) -> list[Any]:
@@ -58,11 +58,11 @@ def applied(release: Release) -> list[Any]:
 
 
 def colour(release: Release) -> Any:
-    return eventually(lambda: release.json(release.services[BY_LABEL], "/v1/data/colour"), "an answer", 10)
+    return eventually(lambda: release.json(release.services[BY_LABEL], "/v1/data/colour"), "an answer")
 
 
 def wait_explained(release: Release) -> list[str]:
-    """Wait until each member is ready, or names another cluster as the reason why not. Returns the unready ones. Fails
+    """Wait until each member is ready, or names two clusters as the reason why not. Returns the unready ones. Fails
     if two lead meanwhile."""
 
     def found() -> dict[str, str] | None:
@@ -79,10 +79,11 @@ def wait_explained(release: Release) -> list[str]:
         assert len(leaders) <= 1, leaders
         answers = {name: release.access.ask(place, "GET", "/readyz") for name, place in places.items()}
         reasons = {name: "" if answer.status == 200 else answer.body.decode() for name, answer in answers.items()}
-        explained = all(not reason or OTHER_CLUSTER.search(reason) for reason in reasons.values())
+        clusters = {release.json(place, "/v1/status")["cluster"] for place in places.values()} - {None}
+        explained = all(not reason or sum(each in reason for each in clusters) > 1 for reason in reasons.values())
         return reasons if explained and len(reasons) == len(MEMBERS) else None
 
-    reasons = eventually(found, "all members to be ready or to name another cluster", 60, every_s=0.2)
+    reasons = eventually(found, "all members to be ready or to name another cluster", every_s=0.2)
     return [name for name, reason in reasons.items() if reason]
 
 
@@ -94,7 +95,7 @@ def test_backup_restored_beside_an_old_volume_has_at_most_one_leader(release: Re
     wait_explained(release)
     release.kubectl("delete", "pvc", f"data-{SECOND}", "--wait=false")
     release.kubectl("delete", "pod", SECOND)
-    release.wait_settled(60)
+    release.wait_settled()
     assert colour(release) == "blue"
 
 
@@ -106,12 +107,11 @@ def test_backup_restored_on_every_volume_has_one_leader(release: Release, manual
         manual.run(restore.replace(f"--name {FIRST}", f"--name {member} --first-ordinal {ordinal}"), member)
     manual.run(scale + replicas)
     unready = wait_explained(release)
-    leader = release.wait_correctly_labelled(30)
+    leader = release.wait_correctly_labelled()
     assert {leader.name, *unready} == {*MEMBERS}
     behind = [(leader.name, True)]
     eventually(
         lambda: [(each.pod, each.ready) for each in release.watch.endpoints(BY_LABEL)] == behind,
         f"only {leader.name} behind {BY_LABEL}",
-        10,
     )
     assert colour(release) == "blue"

@@ -2,9 +2,15 @@
 
 import time
 
+import pytest
+
+from raftq_k8s.api.readiness import READY_WITHOUT_LEADER_MS
+from tests.support import timeouts
 from tests.support.cluster.cluster_access import Image
 from tests.support.cluster.raftq_release import MEMBERS, NAME, Release
 from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.long
 
 LAST = MEMBERS[-1]
 """The first pod that a rollout replaces."""
@@ -15,27 +21,28 @@ def test_release_that_cannot_join_stops_the_rollout_at_the_first_pod(release: Re
     before = {name: pod.uid for name, pod in release.pods.items()}
     release.upgrade(image, "--set", "peers.authentication=none")
 
-    def reason() -> str | None:
-        pod = release.pods.get(LAST)
-        if pod is None or pod.uid == before[LAST] or pod.address is None:
-            return None
+    def names_the_leader() -> bool:
+        pod, leader = release.pods.get(LAST), release.leading()
+        if pod is None or pod.uid == before[LAST] or leader is None:
+            return False
+        has_waited = release.json(release.place(pod), "/v1/status")["leaderless_ms"] > READY_WITHOUT_LEADER_MS
         found = release.access.ask(release.place(pod), "GET", "/readyz")
-        detail: str = found.json()["detail"] if found.status == 503 else ""
-        return detail if "cannot join the others" in detail else None
+        # The pod is named once among the unreachable voters, and once as the leader.
+        return has_waited and found.status == 503 and found.json()["detail"].count(leader.name) > 1
 
-    eventually(reason, "the new pod to give the reason", 150, every_s=1)
+    eventually(names_the_leader, "the new pod to stay unready because of the leader", timeouts.RECOVERY_S, every_s=1)
     assert {name for name, pod in release.pods.items() if pod.uid == before[name]} == set(MEMBERS) - {LAST}
-    eventually(release.leading, "a leader among the others", 30)
+    eventually(release.leading, "a leader among the others")
     release.upgrade(image)
-    release.wait_settled(120)
+    release.wait_settled()
 
 
 def test_upgrade_repairs_a_mistyped_image(release: Release, image: Image) -> None:
     before = release.pods[LAST]
     release.upgrade(image, "--set-string", "image.tag=mistyped,image.digest=")
-    eventually(lambda: release.pods.get(LAST, before).uid != before.uid, "the first pod to be replaced", 60)
+    eventually(lambda: release.pods.get(LAST, before).uid != before.uid, "the first pod to be replaced")
     release.upgrade(image)
-    release.wait_settled(120)
+    release.wait_settled()
 
 
 def test_leadership_moves_to_the_preferred_pod(release: Release, image: Image, figures: list[str]) -> None:
@@ -48,5 +55,5 @@ def test_leadership_moves_to_the_preferred_pod(release: Release, image: Image, f
         leader = release.settled()
         return leader is not None and leader.name == preferred
 
-    eventually(leads, f"{preferred} to lead", 150, every_s=1)
+    eventually(leads, f"{preferred} to lead", timeouts.RECOVERY_S, every_s=1)
     figures.append(f"preferred pod leads {time.monotonic() - start:.0f} s after the end of the rollout")

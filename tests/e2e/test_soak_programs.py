@@ -12,15 +12,18 @@ from tests.soak.program_faults import (
     stop_api_server,
 )
 from tests.soak.soak_programs import staged
+from tests.support import timeouts
 from tests.support.cluster.cluster_access import Access, Image
 from tests.support.cluster.cluster_faults import Faults
 
-pytestmark = [pytest.mark.disruptive, pytest.mark.cluster_faults]
+pytestmark = pytest.mark.long
+
 
 SHARED = (kill_leader, kill_programs, install_agents_again, stop_api_server, crash_node, partition_from_agents)
 """One of each sort. All of them would take several minutes."""
 
 
+@pytest.mark.timeout(timeouts.ROLLOUTS_TEST_S)
 def test_programs_run_once_under_random_faults(
     access: Access, image: Image, faults: Faults, figures: list[str]
 ) -> None:

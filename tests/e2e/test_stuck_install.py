@@ -4,10 +4,14 @@ import json
 import os
 import sys
 
-from tests.support import processes
+import pytest
+
+from tests.support import processes, timeouts
 from tests.support.cluster.cluster_access import CHART, Access, Image, helm, kubectl, run
 from tests.support.cluster.raftq_release import NAME, namespace
 from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.long
 
 Finding = dict[str, str]
 
@@ -17,18 +21,19 @@ def install(place: str, image: Image, *values: str) -> None:
     helm("install", NAME, CHART, "--namespace", place, *image.settings, *values)
 
 
-def diagnose(place: str, expected: str) -> Finding:
-    """The only finding, as soon as it has this text."""
+def diagnose(place: str, check: str, expected: str) -> Finding:
+    """Wait until the only finding is of this check and names this value, and return it."""
 
     def find() -> Finding | None:
         command = [sys.executable, "-m", "raftq_k8s.cli.main", "--namespace", place, "doctor", "--json"]
         own = {name: value for name, value in os.environ.items() if not name.startswith("RAFTQ_")}
-        done = processes.run(command, env=own, capture_output=True, text=True, timeout=60, check=False)
+        done = processes.run(command, env=own, capture_output=True, text=True, timeout=timeouts.COMMAND_S, check=False)
         print(done.stdout, done.stderr)
         findings: list[Finding] = json.loads(done.stdout)["findings"]
-        return findings[0] if len(findings) == done.returncode == 1 and expected in findings[0]["found"] else None
+        is_only = len(findings) == done.returncode == 1
+        return findings[0] if is_only and findings[0]["check"] == check and expected in findings[0]["found"] else None
 
-    return eventually(find, f"a finding with {expected!r}", 90)
+    return eventually(find, f"a finding with {expected!r}", every_s=1)
 
 
 def cure(place: str, finding: Finding, **choices: str) -> None:
@@ -38,27 +43,27 @@ def cure(place: str, finding: Finding, **choices: str) -> None:
         for word, choice in {"CHART": str(CHART), **choices}.items():
             command = command.replace(word, choice)
         run("bash", "-ec", command)
-    kubectl("--namespace", place, "rollout", "status", f"statefulset/{NAME}", "--timeout=110s")
+    kubectl("--namespace", place, "rollout", "status", f"statefulset/{NAME}", f"--timeout={timeouts.RECOVERY_S:g}s")
 
 
 def test_wrong_tag_is_named_and_replaced(access: Access, image: Image) -> None:
     with namespace("wrong-tag") as place:
         install(place, Image(image.repository, "missing", ""))
-        finding = diagnose(place, f"the image {image.repository}:missing cannot be pulled")
-        assert finding["found"].startswith(f"{NAME}-")  # the pods that have tried it by now
+        finding = diagnose(place, "image", f"{image.repository}:missing")
+        assert f"{NAME}-" in finding["found"]  # the pods that have tried it by now
         cure(place, finding, REPOSITORY=image.repository, TAG=image.tag)
 
 
 def test_unknown_storage_class_is_named_and_replaced(access: Access, image: Image) -> None:
     classes = json.loads(kubectl("get", "storageclasses", "--output=json"))["items"]
     with namespace("wrong-class") as place:
-        install(place, image, "--set", "persistence.storageClass=missing")
-        finding = diagnose(place, "there is no StorageClass missing")
+        install(place, image, "--set", "persistence.storageClass=no-such-class")
+        finding = diagnose(place, "volume", "no-such-class")
         cure(place, finding, CLASS=classes[0]["metadata"]["name"])
 
 
 def test_quota_that_allows_no_pod_is_named(access: Access, image: Image) -> None:
     with namespace("quota") as place:
-        kubectl("--namespace", place, "create", "quota", "none", "--hard=pods=0")
+        kubectl("--namespace", place, "create", "quota", "no-pods", "--hard=pods=0")
         install(place, image)
-        diagnose(place, "the quota none of the namespace is exceeded")
+        diagnose(place, "pods", "no-pods")

@@ -8,9 +8,9 @@
  5. *A leader that is terminating or out of reach delays the next one.*
     `test_terminating_leader_does_not_delay_the_next_label`, `test_lost_node_does_not_delay_the_next_label`
  6. *Services route to pods that are not ready, or members do not find each other before they are.*
-    `test_only_the_headless_service_publishes_pods_that_are_not_ready`
+    `unit/deploy/test_chart.py`
  7. *Readiness depends on a leader, and blocks the rollout that would bring one.*
-    `test_pods_stay_ready_without_a_leader`, `test_rolling_restart_completes_and_keeps_all_data`
+    `test_pods_stay_ready_without_a_leader`, `test_rolling_restart_fails_no_request_and_keeps_all_data`
  8. *Open connections stay with the old leader.* `test_stopping_leader_closes_open_connections_and_fails_no_request`
  9. *The API is slow, half open, or rejects the agents.* `test_slow_api_does_not_delay_writes`,
     `test_leader_is_replaced_without_a_valid_token_and_labelled_afterwards`, and `test_api_away.py`
@@ -22,15 +22,15 @@
     `test_voters_follow_the_number_of_pods`, `test_member_with_a_wiped_volume_joins_again`,
     `test_pods_that_meet_late_bootstrap_one_cluster`
 14. *A disruption budget for the leader alone blocks every drain.* `test_leader_can_be_evicted_but_no_second_pod`
-15. *The port of the probes changes state without authentication.* `test_every_change_of_state_needs_the_token`
+15. *The port of the probes changes state without authentication.* `test_write_without_the_token_is_rejected`,
+    and `unit/api/test_auth.py` for every route
 16. *A candidate never contends again after a failure.* `test_killed_leader_can_lead_again`
-17. *v1 Endpoints, deprecated since Kubernetes 1.33.* `test_agents_have_no_rights_on_v1_endpoints`
+17. *v1 Endpoints, deprecated since Kubernetes 1.33.* `test_agents_have_the_documented_rights_only`
 """
 
 import json
 import time
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
 from http.client import HTTPConnection, HTTPException
 from itertools import combinations
 
@@ -39,22 +39,21 @@ import pytest
 from tests.support.cluster.acknowledged_writes import AcknowledgedWrites
 from tests.support.cluster.cluster_access import Answer
 from tests.support.cluster.cluster_faults import Faults
-from tests.support.cluster.raftq_release import BY_LABEL, MEMBERS, NAME, SELECTOR, STEADY, Leader, Release
+from tests.support.cluster.raftq_release import BY_LABEL, MEMBERS, NAME, SELECTOR, Leader, Release
 from tests.support.cluster.route_history import leaders
 from tests.support.waiting import Unanswered, eventually
 
-pytestmark = [pytest.mark.cluster_faults, pytest.mark.disruptive]
-VALUES = STEADY
+pytestmark = pytest.mark.long
 
 
 def others(leader: Leader) -> list[str]:
     return [name for name in MEMBERS if name != leader.name]
 
 
-def wait_replaced(release: Release, old: Leader, within_s: float = 20.0) -> Leader:
+def wait_replaced(release: Release, old: Leader) -> Leader:
     """Wait until another pod leads, and has the label alone."""
-    release.wait_elected(old, within_s)
-    leader = release.wait_correctly_labelled(within_s)
+    release.wait_elected(old)
+    leader = release.wait_correctly_labelled()
     assert leader.term > old.term
     return leader
 
@@ -70,8 +69,8 @@ def test_pods_with_new_addresses_meet_again_after_a_dns_outage(
 
     with faults.control_plane("dns", "stop"):
         release.kubectl("delete", "pods", "--selector", SELECTOR, "--grace-period=1", "--wait=false")
-        eventually(started, "three pods with new addresses", 60)
-    release.wait_settled(60)
+        eventually(started, "three pods with new addresses")
+    release.wait_settled()
 
 
 def test_late_label_write_of_an_earlier_term_is_rejected(release: Release) -> None:
@@ -98,9 +97,9 @@ def test_restarted_leader_removes_the_label_that_nobody_else_can_remove(
     kill = faults.killer(release.namespace, [old.name])
     with faults.partitioned(*((f"{release.namespace}/{name}", "api") for name in others(old))):
         kill()
-        eventually(lambda: not leaders(release.pods), "no pod with the leader label", 60)
-        eventually(release.leading, "a leader", 20)
-    release.wait_correctly_labelled(30)
+        eventually(lambda: not leaders(release.pods), "no pod with the leader label")
+        eventually(release.leading, "a leader")
+    release.wait_correctly_labelled()
 
 
 def test_terminating_leader_does_not_delay_the_next_label(
@@ -111,25 +110,7 @@ def test_terminating_leader_does_not_delay_the_next_label(
         release.kubectl("delete", "pod", old.name, "--wait=false")
         wait_replaced(release, old)
         assert release.pods[old.name].terminating
-    release.wait_settled(60)
-
-
-def test_lost_node_does_not_delay_the_next_label(
-    release: Release, writes: AcknowledgedWrites, faults: Faults, figures: list[str]
-) -> None:
-    old = release.wait_settled()
-    node, start = release.pods[old.name].node, time.monotonic()
-    assert node is not None
-    with faults.isolated_node(node):
-        wait_replaced(release, old)
-        figures.append(f"node of the leader cut off: successor labelled after {time.monotonic() - start:.2f} s")
-        writes.wait_continued(time.monotonic())
-
-
-def test_only_the_headless_service_publishes_pods_that_are_not_ready(release: Release) -> None:
-    services = json.loads(release.kubectl("get", "services", "--output", "json"))["items"]
-    publishing = [each["metadata"]["name"] for each in services if each["spec"].get("publishNotReadyAddresses")]
-    assert publishing == [f"{NAME}-headless"]
+    release.wait_settled()
 
 
 def test_pods_stay_ready_without_a_leader(release: Release, faults: Faults) -> None:
@@ -137,21 +118,19 @@ def test_pods_stay_ready_without_a_leader(release: Release, faults: Faults) -> N
     release.wait_settled()
     pods = [f"{release.namespace}/{name}" for name in MEMBERS]
     with faults.partitioned(*combinations(pods, 2)):
-        eventually(lambda: release.leading() is None, "no leader", 20)
+        eventually(lambda: release.leading() is None, "no leader")
         end = time.monotonic() + 9.0
         while time.monotonic() < end:
             assert [name for name, pod in release.pods.items() if not pod.ready] == []
             time.sleep(0.1)
         assert release.leading() is None
-    release.wait_settled(60)
+    release.wait_settled()
 
 
 def test_stopping_leader_closes_open_connections_and_fails_no_request(
     release: Release, writes: AcknowledgedWrites
 ) -> None:
     service = release.services[BY_LABEL]
-    if not release.access.reaches(service):
-        pytest.skip("a connection through the proxy of the API server stays open")
     connection = HTTPConnection(service.address, service.port, timeout=10)
 
     def leader_that_keeps_it_open() -> Leader | None:
@@ -173,20 +152,23 @@ def test_stopping_leader_closes_open_connections_and_fails_no_request(
         assert response.status == 404
         return response.will_close
 
-    old = eventually(leader_that_keeps_it_open, "a connection to the leader that stays open", 30)
+    old = eventually(leader_that_keeps_it_open, "a connection to the leader that stays open")
     release.kubectl("delete", "pod", old.name, "--wait=false")
-    eventually(closed_after_a_response, "the leader to close the connection", 20, every_s=0.01)
+    eventually(closed_after_a_response, "the leader to close the connection", every_s=0.01)
     wait_replaced(release, old)
 
 
 def test_slow_api_does_not_delay_writes(
     release: Release, writes: AcknowledgedWrites, faults: Faults, figures: list[str]
 ) -> None:
+    """Each write times out after 1 s, so it would fail if it had to wait for the API."""
     before = release.wait_settled()
     with faults.slow_api_server(2000):
-        pause = writes.wait_continued(time.monotonic(), writes=200, within_s=60)
-    elections = release.wait_settled(60).term - before.term
-    figures.append(f"API slower by 2 s: longest pause of 200 writes {pause:.2f} s, {elections} elections")
+        failed = writes.failed
+        pause = writes.wait_continued(time.monotonic(), writes=200)
+        assert writes.failed == failed
+    assert release.wait_settled() == before
+    figures.append(f"API slower by 2 s: longest pause of 200 writes {pause:.2f} s")
 
 
 def test_leader_is_replaced_without_a_valid_token_and_labelled_afterwards(
@@ -198,7 +180,7 @@ def test_leader_is_replaced_without_a_valid_token_and_labelled_afterwards(
         with release.without("serviceaccount", NAME):
             start = time.monotonic()
             faults.kill(release.namespace, [old.name])
-            release.wait_elected(old, 20)
+            release.wait_elected(old)
             writes.wait_continued(start)
     finally:
         release.restart()
@@ -221,7 +203,7 @@ def test_resumed_leader_does_not_answer_as_one(release: Release, writes: Acknowl
             health = [clients.submit(ask, "/is-leader") for _ in range(5)]
             read = clients.submit(ask, "/leader")
             wait_replaced(release, old)
-            eventually(lambda: time.monotonic() > start + 8, "eight seconds", 10)
+            eventually(lambda: time.monotonic() > start + 8, "eight seconds")
         assert not [answer for each in health if (answer := each.result()) and answer.status == 200]
         answer = read.result()
         assert answer is None or answer.status != 200 or not answer.json()["is_me"]
@@ -242,8 +224,8 @@ def test_label_is_right_after_leadership_moved_faster_than_labels(
     leader = release.wait_settled()
     with faults.slow_api_server(500):
         for _ in range(6):
-            leader = release.wait_transferred(others(leader)[0], 20)
-    assert release.wait_settled(60).term >= leader.term
+            leader = release.wait_transferred(others(leader)[0])
+    assert release.wait_settled().term >= leader.term
 
 
 def test_member_with_a_wiped_volume_joins_again(release: Release, writes: AcknowledgedWrites) -> None:
@@ -252,9 +234,9 @@ def test_member_with_a_wiped_volume_joins_again(release: Release, writes: Acknow
     before = release.status(member)["incarnation"]
     release.kubectl("delete", "pvc", f"data-{member}", "--wait=false")
     release.kubectl("delete", "pod", member)
-    release.wait_settled(90)
+    release.wait_settled()
     assert release.status(member)["incarnation"] != before
-    eventually(lambda: set(release.status(member)["voters"]) == set(MEMBERS), "three voters as it sees them", 20)
+    eventually(lambda: set(release.status(member)["voters"]) == set(MEMBERS), "three voters as it sees them")
 
 
 def test_leader_can_be_evicted_but_no_second_pod(release: Release, writes: AcknowledgedWrites) -> None:
@@ -265,32 +247,13 @@ def test_leader_can_be_evicted_but_no_second_pod(release: Release, writes: Ackno
         eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}}
         return release.access.api("POST", path, eviction).status
 
-    eventually(lambda: evict(leader.name) == 201, "the budget to count all pods as ready", 20)
+    eventually(lambda: evict(leader.name) == 201, "the budget to count all pods as ready")
     assert evict(others(leader)[0]) == 429
-
-
-def test_every_change_of_state_needs_the_token(release: Release) -> None:
-    place = release.place(release.pods[release.wait_settled().name])
-    paths = release.json(place, "/v1/openapi.json", timeout_s=10.0)["paths"]
-    changes = [(method.upper(), path) for path, methods in paths.items() for method in methods if method != "get"]
-    assert len(changes) > 10
-    changes.remove(("POST", "/v1/elections/{name}/renew"))  # it proves by a random key that it has joined
-    candidate = {"token": 1} | dict.fromkeys(("container", "pod"), "x")
-    bodies = {"/v1/elections/{name}/join": {"key": "0123456789abcdef"}, "/v1/elections/{name}/stopped": candidate}
-    ask = partial(release.access.ask, place, timeout_s=10.0)
-    answers = {(method, path): ask(method, path, bodies.get(path)).status for method, path in changes}
-    assert answers == dict.fromkeys(changes, 401)
 
 
 def test_killed_leader_can_lead_again(release: Release, writes: AcknowledgedWrites, faults: Faults) -> None:
     old = release.wait_settled()
     faults.kill(release.namespace, [old.name])
     wait_replaced(release, old)
-    release.wait_settled(60)
+    release.wait_settled()
     release.wait_transferred(old.name)
-
-
-def test_agents_have_no_rights_on_v1_endpoints(release: Release) -> None:
-    assert [
-        verb for verb in ("get", "list", "create", "update", "patch") if release.agents_may(verb, "endpoints")
-    ] == []

@@ -1,11 +1,9 @@
 """`helm upgrade` from the charts of released mains to today's, and back where there is a way, while clients check every
 answer.
 
-The variable RAFTQ_E2E_IMAGE_<COMMIT>, in upper case, specifies the image of each released commit. `.ci/run` builds the
-image of the latest release only, and `RAFTQ_ALL_UPGRADES=1 .ci/run` builds them all.
+`make e2e` upgrades from the latest release only.
 """
 
-import os
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -14,24 +12,25 @@ from pathlib import Path
 import pytest
 
 from tests.soak.checked_clients import CheckedClients
+from tests.support import timeouts
+from tests.support.cluster import images
 from tests.support.cluster.cluster_access import Access, CommandFailed, Image
 from tests.support.cluster.raftq_release import NAME, Release, namespace
 from tests.support.releases.released_main import RELEASED, source_of
 from tests.support.waiting import eventually
 
 
-def on_request(main: str) -> object:
-    return pytest.param(main, marks=pytest.mark.on_request)
+def released(main: str, *others: str, is_long: bool = True) -> object:
+    """Return the parameters of a test that starts with this release."""
+    marks = [pytest.mark.needs_image.with_args(images.released, main), *([pytest.mark.long] if is_long else [])]
+    return pytest.param(main, *others, marks=marks)
 
 
 @pytest.fixture
-def release(access: Access, main: str) -> Iterator[Release]:
-    """A release of that main with default values."""
-    variable = f"RAFTQ_E2E_IMAGE_{main.upper()}"
-    if not os.environ.get(variable):
-        pytest.skip(f"{variable} does not specify the image of {main}. Fix: RAFTQ_ALL_UPGRADES=1 .ci/run")
+def release(access: Access, main: str, extra_image: Image) -> Iterator[Release]:
+    """Install that release with its default values."""
     with namespace(f"from-{main}") as name, Release(access, name) as release:
-        release.install(Image.parse(os.environ[variable]), chart=chart_of(main))
+        release.install(extra_image, chart=chart_of(main))
         release.wait_settled()
         yield release
 
@@ -51,9 +50,15 @@ def recorded(release: Release) -> str | None:
     return record.get("cluster")
 
 
-@pytest.mark.timeout(600)  # two rollouts
-@pytest.mark.parametrize("values", ["reused", "file"])
-@pytest.mark.parametrize("main", [*map(on_request, RELEASED[:-1]), RELEASED[-1]])
+@pytest.mark.timeout(timeouts.ROLLOUTS_TEST_S)
+@pytest.mark.parametrize(
+    ("main", "values"),
+    [
+        released(main, values, is_long=(main, values) != (RELEASED[-1], "reused"))
+        for main in RELEASED
+        for values in ("reused", "file")
+    ],
+)
 def test_upgrade_loses_nothing_and_gives_no_false_answer(
     release: Release, image: Image, main: str, values: str, figures: list[str]
 ) -> None:
@@ -64,37 +69,36 @@ def test_upgrade_loses_nothing_and_gives_no_false_answer(
         release.upgrade(image, *options)
         wait_replaced(release, clients)
         figures.append(f"upgrade from {main}, values {values}: {time.monotonic() - start:.0f} s, {clients}")
-        if main != "8fbebe1":
+        if main != "8fbebe1" and values == "reused":  # a rollback is the same for both kinds of values
             release.roll_back(1)
             wait_replaced(release, clients)
     clients.assert_correct()
     release.assert_never_two_leaders()
     assert cluster(release) == before
-    eventually(lambda: recorded(release) == before, "the record of this cluster", 30)
+    eventually(lambda: recorded(release) == before, "the record of this cluster")
 
 
 def wait_replaced(release: Release, clients: CheckedClients) -> None:
     release.wait_rolled_out()
-    release.wait_settled(60)
+    release.wait_settled()
     clients.wait_continued()
 
 
-@pytest.mark.parametrize("main", [on_request("8fbebe1")])
+@pytest.mark.parametrize("main", [released("8fbebe1")])
 def test_upgrade_after_the_loss_of_all_volumes_creates_no_second_cluster(release: Release, image: Image) -> None:
     """Only the ConfigMap of the earlier release remembers the cluster."""
     lost = cluster(release)
     record = f"{NAME}-birth"
-    eventually(lambda: release.get("configmap", record).get("data", {}).get("cluster"), "the earlier record", 30)
+    eventually(lambda: release.get("configmap", record).get("data", {}).get("cluster"), "the earlier record")
     release.delete_all_volumes()
     release.upgrade(image, "--reuse-values", "--set", "externalScaling=true")
     release.scale(3)
-    message = f"names cluster {lost}, but all volumes are empty"
-    eventually(lambda: release.all_unready_with(message), "all pods to report the loss", 90, every_s=0.5)
+    eventually(lambda: release.all_unready_with(lost), "all pods to report the loss", timeouts.RECOVERY_S, every_s=0.5)
     assert recorded(release) == lost
 
 
-@pytest.mark.timeout(600)  # three rollouts
-@pytest.mark.parametrize("main", [on_request("530d61d")])
+@pytest.mark.timeout(timeouts.ROLLOUTS_TEST_S)
+@pytest.mark.parametrize("main", [released("530d61d")])
 def test_way_back_ends_with_the_first_election(release: Release, image: Image) -> None:
     """The rollback stops at its first pod, which says why. The others go on, and another upgrade repairs it."""
     release.upgrade(image, "--reuse-values")
@@ -102,11 +106,11 @@ def test_way_back_ends_with_the_first_election(release: Release, image: Image) -
     candidate = {"key": "0123456789abcdef", "hold_ms": 5000}
 
     def joined() -> bool:
-        leader = release.place(release.pods[release.wait_settled(60).name])
+        leader = release.place(release.pods[release.wait_settled().name])
         answer = release.access.ask(leader, "POST", "/v1/elections/jobs/join", candidate, 15.0, release.token)
         return answer.status == 200
 
-    eventually(joined, "an election with a candidate", 60)
+    eventually(joined, "an election with a candidate")
     release.roll_back(1)
 
     def refused() -> bool:
@@ -114,8 +118,8 @@ def test_way_back_ends_with_the_first_election(release: Release, image: Image) -
             return "version" in release.kubectl("logs", f"{NAME}-2", "--tail=50")
         return False
 
-    eventually(refused, "the pod that cannot join", 90)
-    assert release.wait_correctly_labelled(30).name != f"{NAME}-2"
+    eventually(refused, "the pod that cannot join", timeouts.RECOVERY_S, every_s=1)
+    assert release.wait_correctly_labelled().name != f"{NAME}-2"
     release.upgrade(image, "--reuse-values")
     release.wait_rolled_out()
-    release.wait_settled(60)
+    release.wait_settled()

@@ -26,7 +26,7 @@ from tests.support.cluster.acknowledged_writes import AcknowledgedWrites
 from tests.support.cluster.cluster_access import Image
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.led_workload import ConnectionLoad, LedWorkload
-from tests.support.cluster.raftq_release import MEMBERS, NAME, RECOVERY_TIMEOUT_S, SELECTOR, Release, namespace, serving
+from tests.support.cluster.raftq_release import MEMBERS, NAME, SELECTOR, Release, namespace, serving
 from tests.support.waiting import Unanswered
 
 _MAX_RESTARTS = 2
@@ -246,7 +246,7 @@ class Soak:
         while time.monotonic() < end:
             start = time.monotonic()
             told = self._cause(self._choose())
-            leader = self._scene.release.wait_settled(RECOVERY_TIMEOUT_S)
+            leader = self._scene.release.wait_settled()
             recovered_s = time.monotonic() - start
             self._scene.orders.wait_ready()
             self._scene.orders.wait_led(within_s=30)
@@ -306,7 +306,7 @@ class Soak:
         release = self._scene.release
         if worn := [name for name, pod in release.pods.items() if pod.restarts >= _MAX_RESTARTS]:
             release.kubectl("delete", "pod", *worn)
-            release.wait_settled(RECOVERY_TIMEOUT_S)
+            release.wait_settled()
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

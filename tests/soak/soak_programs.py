@@ -47,12 +47,13 @@ from tests.soak.program_faults import (
     slack_s,
 )
 from tests.soak.program_history import ProgramHistory
+from tests.support import timeouts
 from tests.support.cluster import cluster_access
 from tests.support.cluster.cluster_access import Access, Image
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.elected_workload import ElectedWorkload, elected
 from tests.support.cluster.program_reports import Reports, Run
-from tests.support.cluster.raftq_release import RECOVERY_TIMEOUT_S, STEADY
+from tests.support.cluster.raftq_release import STEADY
 from tests.support.waiting import Unanswered
 
 ELECTIONS = tuple(f"jobs{number}" for number in range(8))
@@ -279,14 +280,14 @@ class Soak:
 
     def _cause_shared(self, fault: SharedFault, targets: Mapping[Election, Target]) -> None:
         name, release = fault.cause.__name__, self._scene.release
-        self._scene.wait("healthy agents", release.settled, RECOVERY_TIMEOUT_S)
+        self._scene.wait("healthy agents", release.settled, timeouts.RECOVERY_S)
         self._latest[_SHARED] = f"{name} at {time.strftime('%X')}"
         start = time.monotonic()
         if fault.disturbs_s is not None:
             self._disturbed_until = math.inf
         try:
             reached = fault.cause(self._scene, list(targets.values()))
-            self._scene.wait("healthy agents", release.settled, RECOVERY_TIMEOUT_S)
+            self._scene.wait("healthy agents", release.settled, timeouts.RECOVERY_S)
         except (Unanswered, KeyError, TimeoutExpired) as error:
             self._say(f"{name} has failed: {error!r}")
             return

@@ -22,11 +22,12 @@ from statistics import median
 from typing import Any, NamedTuple, Self
 
 from tests.soak import soak_options
+from tests.support import timeouts
 from tests.support.cluster import cluster_access
 from tests.support.cluster.cluster_access import Access, CommandFailed, Image
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.led_workload import LedWorkload
-from tests.support.cluster.raftq_release import NAME, RECOVERY_TIMEOUT_S, Release, namespace, serving
+from tests.support.cluster.raftq_release import NAME, Release, namespace, serving
 from tests.support.waiting import Unanswered, eventually
 
 WORKLOADS = {"orders": 4, "invoices": 5, "reports": 7}
@@ -124,7 +125,7 @@ def isolate_node_with_agent(scene: Scene) -> Iterator[None]:
     node = scene.leading_node()
     if there := next((name for name, pod in scene.release.pods.items() if pod.node == node), None):
         scene.release.transfer(there)
-        scene.release.wait_settled(RECOVERY_TIMEOUT_S)
+        scene.release.wait_settled()
     with scene.faults.isolated_node(node):
         yield
 
@@ -137,7 +138,7 @@ def crash_node(scene: Scene) -> Iterator[None]:
 
 @contextmanager
 def kill_agent_and_pods(scene: Scene) -> Iterator[None]:
-    leader = scene.release.wait_settled(RECOVERY_TIMEOUT_S).name
+    leader = scene.release.wait_settled().name
     kill_agent = scene.faults.killer(scene.release.namespace, [leader])
     kill = scene.faults.killer(scene.workloads[0].namespace, scene.leading_pods())
     kill_agent()
@@ -159,7 +160,7 @@ def stop_api_server(scene: Scene) -> Iterator[None]:
     workload = scene.workloads[0]  # kube-proxy follows nobody until it connects again: up to a minute later
     leader = workload.wait_led()
     scene.release.kubectl("exec", f"{NAME}-0", "--", "raftq", "services", "move", workload.leader_service)
-    workload.wait_led(other_than=leader, within_s=RECOVERY_TIMEOUT_S)
+    workload.wait_led(other_than=leader, within_s=timeouts.RECOVERY_S)
 
 
 FAULTS: tuple[Fault, ...] = (
@@ -230,7 +231,7 @@ class Soak:
             if worn:
                 workload.kubectl("delete", "pod", *worn, "--grace-period=1")
             workload.wait_ready()
-        eventually(self._are_agents_back, "all agents to follow one leader", RECOVERY_TIMEOUT_S, every_s=0.1)
+        eventually(self._are_agents_back, "all agents to follow one leader", timeouts.RECOVERY_S, every_s=0.1)
         time.sleep(1)  # kube-proxy applies changes once a second
 
     def _are_agents_back(self) -> bool:

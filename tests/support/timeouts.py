@@ -6,6 +6,10 @@ A timeout only ends a test that would otherwise hang. It is not an assertion abo
 CONDITION_S = 60.0
 """Anything that normally takes a few seconds: an election, a new label, a route, or the start of a process."""
 
+BEFORE_EXPIRY_S = 30.0
+"""The takeover from a singleton with the longest possible lease, 60 s. That lease cannot expire in this time, so the
+takeover must have had another cause."""
+
 RECOVERY_S = 150.0
 """A rollout, or recovery from a fault. It covers the kubelet's restart back-off, the time until Kubernetes notices a
 lost node, and the minute that Kubernetes' own controllers may need to reconnect to the API server."""
@@ -13,8 +17,14 @@ lost node, and the minute that Kubernetes' own controllers may need to reconnect
 INSTALL_S = 180.0
 """`helm install --wait`."""
 
+COMMAND_S = 200.0
+"""kubectl, helm or raftq as a subprocess. It is longer than the timeouts that these commands are given."""
+
 CLUSTER_TEST_S = 240.0
-"""One test on a cluster, including its fixtures. A test that needs longer has its own `timeout` marker."""
+"""One test on a cluster, including its fixtures."""
+
+ROLLOUTS_TEST_S = 600.0
+"""One test on a cluster that contains several rollouts or a soak."""
 
 IMAGE_BUILD_S = 600.0
 """Building an image and loading it into the nodes."""

@@ -5,6 +5,7 @@ import time
 from bisect import bisect_right
 from itertools import pairwise
 
+from tests.support import timeouts
 from tests.support.cluster.raftq_release import NAME, Release
 from tests.support.waiting import Unanswered, eventually
 
@@ -57,7 +58,7 @@ class AcknowledgedWrites:
                 self.failed += 1
                 self._keys[number % _KEYS] = f"{self._prefix}after-{number}"
 
-    def wait_continued(self, since: float, writes: int = 10, within_s: float = 30.0) -> float:
+    def wait_continued(self, since: float, writes: int = 10, within_s: float = timeouts.CONDITION_S) -> float:
         """Wait for further acknowledged writes. Returns the longest pause since `since` in seconds."""
 
         def later() -> list[float]:
@@ -67,7 +68,7 @@ class AcknowledgedWrites:
         found = eventually(later, f"{writes} more acknowledged writes", within_s)
         return max(second - first for first, second in pairwise([since, *found]))
 
-    def assert_complete(self, within_s: float = 20.0) -> None:
+    def assert_complete(self, within_s: float = timeouts.CONDITION_S) -> None:
         """Wait until each pod has all acknowledged writes."""
         acknowledged = dict(self.acknowledged)
 

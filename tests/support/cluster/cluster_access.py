@@ -1,14 +1,15 @@
 """Access to the cluster of the KUBECONFIG: kubectl, helm, and the API over plain HTTP.
 
 One `kubectl proxy` serves all raw requests, so that every kind of credentials works. Pods and Services are reached at
-their own addresses if this machine has a route to them, which works without the API server too, and otherwise through
-the proxy of the API server.
+their own addresses, because the API server's proxy bypasses kube-proxy and removes the `Authorization` header. This
+machine therefore needs routes to the pod and Service networks.
 """
 
 import http.client
 import json
 import os
 import re
+import shutil
 import socket
 import subprocess
 import threading
@@ -18,7 +19,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from tests.support import processes
+from tests.support import processes, timeouts
 from tests.support.paths import REPOSITORY
 from tests.support.waiting import Unanswered
 
@@ -53,12 +54,8 @@ class Place(NamedTuple):
     address: str
     port: int = HTTP_PORT
 
-    @property
-    def proxy_path(self) -> str:
-        return f"/api/v1/namespaces/{self.namespace}/{self.kind}/{self.name}:{self.port}/proxy"
 
-
-def run(*words: str | Path, feed: str | None = None, timeout_s: float = 120.0) -> str:
+def run(*words: str | Path, feed: str | None = None, timeout_s: float = timeouts.COMMAND_S) -> str:
     """Output of a command. Ctrl-C does not reach it, because it may be undoing a fault."""
     done = processes.run([str(word) for word in words], input=feed, capture_output=True, text=True, timeout=timeout_s)
     if done.returncode:
@@ -66,11 +63,11 @@ def run(*words: str | Path, feed: str | None = None, timeout_s: float = 120.0) -
     return done.stdout
 
 
-def kubectl(*words: str | Path, feed: str | None = None, timeout_s: float = 120.0) -> str:
+def kubectl(*words: str | Path, feed: str | None = None, timeout_s: float = timeouts.COMMAND_S) -> str:
     return run("kubectl", *words, feed=feed, timeout_s=timeout_s)
 
 
-def helm(*words: str | Path, timeout_s: float = 200.0) -> str:
+def helm(*words: str | Path, timeout_s: float = timeouts.COMMAND_S) -> str:
     return run("helm", *words, timeout_s=timeout_s)
 
 
@@ -124,28 +121,18 @@ class EventStream:
 class Access:
     def __init__(self, proxy_port: int) -> None:
         self.proxy_port = proxy_port
-        self._reachable: dict[str, bool] = {}
-        """By kind: whether this machine has a route to the addresses."""
 
     def api(self, method: str, path: str, body: Object | None = None, timeout_s: float = 5.0) -> Answer:
         payload = None if body is None else json.dumps(body).encode()
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
         return exchange("127.0.0.1", self.proxy_port, method, path, payload, timeout_s, {"Content-Type": kind})
 
-    def reaches(self, place: Place) -> bool:
-        """Tested once for pods, by one that must be listening, and once for Services, by that of the API server: a new
-        one may not be routed yet."""
-        if place.kind not in self._reachable:
-            address, port = place.address, place.port
-            if place.kind == "services":
-                address = self.api("GET", "/api/v1/namespaces/default/services/kubernetes").json()["spec"]["clusterIP"]
-                port = 443
-            try:
-                socket.create_connection((address, port), timeout=3).close()
-                self._reachable[place.kind] = True
-            except OSError:
-                self._reachable[place.kind] = False
-        return self._reachable[place.kind]
+    def get(self, path: str) -> Any:
+        """Return an object or a list from the Kubernetes API. Raises `Unanswered`."""
+        answer = self.api("GET", path)
+        if answer.status != 200:
+            raise Unanswered(f"GET {path}: {answer.status} {answer.body[:300]!r}")
+        return answer.json()
 
     def ask(
         self,
@@ -163,14 +150,10 @@ class Access:
         headers |= conditions or {}
         if token:
             headers["Authorization"] = f"Bearer {token}"
-        if self.reaches(place):
-            return exchange(place.address, place.port, method, path, payload, timeout_s, headers)
-        return exchange("127.0.0.1", self.proxy_port, method, place.proxy_path + path, payload, timeout_s, headers)
+        return exchange(place.address, place.port, method, path, payload, timeout_s, headers)
 
     def events(self, place: Place, path: str) -> EventStream:
-        if self.reaches(place):
-            return EventStream(place.address, place.port, path)
-        return EventStream("127.0.0.1", self.proxy_port, place.proxy_path + path)
+        return EventStream(place.address, place.port, path)
 
 
 @contextmanager
@@ -219,13 +202,31 @@ class Image(NamedTuple):
         return [word for key, value in given.items() if value for word in ("--set-string", f"image.{key}={value}")]
 
 
-def missing() -> str | None:
-    """Reason why no test can run on a cluster."""
+def unusable() -> str | None:
+    """Return the reason why the cluster of KUBECONFIG cannot be tested, or `None` if it can."""
     if not os.environ.get("KUBECONFIG"):
-        return "KUBECONFIG is not set: there is no cluster to test on"
-    if not os.environ.get("RAFTQ_E2E_IMAGE"):
-        return "RAFTQ_E2E_IMAGE is not set: which image, known to the cluster's nodes, is to be tested?"
+        return "KUBECONFIG is not set, so there is no cluster to test on"
     for program in ("kubectl", "helm"):
-        if not any(os.access(Path(folder) / program, os.X_OK) for folder in os.environ["PATH"].split(os.pathsep)):
-            return f"there is no {program} on the PATH"
+        if shutil.which(program) is None:
+            return f"{program} is not on the PATH (`make tools` installs it)"
+    try:
+        address = kubectl(
+            *("get", "service", "kubernetes", "--namespace=default", "--request-timeout=10s"),
+            "--output=jsonpath={.spec.clusterIP}",
+        )
+    except CommandFailed as error:
+        return f"the cluster of KUBECONFIG does not respond ({str(error).splitlines()[-1]})"
+    try:
+        socket.create_connection((address, 443), timeout=10).close()
+    except OSError:
+        return f"this machine has no route to the cluster's Service addresses, such as {address}"
+    return None
+
+
+def missing() -> str | None:
+    """Return the reason why a soak or a benchmark cannot run. Unlike the tests, they do not build the image."""
+    if reason := unusable():
+        return reason
+    if not os.environ.get("RAFTQ_E2E_IMAGE"):
+        return "RAFTQ_E2E_IMAGE is not set: set it to the image under test, which the nodes must have or can pull"
     return None

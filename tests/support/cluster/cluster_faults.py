@@ -21,11 +21,14 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
+from tests.support import timeouts
 from tests.support.cluster.cluster_access import CommandFailed, run
 from tests.support.cluster.second_instance import second_instance
 from tests.support.paths import REPOSITORY
+from tests.support.waiting import eventually
 
 _CLONE_NEWNET = 0x40000000  # man setns
+_NO_FAULTS = "this needs the fault-injecting cluster that CONTRIBUTING.md describes"
 _POLICY = "RAFTQ-POLICY"
 """Chain of iptables."""
 
@@ -35,6 +38,8 @@ class Faults:
 
     def __init__(self, program: Path) -> None:
         self.program = program
+        self.has_disturbed_cluster = False
+        """Set by each fault after which Kubernetes itself needs time to recover. See `recovery.py`."""
         self._module = _imported(program)
 
     def killer(
@@ -62,7 +67,16 @@ class Faults:
         return kill
 
     def kill(self, namespace: str, pods: Iterable[str]) -> None:
+        """Kill the containers of these pods, and wait until all their processes have ended."""
+        pods = list(pods)
+        groups = [each.cgroup for pod in pods for each in self._containers(namespace, pod)]
+        doomed = {(group, pid) for group in groups for pid in self._module.cgroup_pids(group)}
         self.killer(namespace, pods)()
+        eventually(
+            lambda: not any(pid in self._module.cgroup_pids(group) for group, pid in doomed),
+            f"the processes of {', '.join(pods)} to end",
+            every_s=0.005,
+        )
 
     def freeze_module(self, namespace: str, pod: str, module: str) -> None:
         """SIGSTOP, until the container ends, to the processes of a pod that run this module of Python."""
@@ -118,6 +132,7 @@ class Faults:
     @contextmanager
     def partitioned(self, *pairs: tuple[str, str], one_way: bool = False) -> Iterator[None]:
         """Drop packets between the two of each pair: NAMESPACE/POD, the name of a node, `api` or `dns`."""
+        self.has_disturbed_cluster |= any("/" not in first and "/" not in second for first, second in pairs)
         try:
             for pair in pairs:
                 self._fault("partition", *pair, *(["--one-way"] if one_way else []))
@@ -189,7 +204,9 @@ class Faults:
 
     def build(self, folder: Path, tag: str, *options: str | Path) -> str:
         """Build an image and load it in every node. Returns its name."""
-        return run(self.program, "build", folder, "--tag", tag, "--quiet", *options, timeout_s=600).split()[-1]
+        return run(
+            self.program, "build", folder, "--tag", tag, "--quiet", *options, timeout_s=timeouts.IMAGE_BUILD_S
+        ).split()[-1]
 
     @property
     def buildah(self) -> list[str]:
@@ -218,6 +235,7 @@ class Faults:
 
     @contextmanager
     def _undone(self, fault: tuple[str, ...], opposite: tuple[str, ...]) -> Iterator[None]:
+        self.has_disturbed_cluster = True
         try:
             self._fault(*fault)
             yield
@@ -254,12 +272,12 @@ def find() -> Faults | str:
     """Faults of the cluster in KUBECONFIG, or the reason why there are none."""
     program = Path(os.environ.get("RAFTQ_CLUSTER") or REPOSITORY.parent / "shared" / "cluster" / "cluster")
     if not os.access(program, os.X_OK):
-        return f"no faults can be caused here: there is no {program.name} program (RAFTQ_CLUSTER names one)"
+        return f"{_NO_FAULTS} (RAFTQ_CLUSTER names its program, and there is none)"
     try:
         variables = run(program, "env")
     except CommandFailed as error:
-        return f"no faults can be caused here: {error}"
+        return f"{_NO_FAULTS} ({error})"
     config = re.search(r"KUBECONFIG=(\S+)", variables)
     if config is None or Path(config[1]).resolve() != Path(os.environ["KUBECONFIG"]).resolve():
-        return "no faults can be caused here: KUBECONFIG means another cluster than the one whose faults are at hand"
+        return f"{_NO_FAULTS} (KUBECONFIG points to another cluster)"
     return Faults(program)

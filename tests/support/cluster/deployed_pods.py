@@ -3,11 +3,12 @@
 from functools import partial
 from typing import Any, NamedTuple
 
+from tests.support import timeouts
 from tests.support.cluster.cluster_access import Access, Object, kubectl
 from tests.support.waiting import Unanswered
 
 CPU_REQUEST = {"cpu": "50m"}
-"""As much as an agent asks for. A pod without one gets hardly any time while the agents of other tests are busy."""
+"""As much as the agents and the examples request. On a busy node, a pod without a request gets hardly any CPU."""
 
 
 class Pod(NamedTuple):
@@ -25,7 +26,12 @@ class DeployedPods:
         self.kubectl = partial(kubectl, "--namespace", namespace)
 
     def wait_ready(self) -> None:
-        self.kubectl("rollout", "status", f"deployment/{self.name}", "--timeout=120s")
+        self.kubectl("rollout", "status", f"deployment/{self.name}", f"--timeout={timeouts.RECOVERY_S:g}s")
+
+    def event_reasons(self, name: str) -> list[str]:
+        """Return the reasons of the events about the object with this name."""
+        path = f"/api/v1/namespaces/{self.namespace}/events?fieldSelector=involvedObject.name={name}"
+        return [each["reason"] for each in self._access.get(path)["items"]]
 
     def delete_pod(self, name: str, grace_s: int = 1) -> None:
         self._api("DELETE", f"/{name}", {"gracePeriodSeconds": grace_s})

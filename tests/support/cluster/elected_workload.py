@@ -8,6 +8,7 @@ from functools import partial
 from itertools import cycle
 from typing import Any
 
+from tests.support import timeouts
 from tests.support.cluster.cluster_access import Access, Image, Object, kubectl
 from tests.support.cluster.deployed_pods import CPU_REQUEST, DeployedPods
 from tests.support.cluster.program_reports import PROGRAM, Reports, Run
@@ -52,10 +53,10 @@ class ElectedWorkload(DeployedPods):
         run = self._reports.current(self.name)
         return run if run is not None and run.pod in self.pods() else None
 
-    def wait_running(self, within_s: float = 60.0) -> Run:
+    def wait_running(self, within_s: float = timeouts.CONDITION_S) -> Run:
         return eventually(self.current, f"the program of {self.name}", within_s, every_s=0.02)
 
-    def time_next_start(self, cause: Callable[[], object], within_s: float = 90.0) -> tuple[Run, float]:
+    def time_next_start(self, cause: Callable[[], object], within_s: float = timeouts.RECOVERY_S) -> tuple[Run, float]:
         """The next program after a fault, and the seconds until it ran."""
         start = time.monotonic()
         cause()

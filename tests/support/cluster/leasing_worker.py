@@ -5,7 +5,8 @@ the kernel kills it. After SIGUSR2 it crashes, and the clock of the next process
 this one.
 
 With the variable LISTENER it says twenty times a second that it lives, as `program_reports.py` expects it, with the
-number of its UUID for a token. With KEEPS_IDENTITY it has no UUID, and the token 0.
+number of its UUID for a token. With KEEPS_IDENTITY it has no UUID, and the token 0. LEASE_DURATION_S replaces the
+duration of 15 s.
 """
 
 import json
@@ -25,7 +26,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-DURATION_S, DEADLINE_S, RETRY_S, JITTER = 15, 10, 2, 1.2
+DURATION_S = int(os.environ.get("LEASE_DURATION_S", 15))
+DEADLINE_S, RETRY_S, JITTER = 10, 2, 1.2
 ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 NAMESPACE, NAME, POD = (ACCOUNT / "namespace").read_text(), sys.argv[1], os.environ["HOSTNAME"]
 LEASES = f"https://{os.environ['KUBERNETES_SERVICE_HOST']}/apis/coordination.k8s.io/v1/namespaces/{NAMESPACE}/leases"

@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import NamedTuple
 
+from tests.support import timeouts
 from tests.support.cluster.cluster_access import Access, Image, Object
 from tests.support.cluster.deployed_pods import CPU_REQUEST, DeployedPods
 from tests.support.cluster.raftq_release import Release, namespace
@@ -67,9 +68,9 @@ class LeasingWorkload(DeployedPods):
             found, ready = self.lease(), [pod.name for pod in self.pods().values() if pod.ready]
             return found if found.pod in ready and len(ready) == 2 and found.held_s > SETTLED_S else None
 
-        return eventually(settled, "a holder of the Lease that leads for a while", 120, every_s=0.5)
+        return eventually(settled, "a holder of the Lease that leads for a while", timeouts.RECOVERY_S, every_s=0.5)
 
-    def wait_taken(self, after: Held, within_s: float) -> Held:
+    def wait_taken(self, after: Held, within_s: float = timeouts.CONDITION_S) -> Held:
         def taken() -> Held | None:
             found = self.lease()
             return found if found.holder not in ("", after.holder) else None

@@ -14,6 +14,7 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple, Self
 
+from tests.support import timeouts
 from tests.support.cluster.cluster_access import Access, Image, Object, Place, kubectl
 from tests.support.cluster.deployed_pods import CPU_REQUEST
 from tests.support.cluster.route_watch import RouteWatch
@@ -95,14 +96,14 @@ class LedWorkload:
         )
 
     def wait_ready(self) -> None:
-        self.kubectl("rollout", "status", f"deployment/{self.name}", "--timeout=120s")
+        self.kubectl("rollout", "status", f"deployment/{self.name}", f"--timeout={timeouts.RECOVERY_S:g}s")
 
     def place(self, service: str) -> Place:
-        address = self.kubectl("get", "service", service, "--output", "jsonpath={.spec.clusterIP}")
+        address = self._access.get(f"/api/v1/namespaces/{self.namespace}/services/{service}")["spec"]["clusterIP"]
         return Place("services", self.namespace, service, address, 80)
 
     def pods(self) -> dict[str, Pod]:
-        found = json.loads(self.kubectl("get", "pods", "--selector", f"app={self.name}", "--output", "json"))["items"]
+        found = self._access.get(f"/api/v1/namespaces/{self.namespace}/pods?labelSelector=app={self.name}")["items"]
         return {
             each["metadata"]["name"]: Pod(
                 each["metadata"]["name"], each["spec"].get("nodeName", ""), each["status"].get("podIP", "")
@@ -111,15 +112,21 @@ class LedWorkload:
             if "deletionTimestamp" not in each["metadata"]
         }
 
-    def wait_led(self, other_than: str = "", within_s: float = 60) -> str:
+    def events(self, service: str) -> list[Object]:
+        """Return the events about a Service."""
+        about = f"involvedObject.kind=Service,involvedObject.name={service}"
+        return list(self._access.get(f"/api/v1/namespaces/{self.namespace}/events?fieldSelector={about}")["items"])
+
+    def wait_led(self, other_than: str = "", within_s: float = timeouts.CONDITION_S) -> str:
         """Name of the pod that answers through the leader Service."""
         place = self.place(self.leader_service)
 
         def answering() -> str:
-            name = self._access.ask(place, "GET", "/", timeout_s=0.5).body.decode()
-            return name if name != other_than else ""
+            answer = self._access.ask(place, "GET", "/", timeout_s=0.5)
+            name = answer.body.decode().strip()
+            return name if answer.status == 200 and name != other_than else ""
 
-        return eventually(answering, f"an answer through {self.leader_service}", within_s, every_s=0.01)
+        return eventually(answering, f"an answer through {self.leader_service}", within_s, every_s=0.02)
 
     def time_failover(self, place: Place, leader: str, fault: Callable[[], object] = lambda: None) -> float:
         """Seconds from the fault, or from now, to the first answer of another pod at this place."""

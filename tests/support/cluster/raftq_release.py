@@ -11,6 +11,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
+from tests.support import timeouts
 from tests.support.cluster.cluster_access import (
     CHART,
     Access,
@@ -29,8 +30,7 @@ from tests.support.waiting import Unanswered, eventually
 
 NAME = "raftq"
 STEADY = ("--set", "profile=steady")
-"""Values for tests that compare what several requests see: with the profile `fast`, the leader of a busy machine also
-changes without a fault."""
+"""Values for benchmarks and soaks that overload the machine on purpose. The tests use the default profile."""
 
 
 def serving(*namespaces: str) -> tuple[str, ...]:
@@ -46,8 +46,6 @@ MEMBERS = names(3)
 SELECTOR = f"app.kubernetes.io/name=raftq,app.kubernetes.io/instance={NAME}"
 BY_LABEL, DIRECT = f"{NAME}-leader", f"{NAME}-leader-direct"
 """Services of the leader."""
-RECOVERY_TIMEOUT_S = 150.0
-"""Longer than the kubelet waits before it starts a process again that has ended several times."""
 
 _POLL_S = 0.02
 """Between two requests of each observer of a failover. More of them slow down what they measure."""
@@ -85,7 +83,7 @@ class Failover(NamedTuple):
 
 @contextmanager
 def namespace(subject: str) -> Iterator[str]:
-    """Create a namespace that enforces the restricted Pod Security Standard, and delete it without waiting."""
+    """Create a namespace that enforces the restricted Pod Security Standard, and delete it afterwards."""
     name = f"e2e-{subject}-{secrets.token_hex(3)}"
     level = {f"pod-security.kubernetes.io/{mode}": "restricted" for mode in ("enforce", "warn")}
     kubectl(
@@ -95,7 +93,14 @@ def namespace(subject: str) -> Iterator[str]:
     try:
         yield name
     finally:
-        kubectl("delete", "namespace", name, "--wait=false")
+        delete_namespace(name)
+
+
+def delete_namespace(name: str) -> None:
+    """Delete a namespace, and wait until its pods are gone, so that they do not compete with the next test."""
+    kubectl("delete", "namespace", name, "--wait=false", "--ignore-not-found")
+    pods = ("delete", "pods", "--all", "--grace-period=1", "--ignore-not-found", f"--timeout={timeouts.RECOVERY_S:g}s")
+    kubectl("--namespace", name, *pods)
 
 
 class Release:
@@ -121,7 +126,14 @@ class Release:
 
     def install(self, image: Image, *values: str, chart: Path = CHART) -> None:
         self._values = values
-        options = ("--namespace", self.namespace, *image.settings, *values, "--wait", "--timeout", "180s")
+        options = (
+            "--namespace",
+            self.namespace,
+            *image.settings,
+            *values,
+            "--wait",
+            f"--timeout={timeouts.INSTALL_S:g}s",
+        )
         try:
             helm("install", NAME, chart, *options)
         except CommandFailed as error:
@@ -148,8 +160,14 @@ class Release:
     def delete_all_volumes(self) -> None:
         """Leaves the StatefulSet without pods."""
         self.kubectl("scale", "statefulset", NAME, "--replicas=0")
-        self.kubectl("wait", "--for=delete", "pod", "--selector=app.kubernetes.io/name=raftq", "--timeout=90s")
-        self.kubectl("delete", "pvc", "--selector=app.kubernetes.io/name=raftq", "--timeout=60s")
+        self.kubectl(
+            "wait",
+            "--for=delete",
+            "pod",
+            "--selector=app.kubernetes.io/name=raftq",
+            f"--timeout={timeouts.RECOVERY_S:g}s",
+        )
+        self.kubectl("delete", "pvc", "--selector=app.kubernetes.io/name=raftq", f"--timeout={timeouts.CONDITION_S:g}s")
 
     def lose_volume(self, member: str) -> None:
         """Delete the claim and the pod of a member, which comes back with an empty volume."""
@@ -179,8 +197,8 @@ class Release:
 
     def wait_rolled_out(self) -> None:
         """Wait until every pod is ready and has the latest template."""
-        words = ("rollout", "status", f"statefulset/{NAME}", f"--timeout={RECOVERY_TIMEOUT_S:g}s")
-        kubectl("--namespace", self.namespace, *words, timeout_s=RECOVERY_TIMEOUT_S + 10)
+        words = ("rollout", "status", f"statefulset/{NAME}", f"--timeout={timeouts.RECOVERY_S:g}s")
+        kubectl("--namespace", self.namespace, *words)
 
     @contextmanager
     def without(self, kind: str, name: str) -> Iterator[None]:
@@ -197,12 +215,13 @@ class Release:
         return kubectl("--namespace", self.namespace, *words, feed=feed)
 
     def listed(self, kind: str) -> dict[str, Object]:
-        """`services` or `elections`, by name, as the command lists them. With a problem in one of them it fails, but
-        lists them all. Raises `Unanswered`."""
-        said = self.kubectl("exec", f"{NAME}-0", "--", "sh", "-c", f"raftq {kind} --json || true")
-        if kind not in (found := json.loads(said or "{}")):
-            raise Unanswered(f"raftq {kind}: {said!r}")
-        return {each["name"]: each for each in found[kind]}
+        """Return the leader's `services`, `elections` or `leases` by name. Waits for a leader that answers."""
+
+        def answer() -> Any:
+            leader = self.leading()
+            return leader and self.json(self.place(self.pods[leader.name]), f"/v1/{kind}")
+
+        return {each["name"]: each for each in eventually(answer, f"the leader's list of {kind}")[kind]}
 
     def get(self, kind: str, name: str) -> Object:
         found: Object = json.loads(self.kubectl("get", kind, name, "--output", "json"))
@@ -239,11 +258,6 @@ class Release:
         found = self.kubectl("get", "secret", f"{NAME}-auth", "--ignore-not-found", "--output", "json")
         return base64.b64decode(json.loads(found)["data"]["token"]).decode() if found else ""
 
-    def reachable_without_api(self) -> bool:
-        return self.access.reaches(self.services[NAME]) and all(
-            self.access.reaches(self.place(pod)) for pod in self.pods.values()
-        )
-
     # Reported state
 
     def json(self, place: Place, path: str, timeout_s: float = 2.0) -> Any:
@@ -258,7 +272,7 @@ class Release:
     def status(self, name: str) -> Any:
         """`/v1/status` of a pod that runs."""
         what = f"the status of {name}"
-        return eventually(lambda: self.json(self.place(self.pods[name]), "/v1/status"), what, 30)
+        return eventually(lambda: self.json(self.place(self.pods[name]), "/v1/status"), what)
 
     def clusters(self) -> set[str]:
         """Ids of the clusters to which the pods belong."""
@@ -279,15 +293,17 @@ class Release:
                 continue
         return max((word for word in words if word), key=lambda word: word.term, default=None)
 
-    def all_unready_with(self, text: str) -> bool:
-        """Whether `/readyz` of each pod contains the text."""
+    def all_unready_with(self, *values: str) -> bool:
+        """Whether `/readyz` of each pod fails, and names these values."""
         bodies = []
         for pod in self.pods.values():
             try:
-                bodies.append(self.access.ask(self.place(pod), "GET", "/readyz").body.decode())
+                answer = self.access.ask(self.place(pod), "GET", "/readyz")
             except Unanswered:
                 continue
-        return len(bodies) == len(self.members) and all(text in body for body in bodies)
+            if answer.status == 503:
+                bodies.append(answer.body.decode())
+        return len(bodies) == len(self.members) and all(value in body for body in bodies for value in values)
 
     def settled(self) -> Leader | None:
         """The leader, if all members and no others are ready, vote and are correctly labelled, and every Service of the
@@ -306,14 +322,17 @@ class Release:
         )
         if not (well and routed):
             return None
+        # Kubernetes shows a killed process as ready for a while, so ask the processes too.
+        if any(self.access.ask(self.place(pod), "GET", "/readyz").status != 200 for pod in pods.values()):
+            return None
         voters = self.json(self.place(pods[leader.name]), "/v1/status")["voters"]
         return leader if set(voters) == set(self.members) else None
 
-    def wait_settled(self, within_s: float = 30.0) -> Leader:
+    def wait_settled(self, within_s: float = timeouts.RECOVERY_S) -> Leader:
         what = f"{len(self.members)} ready pods with correct labels and routes"
         return eventually(self.settled, what, within_s, every_s=0.1)
 
-    def wait_started_again(self, killed: Pod, within_s: float = RECOVERY_TIMEOUT_S) -> None:
+    def wait_started_again(self, killed: Pod, within_s: float = timeouts.RECOVERY_S) -> None:
         """Wait until the API shows the restart. Until then it shows a killed process as ready."""
 
         def started_again() -> bool:
@@ -321,7 +340,13 @@ class Release:
 
         eventually(started_again, "the process started again", within_s)
 
-    def wait_correctly_labelled(self, within_s: float) -> Leader:
+    def replace_restarted_pods(self) -> None:
+        """Replace the pods whose process has crashed, so that their restart back-off does not carry over."""
+        for crashed in [pod for pod in self.pods.values() if pod.restarts]:
+            self.kubectl("delete", "pod", crashed.name, "--grace-period=1")
+            self.wait_settled()
+
+    def wait_correctly_labelled(self, within_s: float = timeouts.CONDITION_S) -> Leader:
         """Wait until only the pod that leads has the leader label. Ignores readiness."""
 
         def correct() -> Leader | None:
@@ -330,7 +355,7 @@ class Release:
 
         return eventually(correct, "the leader label on the leader only", within_s)
 
-    def wait_elected(self, after: Leader, within_s: float) -> Leader:
+    def wait_elected(self, after: Leader, within_s: float = timeouts.CONDITION_S) -> Leader:
         """Wait for another pod to lead. On a busy machine the old one may win more elections before it ends."""
 
         def elected() -> Leader | None:
@@ -346,7 +371,7 @@ class Release:
             place = self.place(self.pods[leader.name])
             self.access.ask(place, "POST", "/v1/transfer", {"to": successor}, 10.0, self.token)
 
-    def wait_transferred(self, successor: str, within_s: float = 30.0) -> Leader:
+    def wait_transferred(self, successor: str, within_s: float = timeouts.CONDITION_S) -> Leader:
         """Transfer the leadership until the successor leads: on a busy machine one attempt may fail."""
 
         def transferred() -> Leader | None:
@@ -377,7 +402,9 @@ class Release:
 
     # Faults
 
-    def failover(self, fault: Callable[[], object], leader: Leader | None = None, within_s: float = 30.0) -> Failover:
+    def failover(
+        self, fault: Callable[[], object], leader: Leader | None = None, within_s: float = timeouts.CONDITION_S
+    ) -> Failover:
         """Cause a fault, and measure when leadership, label and traffic have moved to another pod.
 
         `leader`: the one that the fault hits. Another one may lead by now. Default: the present leader.

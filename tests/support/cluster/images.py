@@ -1,0 +1,53 @@
+"""Build the images that the cluster tests need, and load them into the nodes of the test cluster or of kind."""
+
+import os
+from functools import cache
+from pathlib import Path
+
+from raftq_k8s.release import commit
+from tests.support import timeouts
+from tests.support.cluster import cluster_faults
+from tests.support.cluster.cluster_access import Image, kubectl, run
+from tests.support.cluster.cluster_faults import Faults
+from tests.support.paths import REPOSITORY
+from tests.support.releases.released_main import source_of
+
+
+class CannotBuild(Exception):
+    """There is no way to get an image into the nodes of this cluster."""
+
+
+@cache
+def current() -> Image:
+    """Return the image under test: RAFTQ_E2E_IMAGE if it is set, and otherwise a build of this checkout."""
+    if given := os.environ.get("RAFTQ_E2E_IMAGE"):
+        return Image.parse(given)
+    return _build(REPOSITORY, "raftq:e2e", f"COMMIT={commit() or ''}")
+
+
+@cache
+def released(main: str) -> Image:
+    """Return the image of a released commit."""
+    return _build(source_of(main), f"raftq:{main}")
+
+
+@cache
+def derived(folder: Path) -> Image:
+    """Return the image of a Dockerfile that builds on the image under test."""
+    return _build(folder, f"{folder.name}:e2e", f"RAFTQ_IMAGE={current().name}")
+
+
+def _build(folder: Path, tag: str, *arguments: str) -> Image:
+    options = [word for argument in arguments for word in ("--build-arg", argument)]
+    faults = cluster_faults.find()
+    if isinstance(faults, Faults):
+        return Image.parse(faults.build(folder, tag, *options))
+    context = kubectl("config", "current-context").strip()
+    if not context.startswith("kind-"):
+        raise CannotBuild(
+            f"the image {tag} cannot be loaded into the nodes of {context}. Fix: use kind (see CONTRIBUTING.md)"
+        )
+    name = f"localhost/{tag}"
+    run("docker", "build", "--tag", name, *options, folder, timeout_s=timeouts.IMAGE_BUILD_S)
+    run("kind", "load", "docker-image", name, "--name", context.removeprefix("kind-"), timeout_s=timeouts.IMAGE_BUILD_S)
+    return Image.parse(name)
