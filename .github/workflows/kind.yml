@@ -4,40 +4,37 @@ on:
   push:
     branches: [main]
   pull_request:
-    paths: [deploy/**, src/**, tests/e2e/**, Dockerfile, constraints.txt, .github/workflows/kind.yml]
-  workflow_call: # by release.yml
+    paths: [deploy/**, src/**, tests/e2e/**, tests/support/**, .ci/kind-up, Dockerfile, constraints.txt, .github/workflows/kind.yml]
+  workflow_call: # by nightly.yml and release.yml
+    inputs:
+      target:
+        description: The make target, e2e or e2e-full
+        type: string
+        default: e2e
 
 permissions: {}
 
 concurrency:
-  group: chart-on-kind-${{ github.ref }}
+  group: chart-on-kind-${{ inputs.target || 'e2e' }}-${{ github.ref }}
   cancel-in-progress: true
 
 jobs:
   e2e:
-    runs-on: ubuntu-24.04 # brings docker, kind, kubectl and helm
-    timeout-minutes: 45
+    runs-on: ubuntu-24.04 # brings docker, kind, kubectl and conda
+    timeout-minutes: 90
     permissions:
       contents: read
     env:
-      RAFTQ_E2E_IMAGE: localhost/raftq:ci
+      KUBECONFIG: ${{ github.workspace }}/build/kubeconfig
+      TARGET: ${{ inputs.target || 'e2e' }}
     steps:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
           persist-credentials: false
+          fetch-depth: 0 # the upgrade tests build the images of earlier releases
       - uses: actions/setup-python@e797f83bcb11b83ae66e0230d6156d7c80228e7c # v6.0.0
         with:
           python-version: "3.13"
-      - name: Create a cluster of three nodes
-        run: |
-          cat > kind.yaml <<'END'
-          kind: Cluster
-          apiVersion: kind.x-k8s.io/v1alpha4
-          nodes: [{role: control-plane}, {role: worker}, {role: worker}]
-          END
-          kind create cluster --config kind.yaml --kubeconfig "$RUNNER_TEMP/kubeconfig" --wait 3m
-      - name: Build the image and load it into the nodes
-        run: |
-          docker build --tag "$RAFTQ_E2E_IMAGE" --build-arg "COMMIT=$(git rev-parse HEAD)" .
-          kind load docker-image "$RAFTQ_E2E_IMAGE"
-      - run: make e2e PYTHON=python KUBECONFIG="$RUNNER_TEMP/kubeconfig"
+      - run: .ci/prepare-ubuntu
+      - run: .ci/kind-up
+      - run: make tools "$TARGET" PYTHON=python

@@ -19,6 +19,8 @@ jobs:
 
   chart-on-kind:
     uses: ./.github/workflows/kind.yml # zizmor: ignore[self-repository] actionlint does not know `$/`
+    with:
+      target: e2e-full
     permissions:
       contents: read
 

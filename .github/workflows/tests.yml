@@ -15,7 +15,7 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 30
+    timeout-minutes: 45
     permissions:
       contents: read
     strategy:
@@ -30,6 +30,7 @@ jobs:
       - uses: actions/setup-python@e797f83bcb11b83ae66e0230d6156d7c80228e7c # v6.0.0
         with:
           python-version: ${{ matrix.python }}
+      - run: .ci/prepare-ubuntu
       - run: make tools test PYTHON=python ARGS=--long # the runner brings conda
 
   coverage:
@@ -45,6 +46,7 @@ jobs:
         with:
           python-version: "3.13"
       - run: make coverage PYTHON=python
+      - run: .venv/bin/python -m simulator --mutations
 
   workflows:
     runs-on: ubuntu-24.04
