@@ -57,6 +57,10 @@ DIALS_AFTER_CRASH = 4
 """Dials that a crashed peer is taken to have had, so that the next one waits: the peer dials this node itself when it
 has started again, and this node has an election to run."""
 
+_PEER_PORT_MARKER = "This port is for members"
+"""Start of the response to a client that is not a member. It is part of the protocol and must not be reworded: clients,
+including released ones, use it to detect that they were given the wrong port."""
+
 logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
@@ -312,13 +316,13 @@ class WebsocketTransport:
         )
         if request.path != PATH or not websocket.can_prepare(request):
             self._count_invalid("not-websocket")
-            response = web.Response(status=426, headers={"Upgrade": "websocket"}, text="This port is for members.\n")
+            response = web.Response(status=426, headers={"Upgrade": "websocket"}, text=f"{_PEER_PORT_MARKER}.\n")
             response.force_close()
             return response
         challenge = request.headers.get(authentication.CHALLENGE_HEADER, "")
         if self._secret is not None and not authentication.is_challenge(challenge):
             self._authentication_failed("secret", f"{request.remote} does not use the shared secret")
-            response = web.Response(status=401, text="This port is for members, which share a secret.\n")
+            response = web.Response(status=401, text=f"{_PEER_PORT_MARKER}, which share a secret.\n")
             response.force_close()
             return response
         await websocket.prepare(request)
