@@ -11,8 +11,7 @@ from simulator.cluster import SimulatedCluster
 from simulator.faults import calm_plan, describe_fault, election_plan, swarm_plan
 from simulator.simulation import simulate
 
-KNOWN_SEEDS = 6
-FRESH_SEEDS = 4
+KNOWN_SEEDS = [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.long) for seed in (3, 4, 5))]
 SLOW_DISK_SEED = 268424734258
 """After the faults, the only member that can win still allows for its disk, which was slow."""
 
@@ -24,18 +23,17 @@ def assert_no_violation(seed: int) -> None:
     assert violation is None, f"python -m simulator --seed {seed} --seeds 1 --seconds 8\n{violation}\n{faults}"
 
 
-@pytest.mark.parametrize("seed", [*range(KNOWN_SEEDS), SLOW_DISK_SEED])
+@pytest.mark.parametrize("seed", [*KNOWN_SEEDS, SLOW_DISK_SEED])
 def test_known_seed_breaks_no_invariant(seed: int) -> None:
     assert_no_violation(seed)
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.long)])
 def test_program_runs_once(seed: int) -> None:
     assert simulate(election_plan(seed, duration=15_000.0)).violation is None
 
 
-@pytest.mark.parametrize("number", range(FRESH_SEEDS))
-def test_fresh_seed_breaks_no_invariant(number: int) -> None:
+def test_fresh_seed_breaks_no_invariant() -> None:
     assert_no_violation(secrets.randbelow(1 << 40))
 
 

@@ -3,6 +3,7 @@
 import json
 import zlib
 from collections.abc import Callable
+from functools import cache
 from io import BytesIO
 from pathlib import Path
 from typing import Any
@@ -160,6 +161,7 @@ def test_snapshot_is_restored_or_damaged(data: bytes, chunk_bytes: int) -> None:
 # ------------------------------------------------------------------------------------------------------------ the bus
 
 
+@cache
 def on_the_bus() -> list[tuple[RaftEvent, dict[str, object]]]:
     judged = msgspec.structs.replace(IDENTITY, member=B)
     results = (HandshakeResponse(HELLO, judged, None), HandshakeResponse(HELLO, judged, Rejection("kind", "reason")))

@@ -43,6 +43,7 @@ from raftq_k8s.raft.messages import (
 from raftq_k8s.raft.output import LoadChunk, LoadEntries, LoadRequest, Output, ReadContext
 from raftq_k8s.raft.types import BootId, ClusterId, Incarnation, Index, MemberId, Term, TransferId
 from tests.support.raft.raft_cluster import Cluster, Node
+from tests.support.raft.searches import short_and_long, with_effort
 
 ME, B, C = MemberId("a"), MemberId("b"), MemberId("c")
 KINDS: tuple[type[msgspec.Struct], ...] = get_args(Message)
@@ -412,7 +413,8 @@ def test_every_message_kind_has_a_valid_example() -> None:
 
 @pytest.mark.slow
 @subjects
-def test_arbitrary_messages_break_no_invariant(prepared: Callable[[], Node]) -> None:
+@short_and_long(0.4, 2)
+def test_arbitrary_messages_break_no_invariant(prepared: Callable[[], Node], effort: float) -> None:
     node = prepared()
     close = near(node.core, node.identity)
     turns = st.lists(
@@ -421,6 +423,7 @@ def test_arbitrary_messages_break_no_invariant(prepared: Callable[[], Node]) -> 
         max_size=8,
     )
 
+    @with_effort(effort)
     @given(turns)
     def talk(turns: list[tuple[Any, float, int]]) -> None:
         subject = Subject(node)
@@ -471,9 +474,11 @@ def meanwhile(subject: Subject, what: int) -> None:
 
 
 @subjects
-def test_invalid_message_is_counted_and_ignored(prepared: Callable[[], Node]) -> None:
+@short_and_long(0.3, 2)
+def test_invalid_message_is_counted_and_ignored(prepared: Callable[[], Node], effort: float) -> None:
     node = prepared()
 
+    @with_effort(effort)
     @given(messages(near(node.core, node.identity)))
     def talk(said: Any) -> None:
         subject = Subject(node)
@@ -494,9 +499,11 @@ def test_invalid_message_is_counted_and_ignored(prepared: Callable[[], Node]) ->
 
 @pytest.mark.slow
 @subjects
-def test_arbitrary_hello_breaks_no_invariant(prepared: Callable[[], Node]) -> None:
+@short_and_long(0.3, 2)
+def test_arbitrary_hello_breaks_no_invariant(prepared: Callable[[], Node], effort: float) -> None:
     node = prepared()
 
+    @with_effort(effort)
     @given(st.lists(struct(Hello, near(node.core, node.identity)), min_size=1, max_size=4))
     def handshake(hellos: list[Hello]) -> None:
         subject = Subject(node)

@@ -8,13 +8,13 @@ from bisect import bisect_right
 
 import hypothesis.strategies as st
 import pytest
-from hypothesis import settings
-from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
+from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule, run_state_machine_as_test
 
 from raftq_k8s.raft.log import ENTRY_OVERHEAD_BYTES, TRIM_SHARE, TRIM_STEP, Log, encoded_size
 from raftq_k8s.raft.messages import Entry, EntryKind
 from raftq_k8s.raft.persistence import Compaction, Receipt, TermStart, Write
 from raftq_k8s.raft.types import NO_INDEX, NO_TERM, Index, Term
+from tests.support.raft.searches import short_and_long, with_effort
 
 
 def entries(first: int, term: int, count: int, command: bytes = b"") -> list[Entry]:
@@ -227,8 +227,10 @@ class LogAndDisk(RuleBasedStateMachine):
         assert log.count_matching([Entry(Index(1), Term(1), EntryKind.NOOP)]) == int(log.matches(Index(1), Term(1)))
 
 
-LogAndDisk.TestCase.settings = settings(max_examples=150, stateful_step_count=30, deadline=None)
-TestLogAndDisk = pytest.mark.slow(LogAndDisk.TestCase)
+@pytest.mark.slow
+@short_and_long(1, 3)
+def test_log_matches_its_model_after_random_operations(effort: float) -> None:
+    run_state_machine_as_test(LogAndDisk, settings=with_effort(effort, steps=30))
 
 
 def applied_log(count: int, command: bytes = b"") -> Log:

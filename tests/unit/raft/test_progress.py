@@ -7,14 +7,14 @@ Once no more messages are lost, the peer gets everything.
 
 import hypothesis.strategies as st
 import pytest
-from hypothesis import settings
-from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
+from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule, run_state_machine_as_test
 from msgspec import Struct
 
 from raftq_k8s.raft.membership import Member, Membership
 from raftq_k8s.raft.messages import SnapshotMetadata
 from raftq_k8s.raft.progress import Progress, ReplicationMode
 from raftq_k8s.raft.types import Incarnation, Index, MemberId, Term
+from tests.support.raft.searches import short_and_long, with_effort
 
 MEMBERSHIP = Membership((Member(MemberId("a"), Incarnation("i")),))
 MOST, MOST_BYTES = 3, 40
@@ -166,5 +166,7 @@ class LeaderAndPeer(RuleBasedStateMachine):
         )
 
 
-LeaderAndPeer.TestCase.settings = settings(max_examples=200, stateful_step_count=40, deadline=None)
-TestLeaderAndPeer = pytest.mark.slow(LeaderAndPeer.TestCase)
+@pytest.mark.slow
+@short_and_long(1, 4)
+def test_peer_catches_up_after_random_events(effort: float) -> None:
+    run_state_machine_as_test(LeaderAndPeer, settings=with_effort(effort, steps=40))

@@ -5,7 +5,7 @@ from itertools import chain, combinations
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
+from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule, run_state_machine_as_test
 
 from raftq_k8s.raft.membership import (
     AddLearner,
@@ -35,6 +35,7 @@ from raftq_k8s.raft.quorum import (
     vote_result,
 )
 from raftq_k8s.raft.types import NEVER, NO_INDEX, Incarnation, Index, MemberId, Term
+from tests.support.raft.searches import short_and_long, with_effort
 
 NAMES = [MemberId(name) for name in "abcdefg"]
 names = st.sampled_from(NAMES)
@@ -171,7 +172,10 @@ class Majorities(RuleBasedStateMachine):
         assert self.membership.is_valid
 
 
-TestMajorities = pytest.mark.slow(Majorities.TestCase)
+@pytest.mark.slow
+@short_and_long(0.4, 2)
+def test_majorities_intersect_after_random_changes(effort: float) -> None:
+    run_state_machine_as_test(Majorities, settings=with_effort(effort))
 
 
 @pytest.mark.parametrize(("voters", "more_than_half"), [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3), (9, 5)])

@@ -170,7 +170,16 @@ def a_cluster(size: int, seed: int, rng: Random) -> Cluster:
     return cluster
 
 
-@pytest.mark.parametrize(("size", "seeds"), [(1, 5), (2, 20), (3, 25), (5, 15)])
+@pytest.mark.parametrize(
+    ("size", "seeds"),
+    [
+        (1, 5),
+        (2, 10),
+        (3, 12),
+        (5, 7),
+        *(pytest.param(*case, marks=pytest.mark.long) for case in [(2, 20), (3, 25), (5, 15)]),
+    ],
+)
 def test_confirmed_reads_are_linearizable(size: int, seeds: int) -> None:
     confirmed = leased = written = terms = 0
     for seed in range(seeds):
