@@ -50,10 +50,3 @@ def run(test: Coroutine[Any, Any, T]) -> T:
 def clock() -> float:
     """Time of the running loop in milliseconds."""
     return asyncio.get_running_loop().time() * 1000.0
-
-
-async def until(condition: Callable[[], bool], within_ms: float = 20_000) -> None:
-    deadline = clock() + within_ms
-    while not condition():
-        assert clock() < deadline, "the condition did not come true in time"
-        await asyncio.sleep(0.005)

@@ -9,7 +9,8 @@ from raftq_k8s import RaftEvent, Raftq, RaftqOptions
 from raftq_k8s.raft.membership import Member
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.storage.volume import MemoryVolume
-from tests.support.fake_time import clock, until
+from tests.support.fake_time import clock
+from tests.support.waiting import until
 
 EVENTS = {
     "voteRequest": "voteRequestReceived",

@@ -22,18 +22,21 @@ from raftq_k8s.transport import frames
 from raftq_k8s.transport.websocket import WebsocketTransport
 from tests.support import processes
 from tests.support.paths import REPOSITORY
+from tests.support.waiting import until
 
 A, B, C = MemberId("raftq-a"), MemberId("raftq-b"), MemberId("raftq-c")
 DEADLINE_S = 10.0
 
 
-async def until(condition: Callable[[], object], what: str) -> None:
-    try:
-        async with asyncio.timeout(DEADLINE_S):
-            while not condition():  # noqa: ASYNC110
-                await asyncio.sleep(0.002)
-    except TimeoutError:
-        pytest.fail(f"not within {DEADLINE_S} s: {what}")
+def logged_errors(caplog: pytest.LogCaptureFixture, module: str, cause: type[Exception]) -> list[str]:
+    """Return the errors that a module of the transport has logged with an exception of this type."""
+    return [
+        record.getMessage()
+        for record in caplog.records
+        if (record.name, record.levelname) == (f"raftq_k8s.transport.{module}", "ERROR")
+        and record.exc_info
+        and record.exc_info[0] is cause
+    ]
 
 
 def identity(member: MemberId, generation: int = 1) -> Identity:

@@ -8,8 +8,9 @@ import pytest
 from raftq_k8s import RaftEvent, RaftRole
 from raftq_k8s.eventbus.bus import EventBus
 from raftq_k8s.raft.types import MemberId
-from tests.support.fake_time import clock, run, until
+from tests.support.fake_time import clock, run
 from tests.support.raft.event_bus_cluster import EventBusCluster
+from tests.support.waiting import until
 
 A, B = MemberId("a"), MemberId("b")
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import pytest
@@ -16,8 +16,9 @@ from raftq_k8s.node.transport import PeerMessage
 from raftq_k8s.raft.membership import Hello, Identity, Member, Membership, Rejection
 from raftq_k8s.raft.messages import AppendEntries, Entry, EntryKind, SnapshotChunk, SnapshotMetadata, VoteResponse
 from raftq_k8s.raft.types import BootId, ClusterId, Generation, Incarnation, Index, MemberId, Term
-from tests.support.fake_time import clock, run, until
+from tests.support.fake_time import clock, run
 from tests.support.raft.event_bus_cluster import EVENTS, EventBusCluster
+from tests.support.waiting import until
 
 A, B = MemberId("a"), MemberId("b")
 OPTIONS = RaftqOptions(max_message_bytes=4096)
@@ -116,7 +117,7 @@ def test_peers_are_connected_after_both_accept() -> None:
     run(scenario())
 
 
-def test_rejection_by_a_peer_is_logged_once() -> None:
+def test_rejection_by_a_peer_is_logged_once(snapshot: Callable[..., None]) -> None:
     async def scenario() -> None:
         node = await Node().start()
         node.transport.peer_discovered(RaftNode(B, 1))
@@ -128,7 +129,9 @@ def test_rejection_by_a_peer_is_logged_once() -> None:
             )
         await asyncio.sleep(1)
         assert not node.transport.connected(B)
-        assert node.log == ["b rejected this node: a younger process was seen"]
+        [logged] = node.log
+        assert "a younger process was seen" in logged
+        snapshot(logged)
         await node.transport.close()
 
     run(scenario())
@@ -172,7 +175,7 @@ def test_unknown_destination_gets_a_hello_first() -> None:
 def test_silent_peer_is_lost_and_gets_hellos_again() -> None:
     async def scenario() -> None:
         node = await (await Node().start()).connect()
-        await until(lambda: node.lost_peers == [B], within_ms=5_000)
+        await until(lambda: node.lost_peers == [B], within_s=5)
         assert not node.transport.connected(B)
         assert any(isinstance(message, HandshakeRequest) for message in node.take_sent())
         await node.connect()

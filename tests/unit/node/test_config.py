@@ -20,7 +20,7 @@ def test_options_have_the_contracts_defaults() -> None:
 
 
 def test_too_small_messages_are_rejected() -> None:
-    with pytest.raises(ValueError, match="at least 4096, not 4095"):
+    with pytest.raises(ValueError, match=r"(?=.*\b4096\b).*\b4095\b"):
         RaftqOptions(max_message_bytes=4095)
 
 

@@ -1,5 +1,8 @@
 """The driver: bootstrap, handshakes, membership, and the order of persisting, sending and applying."""
 
+import re
+from collections.abc import Callable
+
 import msgspec
 import pytest
 
@@ -7,12 +10,13 @@ from raftq_k8s.node import driver as driver_of_node
 from raftq_k8s.node import transport
 from raftq_k8s.node.actions import Actions, BootstrapReceipt
 from raftq_k8s.node.proposals import Token
+from raftq_k8s.node.status import NO_LEADERSHIP, describe_leadership_change
 from raftq_k8s.raft.bootstrap import BootstrapRule, NoRecord, RecordFound, RecordUnavailable
 from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.consensus import Consensus, NotLeader
 from raftq_k8s.raft.membership import ChangeRejected, Hello, Member, Membership, Rejection, ReplaceVoters
 from raftq_k8s.raft.messages import AppendEntries, Entry, EntryKind, JoinResponse, SnapshotMetadata, VoteRequest
-from raftq_k8s.raft.output import NO_OUTPUT, PeerRejected
+from raftq_k8s.raft.output import NO_OUTPUT, LeadershipState, PeerRejected
 from raftq_k8s.raft.types import BootId, Generation, Incarnation, Index, MemberId, Term
 from raftq_k8s.state.commands import Applied, PatchDocument, PauseCluster, PutKey, ResumeCluster, encode
 from raftq_k8s.state.document import UnreadableCommand
@@ -37,13 +41,13 @@ def test_bootstrap_record_is_synced_before_it_is_announced() -> None:
         assert announced[0] > written[0]
 
 
-def test_node_without_a_synced_record_belongs_to_no_cluster() -> None:
+def test_node_without_a_synced_record_belongs_to_no_cluster(snapshot: Callable[..., None]) -> None:
     cluster = DriverCluster("a", "b", bootstrapped=False, disks_complete=False)
     bootstrap_node = cluster["a"]
     assert [write.bootstrap_record for _, write in bootstrap_node.writes] == [record("a", "b")]
     assert bootstrap_node.driver.hello().identity.cluster is None
     assert bootstrap_node.driver.hello().bootstrap_record is None
-    assert bootstrap_node.driver.status(cluster.now).waiting_for == "writing the bootstrap record"
+    snapshot(bootstrap_node.driver.status(cluster.now).waiting_for)
     bootstrap_node.disk_completes = True
     cluster.settle()
     assert bootstrap_node.driver.hello().bootstrap_record == record("a", "b")
@@ -230,7 +234,7 @@ def test_status_reports_the_time_without_a_leader() -> None:
     assert status.voters == ABC
 
 
-def test_slow_disk_is_logged_and_reported() -> None:
+def test_slow_disk_is_logged_and_reported(snapshot: Callable[..., None]) -> None:
     cluster = DriverCluster(*ABC)
     leader = cluster.elect()
     cluster.advance(100)
@@ -238,8 +242,9 @@ def test_slow_disk_is_logged_and_reported() -> None:
     held.disk_completes = False
     cluster.submit(leader, RED)
     cluster.advance(1_100)
-    [message] = [text for actions in held.history for text in actions.log_messages if "slow disk" in text]
-    assert message.startswith("slow disk: a write to the volume takes 10")
+    logged = [text for actions in held.history for text in actions.log_messages]
+    [message] = [text for text in logged if re.search(r"\b10\d\d\b", text)]  # the duration of the write in ms
+    snapshot(re.sub(r"\b10\d\d\b", "DURATION", message))
     assert held.driver.status(cluster.now).slow_sync_ms >= 1_000
 
 
@@ -247,9 +252,12 @@ def test_elections_are_logged() -> None:
     cluster = DriverCluster(*ABC)
     leader = cluster.elect()
     said = [note for actions in cluster[leader].history for note in actions.log_messages]
-    assert f"{leader} is elected leader in term 1" in said
-    logged = [note for actions in cluster[cluster.others(leader)[0]].history for note in actions.log_messages]
-    assert f"{leader} is leader in term 1" in logged
+    elected = LeadershipState("leader", Term(1), leader, established=False)
+    assert describe_leadership_change(leader, NO_LEADERSHIP, elected) in said
+    follower = cluster.others(leader)[0]
+    logged = [note for actions in cluster[follower].history for note in actions.log_messages]
+    following = LeadershipState("follower", Term(1), leader, established=False)
+    assert describe_leadership_change(follower, NO_LEADERSHIP, following) in logged
 
 
 def handshake_with_all(cluster: DriverCluster, name: str) -> None:
@@ -263,20 +271,20 @@ def voters(held: DriverNode, now: float) -> str:
     return "".join(held.driver.status(now).voters)
 
 
-def test_57_blank_node_joins_and_catches_up() -> None:
+def test_57_blank_node_joins_and_catches_up(snapshot: Callable[..., None]) -> None:
     cluster = DriverCluster(*ABC)
     cluster.elect()
     cluster.submit("a", RED)
     d = cluster.add("d")
-    assert d.driver.status(cluster.now).waiting_for == "waiting for a member of a cluster"
+    snapshot(d.driver.status(cluster.now).waiting_for)
     handshake_with_all(cluster, "d")
     cluster.advance(1000)
     assert d.driver.identity.cluster == cluster["a"].driver.identity.cluster
     assert d.document.get("colour") == cluster["a"].document.get("colour")
     assert voters(d, cluster.now) == voters(cluster["a"], cluster.now) == "abcd"
     assert any(actions.hello_changed for actions in d.history)
-    said = [note for actions in cluster["a"].history for note in actions.log_messages if "voters are" in note]
-    assert [note.partition(": ")[2] for note in said] == ["voters are a, b, c; learners are d", "voters are a, b, c, d"]
+    said = [note for actions in cluster["a"].history for note in actions.log_messages if "a, b, c" in note]
+    snapshot("\n".join(said))
 
 
 def test_66_handshake_on_a_new_connection_survives_the_loss_of_the_old_one() -> None:
@@ -349,7 +357,8 @@ def test_60_removed_member_is_rejected_and_reports_it() -> None:
     cluster.advance(5000)
     status = cluster[gone].driver.status(cluster.now)
     assert status.waiting_for is not None
-    assert status.waiting_for.startswith(f"this process no longer takes part: this incarnation of {gone} was removed")
+    assert status.fenced == "removed"
+    assert refused.rejection.reason in status.waiting_for
     assert status.leader is None
     assert cluster[leader].driver.leadership.established
     cluster.submit(leader, RED)
@@ -424,7 +433,7 @@ def test_63_hello_contains_the_supported_versions() -> None:
     assert (later.protocol_min, later.protocol_max) == (2, 3)
 
 
-def test_34_several_voters_are_replaced_at_once() -> None:
+def test_34_several_voters_are_replaced_at_once(snapshot: Callable[..., None]) -> None:
     config = RaftConfig(max_voters=1)
     cluster = DriverCluster(*ABC, config=config)
     leader = cluster.elect()
@@ -438,8 +447,9 @@ def test_34_several_voters_are_replaced_at_once() -> None:
     cluster[leader].driver.change(Token(0), ReplaceVoters(wanted), 1e9, cluster.now)
     cluster.advance(500)
     assert voters(cluster["e"], cluster.now) == "".join(sorted((leader, "d", "e")))
-    with pytest.raises(ChangeRejected, match="already the voters"):
+    with pytest.raises(ChangeRejected) as raised:
         cluster[leader].driver.change(Token(0), ReplaceVoters(wanted), 1e9, cluster.now)
+    snapshot(str(raised.value))
     with pytest.raises(NotLeader):
         cluster.add("f").driver.change(Token(0), ReplaceVoters(wanted), 1e9, cluster.now)
 

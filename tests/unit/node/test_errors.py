@@ -1,5 +1,7 @@
 """Outcomes of commands as results or errors."""
 
+from collections.abc import Callable
+
 import pytest
 
 from raftq_k8s.node import errors
@@ -16,25 +18,28 @@ from raftq_k8s.state.commands import (
 
 
 @pytest.mark.parametrize(
-    ("outcome", "error", "advice"),
+    ("outcome", "error"),
     [
-        (ProposalRejected("overloaded"), errors.Overloaded, "try again later"),
-        (ProposalRejected("too-large"), errors.TooLarge, "send less"),
-        (ProposalRejected("full"), errors.VolumeFull, "free some space"),
-        (ProposalRejected("malformed"), errors.BadMessage, "invalid JSON"),
-        (ProposalRejected("not-leader"), errors.NoLeader, "nothing was done"),
-        (ProposalRejected("no-leader"), errors.NoLeader, "nothing was done"),
-        (ProposalUnknown(), errors.OutcomeUnknown, "read before you repeat it"),
-        (SessionLimitReached(4), errors.TooManySessions, "all 4"),
-        (UnknownSession(7), errors.SessionExpired, "no session 7"),
-        (ReplyExpired(9), errors.ReplyForgotten, "from sequence 9"),
-        (SequenceConflict(3), errors.SequenceReused, "sequence 3"),
-        (TimeAdvanced(1, 0), errors.BadMessage, "only the leader"),
+        pytest.param(ProposalRejected("overloaded"), errors.Overloaded, id="overloaded"),
+        pytest.param(ProposalRejected("too-large"), errors.TooLarge, id="too-large"),
+        pytest.param(ProposalRejected("full"), errors.VolumeFull, id="full"),
+        pytest.param(ProposalRejected("malformed"), errors.BadMessage, id="malformed"),
+        pytest.param(ProposalRejected("not-leader"), errors.NoLeader, id="not-leader"),
+        pytest.param(ProposalRejected("no-leader"), errors.NoLeader, id="no-leader"),
+        pytest.param(ProposalUnknown(), errors.OutcomeUnknown, id="unknown"),
+        pytest.param(SessionLimitReached(4), errors.TooManySessions, id="session-limit"),
+        pytest.param(UnknownSession(7), errors.SessionExpired, id="unknown-session"),
+        pytest.param(ReplyExpired(9), errors.ReplyForgotten, id="reply-expired"),
+        pytest.param(SequenceConflict(3), errors.SequenceReused, id="sequence-conflict"),
+        pytest.param(TimeAdvanced(1, 0), errors.BadMessage, id="time-advanced"),
     ],
 )
-def test_failed_outcome_raises_with_advice(outcome: ProposalOutcome, error: type[Exception], advice: str) -> None:
-    with pytest.raises(error, match=advice):
+def test_failed_outcome_raises_with_advice(
+    outcome: ProposalOutcome, error: type[Exception], snapshot: Callable[..., None]
+) -> None:
+    with pytest.raises(error) as raised:
         errors.result_of(outcome)
+    snapshot(str(raised.value))
 
 
 @pytest.mark.parametrize("result", [Applied(1, existed=True), RevisionMismatch(5, 4)])
@@ -42,6 +47,6 @@ def test_result_of_the_state_machine_is_returned(result: Applied | RevisionMisma
     assert errors.result_of(result) is result
 
 
-def test_not_leader_names_the_leader() -> None:
-    assert str(errors.NotLeader("b")) == "this node is not the leader; ask b"
-    assert str(errors.NotLeader(None)) == "this node is not the leader; no leader is known"
+def test_not_leader_names_the_leader(snapshot: Callable[..., None]) -> None:
+    assert "raftq-1" in str(errors.NotLeader("raftq-1"))
+    snapshot(str(errors.NotLeader(None)))

@@ -1,5 +1,7 @@
 """The history of failovers, leadership transfers and membership changes."""
 
+from collections.abc import Callable
+
 import pytest
 
 from raftq_k8s.node.leadership import TransferOutcome
@@ -145,14 +147,16 @@ def test_transfer_without_a_target_goes_to_a_connected_voter() -> None:
     assert finished_transfers(cluster, leader) == [(ASKED, there)]
 
 
-def test_transfer_to_an_impossible_target_is_rejected() -> None:
+def test_transfer_to_an_impossible_target_is_rejected(snapshot: Callable[..., None]) -> None:
     cluster, leader = led()
     other = cluster.others(leader)[0]
     cluster[leader].connected.clear()
-    with pytest.raises(InvalidTransferTarget, match="no other voter is connected"):
+    with pytest.raises(InvalidTransferTarget) as raised:
         transfer(cluster, leader, None)
-    with pytest.raises(InvalidTransferTarget, match="not a voter of this cluster"):
+    snapshot(str(raised.value))
+    with pytest.raises(InvalidTransferTarget) as raised:
         transfer(cluster, leader, "z")
+    snapshot(str(raised.value))
     with pytest.raises(NotLeader) as refused:
         transfer(cluster, other, None)
     assert refused.value.leader == leader
@@ -192,10 +196,11 @@ def test_change_is_answered_when_it_is_committed() -> None:
     assert cluster[leader].driver.status(cluster.now).voters == tuple(sorted({leader, other}))
 
 
-def test_impossible_change_is_rejected_at_once() -> None:
+def test_impossible_change_is_rejected_at_once(snapshot: Callable[..., None]) -> None:
     cluster, leader = led()
-    with pytest.raises(ChangeRejected, match="not a member of this cluster"):
+    with pytest.raises(ChangeRejected) as raised:
         cluster[leader].driver.change(ASKED, RemoveMember(Member(member("z"), "i")), cluster.now + 5000, cluster.now)  # type: ignore[arg-type]
+    snapshot(str(raised.value))
     cluster.advance(6000)
     assert ASKED not in cluster[leader].resolved
 

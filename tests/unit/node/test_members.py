@@ -1,5 +1,7 @@
 """Members: what they show before and after the start, and changes of them."""
 
+from collections.abc import Callable
+
 import pytest
 
 from raftq_k8s import Raftq, RaftqOptions
@@ -7,8 +9,9 @@ from raftq_k8s.node.errors import NotLeader, NotStarted, OutcomeUnknown
 from raftq_k8s.raft.membership import ChangeRejected, Member, RemoveMember
 from raftq_k8s.raft.types import Incarnation, MemberId
 from raftq_k8s.storage.volume import MemoryVolume
-from tests.support.fake_time import run, until
+from tests.support.fake_time import run
 from tests.support.raft.event_bus_cluster import followers, member, three
+from tests.support.waiting import until
 
 
 def test_members_are_unknown_before_the_start() -> None:
@@ -44,7 +47,7 @@ def test_cluster_version_is_raised_as_far_as_all_members_support_it() -> None:
     run(scenario())
 
 
-def test_removal_is_committed_when_it_returns() -> None:
+def test_removal_is_committed_when_it_returns(snapshot: Callable[..., None]) -> None:
     async def scenario() -> None:
         cluster, leader, name = await three()
         gone, other = followers(cluster, name)
@@ -54,8 +57,9 @@ def test_removal_is_committed_when_it_returns() -> None:
         await leader.members.change(RemoveMember(member(leader, gone)), 5)
         assert leader.status().voters == tuple(sorted((name, other)))
         assert leader.status().commit_index == leader.status().last_index
-        with pytest.raises(ChangeRejected, match="not a member"):
+        with pytest.raises(ChangeRejected) as raised:
             await leader.members.change(RemoveMember(Member(MemberId("z"), Incarnation("i"))), 5)
+        snapshot(str(raised.value))
         await cluster.stop()
 
     run(scenario())

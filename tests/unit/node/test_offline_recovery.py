@@ -16,7 +16,8 @@ from raftq_k8s.state.commands import ApplicationStarting, Applied, PauseCluster,
 from raftq_k8s.state.machine import UNKNOWN_HOLDER, ApplicationHolder, SnapshotDamaged, StateMachine
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import MemoryVolume, Volume
-from tests.support.fake_time import clock, until
+from tests.support.fake_time import clock
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -72,16 +73,19 @@ async def test_survivor_continues_above_every_term_and_revision(reopened: Callab
     await raft.destroy()
 
 
-async def test_volume_of_another_cluster_is_unchanged(reopened: Callable[[], Volume]) -> None:
+async def test_volume_of_another_cluster_is_unchanged(
+    reopened: Callable[[], Volume], snapshot: Callable[..., None]
+) -> None:
     old, _, term = await written(reopened(), 3)
-    with pytest.raises(VolumeNotRecoverable, match=f"belongs to cluster {old}, not to other"):
+    with pytest.raises(VolumeNotRecoverable) as raised:
         await recovered(reopened(), ClusterId("other"), NEW)
+    snapshot(str(raised.value), {old: "OLD"})
     raft = await started(reopened())
     assert (raft.status().cluster, raft.leadership().term) == (old, term + 1)
     await raft.destroy()
 
 
-def snapshot(heading: BackupHeader, document: bytes) -> bytes:
+def backup(heading: BackupHeader, document: bytes) -> bytes:
     state = StateMachine()
     state.apply(heading.index, encode(ReplaceDocument(document)))
     return heading.encode() + b"".join(state.freeze().chunks(100))
@@ -92,7 +96,7 @@ HEADING = BackupHeader(OLD, Index(70), Term(5))
 
 async def test_backup_starts_a_cluster_above_its_term_and_index(reopened: Callable[[], Volume], tmp_path: Path) -> None:
     file = tmp_path / "saved"
-    file.write_bytes(snapshot(HEADING, b'{"colour":"blue"}'))
+    file.write_bytes(backup(HEADING, b'{"colour":"blue"}'))
     heading, state = read_backup(file)
     assert heading == HEADING
     await asyncio.to_thread(start_from_backup, reopened(), heading, state, NEW)
@@ -133,17 +137,20 @@ async def test_recovered_cluster_is_not_paused(reopened: Callable[[], Volume]) -
     await raft.destroy()
 
 
-async def test_backup_is_not_restored_over_a_used_volume(reopened: Callable[[], Volume]) -> None:
+async def test_backup_is_not_restored_over_a_used_volume(
+    reopened: Callable[[], Volume], snapshot: Callable[..., None]
+) -> None:
     old, _, _ = await written(reopened(), 3)
-    with pytest.raises(VolumeNotRecoverable, match="name an empty folder"):
+    with pytest.raises(VolumeNotRecoverable) as raised:
         await asyncio.to_thread(start_from_backup, reopened(), HEADING, StateMachine(), NEW)
+    snapshot(str(raised.value), {old: "OLD"})
     raft = await started(reopened())
     assert raft.status().cluster == old
     await raft.destroy()
 
 
 def test_damaged_backup_is_rejected(tmp_path: Path) -> None:
-    whole = snapshot(HEADING, b'{"colour":"blue"}')
+    whole = backup(HEADING, b'{"colour":"blue"}')
     changed = whole.replace(b"blue", b"cyan")
     for content in (b"", whole[:10], whole[:-1], changed, b'{"colour":"blue"}', b"raftq-snapshot 1 {}\n"):
         (tmp_path / "saved").write_bytes(content)
@@ -152,14 +159,15 @@ def test_damaged_backup_is_rejected(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("fields", "writer"), [(b'{"release":"0.3.0"}', "0.3.0"), (b'{"cluster":7}', "a later release")]
+    "fields", [pytest.param(b'{"release":"9.0.0"}', id="named"), pytest.param(b'{"cluster":7}', id="unnamed")]
 )
-def test_backup_of_a_later_format_names_the_release_to_use(tmp_path: Path, fields: bytes, writer: str) -> None:
+def test_backup_of_a_later_format_names_the_release_to_use(
+    tmp_path: Path, fields: bytes, snapshot: Callable[..., None]
+) -> None:
     (tmp_path / "saved").write_bytes(b"raftq-snapshot 2 " + fields + b"\nwhatever comes then")
     with pytest.raises(SnapshotDamaged) as refusal:
         read_backup(tmp_path / "saved")
-    reads = f"this is {release()}, which reads format 1"
-    assert str(refusal.value) == f"the backup has format 2, written by {writer}; {reads}: use {writer}"
+    snapshot(str(refusal.value), {release(): "RELEASE"})
 
 
 def test_first_line_of_a_backup_is_readable() -> None:

@@ -1,5 +1,7 @@
 """What a node remembers of processes that tried a handshake."""
 
+from collections.abc import Callable
+
 from msgspec.structs import replace
 
 from raftq_k8s.node.peers import MAX_UNKNOWN_PEERS, KnownPeers
@@ -22,13 +24,13 @@ def test_earlier_process_of_a_volume_does_not_replace_a_later_one() -> None:
     assert peers.has_hello_of(new_volume)
 
 
-def test_results_are_logged_when_they_change() -> None:
+def test_results_are_logged_when_they_change(snapshot: Callable[..., None]) -> None:
     peers = KnownPeers(ME, "")
     rejected = PeerRejected(PROCESS, Rejection("removed", "b was removed"))
     assert peers.handshake_finished(PeerAccepted(PROCESS)) is None
-    assert peers.handshake_finished(rejected) == "rejected b: b was removed"
+    snapshot(peers.handshake_finished(rejected))
     assert peers.handshake_finished(rejected) is None
-    assert peers.handshake_finished(PeerAccepted(PROCESS)) == "accepted b again"
+    snapshot(peers.handshake_finished(PeerAccepted(PROCESS)))
 
 
 def test_invented_names_do_not_fill_the_log() -> None:

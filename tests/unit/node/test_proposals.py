@@ -1,6 +1,7 @@
 """Commands from arrival to outcome; commands on a full disk; the session clock."""
 
 import math
+from collections.abc import Callable
 
 import msgspec
 import pytest
@@ -8,6 +9,7 @@ import pytest
 from raftq_k8s.node import proposals
 from raftq_k8s.node.proposals import Proposal, SessionClock, Token, _needs_disk_space
 from raftq_k8s.node.snapshots import SnapshotBounds
+from raftq_k8s.node.status import describe_disk_full
 from raftq_k8s.node.transport import ForwardRequest, ForwardResponse, ProposalRejected, ProposalUnknown
 from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.consensus import NotLeader
@@ -469,7 +471,7 @@ def test_53_leader_stays_if_all_disks_are_full() -> None:
     assert cluster[leader].driver.status(cluster.now).volume_full
 
 
-def test_commands_are_accepted_again_after_space_was_freed() -> None:
+def test_commands_are_accepted_again_after_space_was_freed(snapshot: Callable[..., None]) -> None:
     cluster = DriverCluster("a")
     cluster.elect()
     cluster["a"].driver.disk_space_changed(FULL, cluster.now)
@@ -478,8 +480,10 @@ def test_commands_are_accepted_again_after_space_was_freed() -> None:
     taken = cluster.submit("a", RED)
     assert cluster["a"].resolved[refused] == ProposalRejected("full")
     assert isinstance(cluster["a"].resolved[taken], Applied)
-    notes = [note for actions in cluster["a"].history for note in actions.log_messages if "disk" in note]
-    assert [note.split(":")[0] for note in notes] == ["disk full", "disk has free space again"]
+    expected = [describe_disk_full(True, FULL), describe_disk_full(False, DiskSpace())]
+    notes = [note for actions in cluster["a"].history for note in actions.log_messages if note in expected]
+    assert notes == expected
+    snapshot("\n".join(notes))
 
 
 def test_leader_resigns_to_a_peer_that_has_space_again() -> None:

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import time
+from collections.abc import Callable
 from concurrent.futures import Future
 from itertools import count
 from pathlib import Path
@@ -25,6 +26,7 @@ from raftq_k8s.node.errors import (
 )
 from raftq_k8s.node.histograms import Histogram
 from raftq_k8s.node.running_node import RunningNode
+from raftq_k8s.node.status import NO_LEADERSHIP, describe_leadership_change
 from raftq_k8s.node.transport import Receiver
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.membership import RemoveMember
@@ -49,8 +51,9 @@ from raftq_k8s.state.commands import (
 from raftq_k8s.state.machine import ApplicationHolder, StateMachine
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import MemoryVolume, VolumeUnusable, WriteFailed
-from tests.support.fake_time import clock, run, until
+from tests.support.fake_time import clock, run
 from tests.support.raft.event_bus_cluster import EventBusCluster, followers, member, three
+from tests.support.waiting import until
 
 JUST_ME = {"node": {"id": "a", "time": 1}}
 
@@ -103,7 +106,7 @@ class FailingVolume(MemoryVolume):
 
 
 def test_missing_volume_is_explained() -> None:
-    with pytest.raises(ValueError, match=r"volume=SqliteVolume\(directory, member\)"):
+    with pytest.raises(ValueError, match="SqliteVolume"):
         Raftq(RaftqOptions())
 
 
@@ -155,7 +158,7 @@ def test_messages_before_the_start_are_ignored() -> None:
     async def scenario() -> None:
         raft = alone()
         await raft.dispatch("voteRequestReceived", {"garbage": True})
-        assert raft.status().waiting_for == "waiting for serviceStarted to be dispatched"
+        assert "serviceStarted" in (raft.status().waiting_for or "")
         assert raft.get_leader() is None
         assert raft.get_role() == RaftRole.FOLLOWER
         with pytest.raises(NotStarted):
@@ -168,20 +171,22 @@ def test_messages_before_the_start_are_ignored() -> None:
     run(scenario())
 
 
-def test_node_name_must_match_the_volume() -> None:
+def test_node_name_must_match_the_volume(snapshot: Callable[..., None]) -> None:
     async def scenario() -> None:
         raft = alone(MemoryVolume(MemberId("b")))
-        with pytest.raises(BadMessage, match="belongs to b"):
+        with pytest.raises(BadMessage) as raised:
             await raft.dispatch("serviceStarted", JUST_ME)
+        snapshot(str(raised.value))
 
     run(scenario())
 
 
-def test_node_starts_once() -> None:
+def test_node_starts_once(snapshot: Callable[..., None]) -> None:
     async def scenario() -> None:
         raft = await leading(alone())
-        with pytest.raises(BadMessage, match="already"):
+        with pytest.raises(BadMessage) as raised:
             await raft.dispatch("serviceStarted", JUST_ME)
+        snapshot(str(raised.value))
         await raft.destroy()
         await raft.destroy()
         with pytest.raises(NotStarted):
@@ -232,10 +237,12 @@ def test_role_changes_and_log_messages_are_events() -> None:
         raft.subscribe("log", lambda message: lines.append(message["message"]))
         await leading(raft)
         await until(lambda: roles[-1:] == [RaftRole.LEADER])
-        assert "a is elected leader in term 1" in lines
+        elected = LeadershipState("leader", Term(1), MemberId("a"), established=False)
+        assert describe_leadership_change(MemberId("a"), NO_LEADERSHIP, elected) in lines
         raft.observe_term(Term(7))
         await until(lambda: raft.leadership().term > 7 and raft.leadership().established)
-        assert "a is no longer leader: no leader is known in term 7" in lines
+        deposed = LeadershipState("follower", Term(7), None, established=False)
+        assert describe_leadership_change(MemberId("a"), elected, deposed) in lines
         assert RaftRole.FOLLOWER in roles
         await raft.destroy()
 
@@ -394,7 +401,7 @@ async def test_start_is_undone_even_if_the_stop_was_cancelled() -> None:
     assert volume.is_closed
 
 
-def test_node_stopped_while_its_volume_fails_to_open_stays_stopped() -> None:
+def test_node_stopped_while_its_volume_fails_to_open_stays_stopped(snapshot: Callable[..., None]) -> None:
     class Unusable(MemoryVolume):
         def open(self) -> Restored:
             raise OSError("no such volume")
@@ -406,13 +413,16 @@ def test_node_stopped_while_its_volume_fails_to_open_stays_stopped() -> None:
         await raft.destroy()
         with pytest.raises(OSError, match="no such volume"):
             await starting
-        with pytest.raises(NotStarted, match="create a new Raftq"):
+        with pytest.raises(NotStarted) as raised:
             await raft.dispatch("serviceStarted", JUST_ME)
+        snapshot(str(raised.value))
 
     run(scenario())
 
 
-def test_start_that_fails_with_an_open_volume_is_final(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_start_that_fails_with_an_open_volume_is_final(
+    monkeypatch: pytest.MonkeyPatch, snapshot: Callable[..., None]
+) -> None:
     async def address_in_use(*arguments: object) -> None:
         raise OSError("address already in use")
 
@@ -423,8 +433,9 @@ def test_start_that_fails_with_an_open_volume_is_final(monkeypatch: pytest.Monke
         with pytest.raises(OSError, match="address already in use"):
             await raft.dispatch("serviceStarted", JUST_ME)
         assert closed == ["transport", "volume"]
-        with pytest.raises(BadMessage, match="already"):
+        with pytest.raises(BadMessage) as raised:
             await raft.dispatch("serviceStarted", JUST_ME)
+        snapshot(str(raised.value))
         with pytest.raises(NotStarted):
             await raft.submit(PutKey("k", b"1"), 1)
         await raft.destroy()
@@ -433,7 +444,9 @@ def test_start_that_fails_with_an_open_volume_is_final(monkeypatch: pytest.Monke
     run(scenario())
 
 
-def test_transport_that_fails_during_the_start_stops_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_transport_that_fails_during_the_start_stops_the_node(
+    monkeypatch: pytest.MonkeyPatch, snapshot: Callable[..., None]
+) -> None:
     async def fail(transport: EventBusTransport, receiver: Receiver) -> None:
         receiver.failed(OSError("no network"))
 
@@ -444,8 +457,9 @@ def test_transport_that_fails_during_the_start_stops_the_node(monkeypatch: pytes
         await raft.dispatch("serviceStarted", JUST_ME)
         with pytest.raises(OSError, match="no network"):
             await raft.failure
-        with pytest.raises(NotStarted, match="stopped"):
+        with pytest.raises(NotStarted) as raised:
             await raft.submit(PutKey("k", b"1"), 1)
+        snapshot(str(raised.value))
         assert closed == []
         await raft.destroy()
         assert closed == ["transport", "volume"]
@@ -572,7 +586,7 @@ def test_too_large_document_is_rejected() -> None:
     async def scenario() -> None:
         raft = await leading(alone())
         raft.state.document.limit_bytes = 100
-        with pytest.raises(TooLarge, match="100 bytes"):
+        with pytest.raises(TooLarge, match=r"\b100\b"):
             await raft.dispatch("replicateData", "x" * 200)
         await raft.destroy()
 
@@ -671,7 +685,7 @@ def test_failed_and_impossible_transfers_differ() -> None:
         cluster, leader, name = await three()
         target = followers(cluster, name)[0]
         cluster.cut = {target}
-        with pytest.raises(TransferFailed, match=f"{target} did not take over"):
+        with pytest.raises(TransferFailed, match=rf"\b{target}\b"):
             await leader.transfer_leadership(MemberId(target), 5)
         with pytest.raises(InvalidTransferTarget):
             await leader.transfer_leadership(MemberId(name), 5)

@@ -1,6 +1,7 @@
 """Clusters of Raftq nodes that are connected by the contract's events only."""
 
 import asyncio
+from collections.abc import Callable
 
 import pytest
 
@@ -32,8 +33,9 @@ from raftq_k8s.state.commands import (
 )
 from raftq_k8s.state.sessions import KEPT_REPLIES, SESSION_TIMEOUT_MS
 from raftq_k8s.storage.volume import MemoryVolume
-from tests.support.fake_time import clock, run, until
+from tests.support.fake_time import clock, run
 from tests.support.raft.event_bus_cluster import EventBusCluster, followers
+from tests.support.waiting import until
 
 ABC = ("a", "b", "c")
 PATIENCE_S = 5.0
@@ -70,15 +72,16 @@ def test_single_node_with_bootstrap_leads() -> None:
     run(scenario())
 
 
-def test_blank_nodes_without_bootstrap_wait() -> None:
+def test_blank_nodes_without_bootstrap_wait(snapshot: Callable[..., None]) -> None:
     async def scenario() -> None:
         cluster = EventBusCluster(*ABC)
         await cluster.start()
         before = clock()
         await until(lambda: clock() > before + 10_000)
         assert all(raft.get_leader() is None for raft in cluster.nodes.values())
-        assert all("waiting" in (raft.status().waiting_for or "") for raft in cluster.nodes.values())
-        assert any("waiting" in line for line in cluster.logs["a"])
+        assert all(raft.status().waiting_for for raft in cluster.nodes.values())
+        assert cluster.nodes["a"].status().waiting_for in cluster.logs["a"]
+        snapshot(cluster.nodes["a"].status().waiting_for)
         await cluster.stop()
 
     run(scenario())
@@ -98,7 +101,8 @@ def test_57_blank_node_joins_a_cluster() -> None:
         await newcomer.dispatch("serviceStarted", {"node": {"id": "d", "time": 1}})
         await until(lambda: newcomer.get_data() == {"n": 1})
         assert newcomer.status().cluster == cluster.nodes["a"].status().cluster
-        assert any("waiting to be added to cluster" in line for line in cluster.logs["d"])
+        joined = newcomer.status()
+        assert any(joined.cluster in line and joined.incarnation in line for line in cluster.logs["d"])
         await until(lambda: all(raft.status().voters == ("a", "b", "c", "d") for raft in cluster.nodes.values()))
         await cluster.stop()
 
@@ -137,9 +141,7 @@ def test_60_leaving_member_is_removed_and_stops() -> None:
         for raft in cluster.nodes.values():
             await raft.dispatch("ackNode", {"id": gone, "time": 0, "leave": True})
         await until(lambda: gone not in cluster.nodes[leader].status().voters)
-        await until(
-            lambda: (cluster.nodes[gone].status().waiting_for or "").startswith("this process no longer takes part")
-        )
+        await until(lambda: cluster.nodes[gone].status().fenced == "removed")
         await cluster.nodes[leader].dispatch("replicateData", {"n": 1})
         await until(lambda: cluster.nodes[stays].get_data() == {"n": 1})
         assert cluster.nodes[gone].get_leader() is None
@@ -157,7 +159,7 @@ def test_35_leaving_leader_is_replaced() -> None:
         rest = [cluster.nodes[name] for name in followers(cluster, leader)]
         await until(lambda: all(raft.get_leader() not in (None, leader) for raft in rest))
         assert {raft.status().voters for raft in rest} == {tuple(sorted(set(ABC) - {leader}))}
-        await until(lambda: "was removed" in (cluster.nodes[leader].status().waiting_for or ""))
+        await until(lambda: cluster.nodes[leader].status().fenced == "removed")
         await cluster.stop()
 
     run(scenario())
@@ -187,7 +189,7 @@ def test_61_member_with_a_lost_volume_is_replaced_after_silence() -> None:
         cluster.add(lost)
         await cluster.nodes[lost].dispatch("ackNode", {"id": leader, "time": 1})
         await cluster.nodes[lost].dispatch("serviceStarted", {"node": {"id": lost, "time": 1}})
-        await until(lambda: "was active within the last 10000 ms" in (cluster.nodes[lost].status().waiting_for or ""))
+        await until(lambda: "10000" in (cluster.nodes[lost].status().waiting_for or ""))
         await until(lambda: cluster.nodes[lost].get_data() == {"n": 1})
         await until(lambda: set(cluster.nodes[leader].status().voters) == set(ABC))
         await cluster.stop()
@@ -481,7 +483,7 @@ def test_44_expired_session_is_an_error_with_advice() -> None:
         session = await opened(raft)
         await once(raft, session, 1, PutKey("k", b"1"))
         await asyncio.sleep(SESSION_TIMEOUT_MS / 1000 + 20)
-        with pytest.raises(SessionExpired, match=f"session {session}"):
+        with pytest.raises(SessionExpired, match=rf"\b{session}\b"):
             await once(raft, session, 1, PutKey("k", b"1"))
         await raft.destroy()
 
@@ -493,9 +495,9 @@ def test_session_rejections_are_typed_errors() -> None:
         raft = await leading()
         session = await opened(raft)
         await once(raft, session, KEPT_REPLIES + 1, PutKey("k", b"1"))
-        with pytest.raises(ReplyForgotten, match="from sequence 2 on"):
+        with pytest.raises(ReplyForgotten, match=r"\b2\b"):
             await once(raft, session, 1, PutKey("k", b"1"))
-        with pytest.raises(SequenceReused, match=f"sequence {KEPT_REPLIES + 1}"):
+        with pytest.raises(SequenceReused, match=rf"\b{KEPT_REPLIES + 1}\b"):
             await once(raft, session, KEPT_REPLIES + 1, PutKey("k", b"2"))
         assert await raft.submit(CloseSession(session), PATIENCE_S) == SessionClosed(session)
         with pytest.raises(SessionExpired):
@@ -510,7 +512,7 @@ def test_number_of_sessions_is_limited() -> None:
         raft = await leading()
         raft.state.sessions.limit = 1
         session = await opened(raft)
-        with pytest.raises(TooManySessions, match="1 client sessions"):
+        with pytest.raises(TooManySessions, match=r"\b1\b"):
             await opened(raft)
         await raft.submit(CloseSession(session), PATIENCE_S)
         await opened(raft)

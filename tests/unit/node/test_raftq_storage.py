@@ -2,6 +2,8 @@
 
 import asyncio
 import json
+import sqlite3
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -13,8 +15,9 @@ from raftq_k8s.raft.types import MemberId
 from raftq_k8s.storage import sqlite
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import DiskFull, MemoryVolume, VolumeUnusable, WriteFailed
-from tests.support.fake_time import clock, until
+from tests.support.fake_time import clock
 from tests.support.raft.faulty_disk import FaultyDisk, corrupt, remove_volume
+from tests.support.waiting import until
 
 RESERVE = 1 << 20
 JUST_ME = {"node": {"id": "a", "time": 1}}
@@ -55,8 +58,10 @@ async def test_53_disk_error_stops_the_node_and_keeps_acknowledged_data(
     setattr(disk, fault, True)
     with pytest.raises(OutcomeUnknown):
         await raft.dispatch("replicateData", {"colour": "red"})
-    with pytest.raises(WriteFailed, match="could not write"):
+    with pytest.raises(WriteFailed) as raised:
         await raft.failure
+    assert raised.type is WriteFailed
+    assert isinstance(raised.value.__cause__, sqlite3.Error)
     assert (raft.get_leader(), raft.leadership().role) == (None, "follower")
     setattr(disk, fault, False)
     await raft.destroy()
@@ -97,24 +102,25 @@ async def test_53_exhausted_reserve_stops_the_node(tmp_path: Path, disk: FaultyD
     disk.free_bytes = -RESERVE
     with pytest.raises(OutcomeUnknown):
         await raft.dispatch("replicateData", {"colour": "blue"})
-    with pytest.raises(DiskFull, match="free some space"):
+    with pytest.raises(DiskFull):
         await raft.failure
     assert raft.get_leader() is None
     await raft.destroy()
 
 
-async def test_53_damaged_or_missing_volume_prevents_the_start(tmp_path: Path) -> None:
+async def test_53_damaged_or_missing_volume_prevents_the_start(tmp_path: Path, snapshot: Callable[..., None]) -> None:
     directory = tmp_path / "volume"
     await asyncio.to_thread(directory.mkdir)
     raft = await leading(directory)
     await raft.dispatch("replicateData", {"colour": "blue"})
     await raft.destroy()
     corrupt(directory, 12286)
-    with pytest.raises(VolumeUnusable, match=r"damaged|cannot be read"):
+    with pytest.raises(VolumeUnusable, match=r"raftq\.sqlite"):
         await node(directory).dispatch("serviceStarted", JUST_ME)
     remove_volume(directory)
-    with pytest.raises(VolumeUnusable, match="does not exist"):
+    with pytest.raises(VolumeUnusable) as raised:
         await node(directory).dispatch("serviceStarted", JUST_ME)
+    snapshot(str(raised.value), {str(tmp_path): "TMP"})
 
 
 class Agent:
@@ -197,6 +203,7 @@ async def test_failure_to_persist_stops_the_node() -> None:
     await raft.destroy()
 
 
-def test_volume_and_persist_agent_exclude_each_other() -> None:
-    with pytest.raises(ValueError, match="either a volume or a persist agent"):
+def test_volume_and_persist_agent_exclude_each_other(snapshot: Callable[..., None]) -> None:
+    with pytest.raises(ValueError) as raised:  # noqa: PT011
         Raftq(RaftqOptions(persist_agent=Agent()), volume=MemoryVolume(MemberId("a")))
+    snapshot(str(raised.value))

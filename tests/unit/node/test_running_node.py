@@ -25,8 +25,9 @@ from raftq_k8s.raft.types import BootId, ClusterId, Index, MemberId
 from raftq_k8s.state.commands import Applied, PutKey, encode
 from raftq_k8s.state.machine import StateMachine
 from raftq_k8s.storage.volume import MemoryVolume
-from tests.support.fake_time import clock, run, until
+from tests.support.fake_time import clock, run
 from tests.support.raft.driver_cluster import CONFIG, MAX_COMMAND_BYTES
+from tests.support.waiting import until
 
 ME = MemberId("a")
 PUT = encode(PutKey("k", b"1"))

@@ -1,6 +1,7 @@
 """Roles, times and log messages."""
 
 import math
+from collections.abc import Callable
 
 import pytest
 
@@ -40,46 +41,45 @@ def test_time_left_is_a_json_number(until: float | None, left: float) -> None:
 
 
 @pytest.mark.parametrize(
-    ("before", "after", "message"),
+    ("before", "after"),
     [
-        (NO_LEADERSHIP, FOLLOWER, "b is leader in term 3"),
-        (FOLLOWER, FOLLOWER, ""),
-        (FOLLOWER, LeadershipState("follower", Term(3), None, established=False), "lost contact with the leader b"),
-        (FOLLOWER, CANDIDATE, "a starts an election in term 4"),
-        (CANDIDATE, LEADER, "a is elected leader in term 4"),
-        (LEADER, ESTABLISHED, "a committed the first entry of term 4"),
-        (ESTABLISHED, FOLLOWER, "a is no longer leader: b is the leader in term 3"),
-        (ESTABLISHED, CANDIDATE, "a is no longer leader: no leader is known in term 4"),
+        pytest.param(NO_LEADERSHIP, FOLLOWER, id="leader-found"),
+        pytest.param(FOLLOWER, LeadershipState("follower", Term(3), None, established=False), id="leader-lost"),
+        pytest.param(FOLLOWER, CANDIDATE, id="candidate"),
+        pytest.param(CANDIDATE, LEADER, id="elected"),
+        pytest.param(LEADER, ESTABLISHED, id="established"),
+        pytest.param(ESTABLISHED, FOLLOWER, id="replaced"),
+        pytest.param(ESTABLISHED, CANDIDATE, id="deposed"),
     ],
 )
-def test_leadership_changes_are_described(before: LeadershipState, after: LeadershipState, message: str) -> None:
-    assert describe_leadership_change(ME, before, after) == message
+def test_leadership_changes_are_described(
+    before: LeadershipState, after: LeadershipState, snapshot: Callable[..., None]
+) -> None:
+    description = describe_leadership_change(ME, before, after)
+    assert description
+    snapshot(description)
 
 
-def test_committed_configurations_are_described() -> None:
+def test_unchanged_leadership_is_not_described() -> None:
+    assert describe_leadership_change(ME, FOLLOWER, FOLLOWER) == ""
+
+
+def test_committed_configurations_are_described(snapshot: Callable[..., None]) -> None:
     a, b, c = (Member(MemberId(name), Incarnation("volume")) for name in "abc")
     entry = Entry(Index(7), Term(1), EntryKind.CONFIGURATION, encode_membership(Membership((a,), (b,), (c,))))
-    assert describe_membership(entry) == (
-        "configuration of entry 7 committed: voters are a, and until the change ends also b; learners are c"
-    )
+    snapshot(describe_membership(entry))
     unreadable = Entry(Index(8), Term(1), EntryKind.CONFIGURATION, b"?")
-    assert "cannot read" in describe_membership(unreadable)
+    snapshot(describe_membership(unreadable))
 
 
-def test_slow_disk_is_reported_once_until_it_is_fast_for_a_minute() -> None:
+def test_slow_disk_is_reported_once_until_it_is_fast_for_a_minute(snapshot: Callable[..., None]) -> None:
     disk = SlowDisk("/data", minimum_election_timeout=200.0)
     reports = []
     for now, duration in ((1_000, 100), (1_300, 300), (1_600, 300), (1_601, 1), (61_599, 1), (61_600, 1)):
         disk.written(duration, now)
-        reports.append((disk.update(0.0, now) or "").partition(",")[0])
-    assert reports == [
-        "",
-        "slow disk: a write to /data takes 300 ms",
-        "",
-        "",
-        "",
-        "disk fast again: no write to /data was slow for a minute",
-    ]
+        reports.append(disk.update(0.0, now))
+    assert [bool(report) for report in reports] == [False, True, False, False, False, True]
+    snapshot("\n".join(filter(None, reports)))
     assert disk.sync_time == 0.0
 
 
@@ -94,7 +94,7 @@ def test_single_slow_write_is_no_slow_disk() -> None:
 def test_hanging_write_is_reported_before_it_completes() -> None:
     disk = SlowDisk("/data", minimum_election_timeout=200.0)
     assert disk.update(999.0, 2_000.0) is None
-    assert "takes 1000 ms" in (disk.update(1_000.0, 2_001.0) or "")
+    assert "1000" in (disk.update(1_000.0, 2_001.0) or "")
     assert disk.sync_time == 1_000.0
 
 

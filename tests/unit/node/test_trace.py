@@ -27,9 +27,10 @@ from raftq_k8s.state.machine import StateMachine
 from raftq_k8s.storage.volume import DiskSpace, MemoryVolume
 from simulator.replay import TraceReader, TraceReplay, TraceUnreadable
 from tests.support import processes
-from tests.support.fake_time import clock, run, until
+from tests.support.fake_time import clock, run
 from tests.support.raft import driver_cluster
 from tests.support.raft.driver_cluster import DriverCluster
+from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[3]
 ABC = ("a", "b", "c")
@@ -108,7 +109,9 @@ def test_replay_of_every_node_returns_the_same_outputs(monkeypatch: pytest.Monke
         assert again.difference is None
         assert reader.ending is TraceEnding.STOPPED
         assert again.driver.leadership == cluster[name].driver.leadership
-        assert any("is elected leader" in line or "leader in term " in line for line in happened)
+        logged = [message for actions in cluster[name].history for message in actions.log_messages]
+        assert logged
+        assert set(logged) <= set(happened)
         assert any(line.startswith("committed up to ") for line in happened)
 
 
@@ -153,7 +156,7 @@ def test_replay_repeats_exceptions(tmp_path: Path) -> None:
     node = cluster["a"].driver._config
     driver = RecordingDriver(node, StateMachine(), lambda _: True, 0.0, tmp_path / "a")
     driver.next_actions(0.0)
-    with pytest.raises(ValueError, match="never issued"):
+    with pytest.raises(ValueError, match=r"\b99\b"):
         driver.persisted(99, 1.0)
     driver.next_actions(1.0)
     again, reader, happened = replayed(tmp_path / "a")
@@ -246,7 +249,7 @@ def test_trace_of_previous_process_is_kept(monkeypatch: pytest.MonkeyPatch, tmp_
 
 def test_node_does_not_start_if_the_trace_cannot_be_created(tmp_path: Path) -> None:
     node = DriverCluster("a")["a"].driver._config
-    with pytest.raises(TraceNotWritable, match="cannot write a trace"):
+    with pytest.raises(TraceNotWritable, match="no-folder"):
         RecordingDriver(node, StateMachine(), lambda _: True, 0.0, tmp_path / "no-folder" / "a")
 
 
@@ -267,7 +270,9 @@ def test_trace_ends_when_a_write_fails(
     for now in (0.0, 1.0):
         driver.next_actions(now)
     driver.stop(2.0)
-    assert caplog.text.count("trace ended") == 1
+    [warning] = [record for record in caplog.records if record.name == trace.__name__]
+    assert warning.levelname == "WARNING"
+    assert "No space left on device" in warning.getMessage()
 
 
 @pytest.mark.parametrize(

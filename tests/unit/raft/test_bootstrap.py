@@ -1,5 +1,6 @@
 """Bootstrap: exactly one cluster from one set of blank nodes."""
 
+from collections.abc import Callable
 from itertools import combinations, permutations
 
 import msgspec
@@ -123,9 +124,9 @@ def test_57_node_with_lost_volume_asks_to_join() -> None:
     wiped = blank("raftq-1", incarnation="second")
     wiped.handshake(hello("raftq-0", record=bootstrapped().record))
     assert wiped.record is None
-    assert "waiting to be added" in wiped.waiting_for
+    assert "second" in wiped.waiting_for, "it names the incarnation that asks to join"
     wiped.peer_lost(NAMES[0])
-    assert "waiting to be added" in wiped.waiting_for
+    assert "second" in wiped.waiting_for
 
 
 def test_51_proposer_with_lost_volume_creates_no_second_cluster() -> None:
@@ -176,9 +177,10 @@ def test_late_hello_hides_no_cluster() -> None:
 def test_unexpected_members_of_two_clusters_are_ignored() -> None:
     """Only the first cluster that an unexpected member belongs to is considered."""
     node = blank("raftq-3")
-    for name, cluster in (("x", "first"), ("y", "second")):
+    for name, cluster in (("x", "of-x"), ("y", "of-y")):
         node.handshake(hello(name, record=record_naming(name, cluster=cluster)))
-    assert "cluster first" in node.waiting_for
+    assert "of-x" in node.waiting_for
+    assert "of-y" not in node.waiting_for
 
 
 @pytest.mark.parametrize(
@@ -219,13 +221,13 @@ def test_duplicate_name_is_rejected() -> None:
     assert rejection.kind == "duplicate-name"
 
 
-def test_node_with_chosen_cluster_rejects_others() -> None:
+def test_node_with_chosen_cluster_rejects_others(snapshot: Callable[..., None]) -> None:
     rule = BootstrapRule(NAMES, proposer=None, only_cluster=ClusterId("new"))
     node = blank("raftq-1", rule)
     rejection = node.handshake(hello("raftq-0", record=record_naming("raftq-0", cluster="old")))
     assert rejection is not None
     assert (rejection.kind, node.join_requests(1e6)) == ("other-cluster", [])
-    assert node.waiting_for == "waiting for a member of cluster new"
+    snapshot(node.waiting_for)
     assert node.handshake(hello("raftq-0", record=record_naming("raftq-0", cluster="new"))) is None
     assert [request.destination for request in node.join_requests(1e6)] == ["raftq-0"]
 
@@ -248,24 +250,24 @@ def found(*names: str, cluster: str = "earlier") -> RecordFound:
     return RecordFound(record_naming(*names, cluster=cluster, first_term=3), "delete the key `cluster`")
 
 
-def test_51_external_record_decides_whose_proposal_counts() -> None:
+def test_51_external_record_decides_whose_proposal_counts(snapshot: Callable[..., None]) -> None:
     node = among_all("raftq-0")
     proposal = node.proposal
     assert proposal is not None
     assert proposal.members == record_naming(*NAMES, cluster="x").members
     assert node.record is None
-    assert node.waiting_for == "waiting for the external bootstrap record"
+    snapshot(node.waiting_for)
     node.record_looked_up(NoRecord())
     assert node.record is None, "the proposal is not written yet"
     node.record_looked_up(RecordFound(proposal, ""))
     assert (node.record, node.proposal) == (proposal, None)
 
 
-def test_only_lowest_name_proposes_when_all_are_present() -> None:
+def test_only_lowest_name_proposes_when_all_are_present(snapshot: Callable[..., None]) -> None:
     node = blank("raftq-0", EXTERNAL)
     node.handshake(hello("raftq-1"))
     assert node.proposal is None
-    assert node.waiting_for == "waiting for raftq-2 to bootstrap a cluster"
+    snapshot(node.waiting_for)
     assert among_all("raftq-1").proposal is None
 
 
@@ -278,13 +280,13 @@ def test_first_term_is_above_all_terms_found(highest: int, first_term: int) -> N
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_51_nothing_replaces_a_recorded_cluster(name: str) -> None:
+def test_51_nothing_replaces_a_recorded_cluster(name: str, snapshot: Callable[..., None]) -> None:
     node = among_all(name)
     node.record_looked_up(found("raftq-7", "raftq-8"))
     assert node.record is None
     assert node.waiting_for == "delete the key `cluster`", "all volumes are lost: a person has to decide"
     node.peer_lost(NAMES[0] if name != NAMES[0] else NAMES[1])
-    assert node.waiting_for == "waiting for a member of cluster earlier, which was bootstrapped earlier"
+    snapshot(node.waiting_for)
 
 
 def test_node_named_by_external_record_adopts_it() -> None:
@@ -303,11 +305,11 @@ def test_new_incarnation_does_not_adopt_external_record() -> None:
     assert node.record is None
 
 
-def test_node_with_chosen_cluster_adopts_no_other_record() -> None:
+def test_node_with_chosen_cluster_adopts_no_other_record(snapshot: Callable[..., None]) -> None:
     node = blank("raftq-1", BootstrapRule(NAMES, None, only_cluster=ClusterId("new"), external_record=True))
     node.record_looked_up(found("raftq-1", cluster="old"))
     assert node.record is None
-    assert node.waiting_for == "waiting for a member of cluster new"
+    snapshot(node.waiting_for)
     node.record_looked_up(found("raftq-1", cluster="new"))
     assert record_of(node).cluster == "new"
 
@@ -319,10 +321,10 @@ def test_51_proposer_that_met_a_cluster_proposes_nothing() -> None:
     assert node.proposal is None
 
 
-def test_unavailable_record_is_reported_once_all_are_present() -> None:
+def test_unavailable_record_is_reported_once_all_are_present(snapshot: Callable[..., None]) -> None:
     node = blank("raftq-0", EXTERNAL)
     node.record_looked_up(RecordUnavailable("the ConfigMap cannot be read"))
-    assert node.waiting_for == "waiting for raftq-1, raftq-2 to bootstrap a cluster"
+    snapshot(node.waiting_for)
     node.handshake(hello("raftq-1"))
     node.handshake(hello("raftq-2"))
     assert node.waiting_for == "the ConfigMap cannot be read"
@@ -448,11 +450,14 @@ def test_clusters_restored_from_one_backup_have_different_terms() -> None:
     assert min(abs(one - other) for one, other in combinations(terms, 2)) > TERM_MARGIN
 
 
-def test_unrecoverable_volume_is_rejected() -> None:
+def test_unrecoverable_volume_is_rejected(snapshot: Callable[..., None]) -> None:
     restored = survivor()
-    with pytest.raises(VolumeNotRecoverable, match="belongs to no cluster"):
+    with pytest.raises(VolumeNotRecoverable) as raised:
         recover_single_member(msgspec.structs.replace(restored, bootstrap_record=None), CLUSTER, NEW)
-    with pytest.raises(VolumeNotRecoverable, match="belongs to cluster"):
+    snapshot(str(raised.value))
+    with pytest.raises(VolumeNotRecoverable) as raised:
         recover_single_member(restored, ClusterId("another"), NEW)
-    with pytest.raises(VolumeNotRecoverable, match="maximum first term"):
+    snapshot(str(raised.value))
+    with pytest.raises(VolumeNotRecoverable) as raised:
         restore_from_snapshot(Member(MemberId("a"), Incarnation("fresh")), NEW, Index(1), Term(MAX_TERM_JUMP))
+    snapshot(str(raised.value))

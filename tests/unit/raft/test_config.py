@@ -1,3 +1,4 @@
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -32,9 +33,10 @@ from tests.support.raft.raft_cluster import Cluster, Node
         {"supported_versions": VersionRange(2, 1)},
     ],
 )
-def test_unusable_configuration_is_rejected(wrong: dict[str, Any]) -> None:
-    with pytest.raises(ValueError, match="must"):
+def test_unusable_configuration_is_rejected(wrong: dict[str, Any], snapshot: Callable[..., None]) -> None:
+    with pytest.raises(ValueError) as raised:  # noqa: PT011
         RaftConfig(**wrong)
+    snapshot(str(raised.value))
 
 
 def test_four_rounds_per_vote_refusal_period() -> None:
@@ -82,7 +84,7 @@ def test_63_mixed_versions() -> None:
         assert {cluster[name].state.cluster_version for name in "abc"} == {1}
 
 
-def test_63_version_is_raised_when_all_support_it() -> None:
+def test_63_version_is_raised_when_all_support_it(snapshot: Callable[..., None]) -> None:
     cluster = cluster_of(a=NEW, b=NEW, c=OLD)
     cluster.elect("a")
     cluster.advance(1000)
@@ -90,8 +92,9 @@ def test_63_version_is_raised_when_all_support_it() -> None:
     upgrade(cluster, "c", NEW)
     cluster.advance(1000)
     assert {cluster[name].state.cluster_version for name in "abc"} == {2}
-    with pytest.raises(ChangeRejected, match="the cluster version is already 2"):
+    with pytest.raises(ChangeRejected) as raised:
         cluster.change("a", RaiseClusterVersion(2))
+    snapshot(str(raised.value))
 
 
 def test_version_that_prevents_a_return_to_the_previous_release_waits_for_a_request() -> None:
@@ -127,7 +130,7 @@ def test_63_unsupported_cluster_version_is_rejected() -> None:
         assert (answer.rejection.kind if isinstance(answer, PeerRejected) else None) == kind
 
 
-def test_63_accepted_process_with_old_version_cannot_join() -> None:
+def test_63_accepted_process_with_old_version_cannot_join(snapshot: Callable[..., None]) -> None:
     """Its hello was accepted while the cluster version was lower. It is rejected when that rises, and cannot be
     added."""
     cluster = cluster_of(a=NEW, b=NEW, c=NEW)
@@ -141,8 +144,9 @@ def test_63_accepted_process_with_old_version_cannot_join() -> None:
     assert cluster["a"].state.cluster_version == 2
     assert not cluster["a"].is_current_process(d.identity)
     cluster.nodes["a"].meet(d)
-    with pytest.raises(ChangeRejected, match="d has not confirmed that it supports version 2"):
+    with pytest.raises(ChangeRejected) as raised:
         cluster.change("a", AddLearner(d.member))
+    snapshot(str(raised.value))
     upgrade(cluster, "d", NEW)
     cluster.change("a", AddLearner(d.member))
 
@@ -157,17 +161,17 @@ def answers(node: Node) -> list[PeerAccepted | PeerRejected]:
     return answers
 
 
-def test_63_disjoint_versions_are_rejected() -> None:
+def test_63_disjoint_versions_are_rejected(snapshot: Callable[..., None]) -> None:
     cluster = cluster_of(a=OLD, b=OLD, c=OLD)
     said = cluster.nodes["b"].hello
     cluster["a"].step(msgspec.structs.replace(said, protocol_min=2, protocol_max=3), cluster.now)
     (answer,) = cluster["a"].take_output().handshakes
     assert isinstance(answer, PeerRejected)
     assert answer.rejection.kind == "version"
-    assert "upgrade one release at a time" in answer.rejection.reason
+    snapshot(answer.rejection.reason)
 
 
-def test_63_downgraded_node_fences_itself() -> None:
+def test_63_downgraded_node_fences_itself(snapshot: Callable[..., None]) -> None:
     """Its log shows a cluster version that it does not support."""
     cluster = cluster_of(a=NEW, b=NEW, c=NEW)
     cluster.elect("a")
@@ -177,7 +181,7 @@ def test_63_downgraded_node_fences_itself() -> None:
     fenced = cluster["c"].state.fenced
     assert fenced is not None
     assert fenced.kind == "version"
-    assert fenced.reason == "cluster test uses version 2, which c does not support"
+    snapshot(fenced.reason)
     cluster.take()
     cluster.advance(2000)
     assert not cluster.take(lambda message: isinstance(message, VoteRequest) and message.source == "c")
@@ -199,5 +203,5 @@ def test_version_ranges_overlap(mine: tuple[int, int], theirs: tuple[int, int], 
 
 @pytest.mark.parametrize("wrong", [{"cached_log_bytes": -1}, {"entries_kept_behind_snapshot": -1}])
 def test_negative_limits_are_rejected(wrong: dict[str, int]) -> None:
-    with pytest.raises(ValueError, match="must not be negative"):
+    with pytest.raises(ValueError, match=next(iter(wrong))):
         RaftConfig(**wrong)

@@ -1,5 +1,7 @@
 """Entry points: invalid volumes, limits, and calls that find nothing to do."""
 
+from collections.abc import Callable
+
 import msgspec
 import pytest
 
@@ -20,23 +22,24 @@ RESTORED = Restored(A.name, A.incarnation, Generation(1), RECORD, HardState(), [
 
 
 @pytest.mark.parametrize(
-    ("restored", "why"),
+    "restored",
     [
-        (msgspec.structs.replace(RESTORED, bootstrap_record=None), "belongs to no cluster"),
-        (
+        pytest.param(msgspec.structs.replace(RESTORED, bootstrap_record=None), id="no-record"),
+        pytest.param(
             msgspec.structs.replace(RESTORED, bootstrap_record=BootstrapRecord(RECORD.cluster, (), Term(1))),
-            "invalid bootstrap record",
+            id="no-members",
         ),
-        (
+        pytest.param(
             msgspec.structs.replace(RESTORED, bootstrap_record=BootstrapRecord(ClusterId("z"), (A,), Term(1))),
-            "its volume to z",
+            id="other-cluster",
         ),
-        (msgspec.structs.replace(RESTORED, base=Index(7), base_term=Term(2)), "no snapshot covers"),
+        pytest.param(msgspec.structs.replace(RESTORED, base=Index(7), base_term=Term(2)), id="no-snapshot"),
     ],
 )
-def test_inconsistent_volume_is_rejected(restored: Restored, why: str) -> None:
-    with pytest.raises(ValueError, match=why):
+def test_inconsistent_volume_is_rejected(restored: Restored, snapshot: Callable[..., None]) -> None:
+    with pytest.raises(ValueError) as raised:  # noqa: PT011
         Consensus(IDENTITY, restored, RaftConfig(), 1, 0.0)
+    snapshot(str(raised.value))
 
 
 def test_first_term_is_that_of_bootstrap_record() -> None:

@@ -1,5 +1,7 @@
 """Joining, leaving, and automatic membership changes."""
 
+from collections.abc import Callable
+
 import pytest
 
 from raftq_k8s.raft.config import RaftConfig
@@ -45,33 +47,35 @@ def ask(cluster: Cluster, applicant: str, member: str) -> JoinResponse:
 # -------------------------------------------------------------------------------------------------------------- leaders
 
 
-def test_57_join_is_granted_when_committed() -> None:
+def test_57_join_is_granted_when_committed(snapshot: Callable[..., None]) -> None:
     cluster = led_by_a(max_voters=3)
     cluster.add("d")
     first = ask(cluster, "d", "a")
-    assert (first.granted, first.reason) == (False, "d is being added")
+    assert not first.granted
+    snapshot(first.reason)
     assert ask(cluster, "d", "a").granted
     assert cluster["a"].state.configuration.membership.learners == (cluster.nodes["d"].member,)
     cluster.advance(100)
     assert ask(cluster, "d", "b").granted, "a follower that knows the commit confirms it"
 
 
-def test_join_is_not_granted_before_commit() -> None:
+def test_join_is_not_granted_before_commit(snapshot: Callable[..., None]) -> None:
     cluster = led_by_a()
     cluster.add("d")
     for name in "bc":
         cluster.isolate(name)
     assert not ask(cluster, "d", "a").granted
     again = ask(cluster, "d", "a")
-    assert (again.granted, again.reason) == (False, "d is being added")
+    assert not again.granted
+    snapshot(again.reason)
 
 
-def test_follower_names_the_leader() -> None:
+def test_follower_names_the_leader(snapshot: Callable[..., None]) -> None:
     cluster = led_by_a()
     cluster.add("d")
     answer = ask(cluster, "d", "b")
     assert (answer.granted, answer.leader) == (False, "a")
-    assert "b is not the leader, a is" in answer.reason
+    snapshot(answer.reason)
 
 
 def test_number_of_members_is_bounded() -> None:
@@ -80,24 +84,24 @@ def test_number_of_members_is_bounded() -> None:
     full = Membership(voters=(Member(A, Incarnation("x")),), learners=tuple(sorted(others, key=lambda one: one.name)))
     another = Member(B, Incarnation("x"))
     for change in (AddLearner(another), ReplaceVoters((*full.voters, another))):
-        with pytest.raises(ChangeRejected, match="a cluster can have 256 members"):
+        with pytest.raises(ChangeRejected, match=rf"\b{MAX_MEMBERS}\b"):
             apply_change(full, change)
     replaced = Member(MemberId("n7"), Incarnation("y"))
     assert replaced in apply_change(full, ReplaceIncarnation(replaced)).learners
 
 
-def test_61_active_member_is_not_replaced() -> None:
+def test_61_active_member_is_not_replaced(snapshot: Callable[..., None]) -> None:
     cluster = led_by_a()
     cluster.nodes["c"].wipe()
     cluster.nodes["c"].start()
     answer = ask(cluster, "c", "a")
     assert not answer.granted
-    assert answer.reason == "c (incarnation i-c) was active within the last 10000 ms"
+    snapshot(answer.reason)
     cluster.advance(9000)
     assert not ask(cluster, "c", "a").granted
     assert cluster["a"].state.configuration.membership.learners == ()
     cluster.advance(1500)
-    assert ask(cluster, "c", "a").reason == "c is being added"
+    snapshot(ask(cluster, "c", "a").reason)
     assert ask(cluster, "c", "a").granted
     assert cluster["a"].state.configuration.membership.tombstones == (Member(C, Incarnation("i-c")),)
     cluster.advance(500)
@@ -114,15 +118,15 @@ def test_61_silence_counts_from_election() -> None:
     cluster.elect("b")
     cluster.nodes["c"].start()
     cluster.advance(2000)
-    assert "was active within" in ask(cluster, "c", "b").reason
+    assert "10000" in ask(cluster, "c", "b").reason, "it names the silence that is required"
 
 
-def test_60_removed_incarnation_cannot_join() -> None:
+def test_60_removed_incarnation_cannot_join(snapshot: Callable[..., None]) -> None:
     cluster = led_by_a()
     cluster.change("a", RemoveMember(cluster.nodes["c"].member))
     cluster.advance(100)
     cluster.nodes["a"].meet(cluster.nodes["c"])
-    assert "cannot rejoin" in ask(cluster, "c", "a").reason
+    snapshot(ask(cluster, "c", "a").reason)
 
 
 def test_join_request_for_other_incarnation_is_ignored() -> None:
@@ -240,23 +244,23 @@ def paused(cluster: Cluster, whether: bool) -> Cluster:
     return cluster
 
 
-def test_no_automatic_change_while_paused() -> None:
+def test_no_automatic_change_while_paused(snapshot: Callable[..., None]) -> None:
     cluster = paused(with_a_learner_and_a_dead_voter(replace_dead_after=1000.0), True)
     cluster["a"].request_removal(B, cluster.now)
     cluster.nodes["c"].wipe()
     cluster.nodes["c"].start()
     cluster.advance(11_000)
-    assert ask(cluster, "c", "a").reason == "the cluster is paused: c (incarnation i-c) is not replaced"
+    snapshot(ask(cluster, "c", "a").reason)
     assert (cluster["a"].state.configuration.voters, cluster["a"].state.configuration.learners) == ((A, B, C), (D,))
     paused(cluster, False)
     cluster.advance(1000)
     assert cluster["a"].state.configuration.voters == (A, D), "b has left, and a learner has replaced c"
 
 
-def test_manual_changes_while_paused() -> None:
+def test_manual_changes_while_paused(snapshot: Callable[..., None]) -> None:
     cluster = paused(led_by_a(), True)
     cluster.add("d")
-    assert ask(cluster, "d", "a").reason == "d is being added"
+    snapshot(ask(cluster, "d", "a").reason)
     cluster.advance(1000)
     assert cluster["a"].state.configuration.voters == (A, B, C)
     cluster.change("a", PromoteLearner(cluster.nodes["d"].member))
@@ -390,7 +394,7 @@ def asked(process: JoinClient, now: float) -> list[MemberId]:
     return [request.destination for request in process.next_requests(now)]
 
 
-def test_join_client_asks_all_members_then_leader() -> None:
+def test_join_client_asks_all_members_then_leader(snapshot: Callable[..., None]) -> None:
     process = applicant()
     assert asked(process, 0.0) == []
     process.add_member(Member(B, Incarnation("i-b")), record())
@@ -401,7 +405,8 @@ def test_join_client_asks_all_members_then_leader() -> None:
     assert asked(process, 100.0) == [A], "at once"
     assert process.wake_at == 300.0
     process.on_response(answer(A, leader=A))
-    assert "a says: not now" in process.waiting_for
+    assert "not now" in process.waiting_for
+    snapshot(process.waiting_for)
     assert asked(process, 300.0) == [A, B], "the previous leader may be gone"
 
 
@@ -418,12 +423,12 @@ def test_join_client_adopts_record_when_added() -> None:
     assert process.wake_at == float("inf")
 
 
-def test_join_client_joins_none_of_two_clusters() -> None:
+def test_join_client_joins_none_of_two_clusters(snapshot: Callable[..., None]) -> None:
     process = applicant()
     process.add_member(Member(A, Incarnation("i-a")), record())
     process.add_member(Member(B, Incarnation("i-b")), record("other"))
     assert asked(process, 0.0) == []
-    assert "different clusters (other, test)" in process.waiting_for
+    snapshot(process.waiting_for)
     process.peer_lost(B)
     assert asked(process, 0.0) == [], "known clusters are remembered"
     process.remove_member(B)

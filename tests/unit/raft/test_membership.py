@@ -1,5 +1,7 @@
 """Membership after a configuration change."""
 
+from collections.abc import Callable
+
 import pytest
 
 from raftq_k8s.raft.membership import (
@@ -22,33 +24,35 @@ MEMBERSHIP = Membership(tuple(Member(MemberId(name), Incarnation(f"i-{name}")) f
 
 
 @pytest.mark.parametrize(
-    ("change", "reason"),
+    "change",
     [
-        (AddLearner(Member(MemberId("b"), Incarnation("other"))), "b is already a member"),
-        (AddLearner(Member(MemberId("b"), Incarnation("i-b"))), "b is already a member"),
-        (AddLearner(Member(MemberId(""), Incarnation("x"))), "a name and an incarnation"),
-        (PromoteLearner(Member(MemberId("b"), Incarnation("i-b"))), "is not a learner"),
-        (RemoveMember(Member(MemberId("b"), Incarnation("other"))), "is not a member"),
-        (ReplaceIncarnation(Member(MemberId("b"), Incarnation("i-b"))), "no other incarnation of b"),
-        (ReplaceIncarnation(Member(MemberId("z"), Incarnation("i-z"))), "no other incarnation of z"),
-        (ReplaceVoters(()), "name at least one voter, and each only once"),
-        (
+        pytest.param(AddLearner(Member(MemberId("b"), Incarnation("other"))), id="add-other-incarnation"),
+        pytest.param(AddLearner(Member(MemberId("b"), Incarnation("i-b"))), id="add-member"),
+        pytest.param(AddLearner(Member(MemberId(""), Incarnation("x"))), id="add-nameless"),
+        pytest.param(PromoteLearner(Member(MemberId("b"), Incarnation("i-b"))), id="promote-voter"),
+        pytest.param(RemoveMember(Member(MemberId("b"), Incarnation("other"))), id="remove-other-incarnation"),
+        pytest.param(ReplaceIncarnation(Member(MemberId("b"), Incarnation("i-b"))), id="replace-by-itself"),
+        pytest.param(ReplaceIncarnation(Member(MemberId("z"), Incarnation("i-z"))), id="replace-stranger"),
+        pytest.param(ReplaceVoters(()), id="no-voters"),
+        pytest.param(
             ReplaceVoters((Member(MemberId("z"), Incarnation("1")), Member(MemberId("z"), Incarnation("2")))),
-            "name at least one voter, and each only once",
+            id="voter-twice",
         ),
-        (ReplaceVoters((Member(MemberId("b"), Incarnation("other")),)), "with another incarnation"),
-        (ReplaceVoters(tuple(Member(MemberId(n), Incarnation(f"i-{n}")) for n in "cab")), "already the voters"),
-        (RaiseClusterVersion(1), "the cluster version is already 1"),
+        pytest.param(ReplaceVoters((Member(MemberId("b"), Incarnation("other")),)), id="voter-of-other-incarnation"),
+        pytest.param(ReplaceVoters(tuple(Member(MemberId(n), Incarnation(f"i-{n}")) for n in "cab")), id="same-voters"),
+        pytest.param(RaiseClusterVersion(1), id="same-version"),
     ],
 )
-def test_invalid_change_is_rejected(change: ConfigurationChange, reason: str) -> None:
-    with pytest.raises(ChangeRejected, match=reason):
+def test_invalid_change_is_rejected(change: ConfigurationChange, snapshot: Callable[..., None]) -> None:
+    with pytest.raises(ChangeRejected) as raised:
         apply_change(MEMBERSHIP, change)
+    snapshot(str(raised.value))
 
 
-def test_last_voter_cannot_be_removed() -> None:
-    with pytest.raises(ChangeRejected, match="a is the only voter"):
+def test_last_voter_cannot_be_removed(snapshot: Callable[..., None]) -> None:
+    with pytest.raises(ChangeRejected) as raised:
         apply_change(Membership(MEMBERSHIP.voters[:1]), RemoveMember(MEMBERSHIP.voters[0]))
+    snapshot(str(raised.value))
 
 
 def test_tombstones_are_bounded() -> None:
@@ -64,9 +68,10 @@ def test_tombstones_are_bounded() -> None:
     assert apply_change(membership, RemoveMember(starts[-1])).tombstones == tuple(starts[2:])
 
 
-def test_removed_incarnation_cannot_rejoin() -> None:
+def test_removed_incarnation_cannot_rejoin(snapshot: Callable[..., None]) -> None:
     removed = MEMBERSHIP.voters[2]
     membership = apply_change(MEMBERSHIP, RemoveMember(removed))
     for change in (AddLearner(removed), ReplaceVoters((removed,))):
-        with pytest.raises(ChangeRejected, match="cannot rejoin"):
+        with pytest.raises(ChangeRejected) as raised:
             apply_change(membership, change)
+        snapshot(str(raised.value))

@@ -1,5 +1,6 @@
 """Members of other clusters: which elections they prevent, and that a running cluster keeps its leader."""
 
+from collections.abc import Callable
 from zlib import crc32
 
 import msgspec
@@ -70,14 +71,14 @@ def old_volume(name: str, term: int = 7) -> Hello:
     return Hello(1, 1, identity, BootstrapRecord(CLUSTER, members, Term(1)), "", Term(term), None, Index(12))
 
 
-def test_of_several_restored_members_one_leads() -> None:
+def test_of_several_restored_members_one_leads(snapshot: Callable[..., None]) -> None:
     members = [restored(name) for name in "bca"]
     for member in members:
         member.meet(*(other for other in members if other is not member))
     assert [member.advance(LONG) for member in members] == [False, False, True]
     reason = open_question(members[0].core.state)
     assert reason is not None
-    assert reason.startswith("a belongs to cluster restored-for-a, and this is the new cluster restored-for-b")
+    snapshot(reason)
 
 
 def test_restored_member_that_starts_later_leaves_the_leader_alone() -> None:
@@ -88,9 +89,9 @@ def test_restored_member_that_starts_later_leaves_the_leader_alone() -> None:
     assert (first.advance(LONG), later.advance(LONG)) == (True, False)
 
 
-def test_restored_member_leads_alone_after_it_has_looked_for_its_peers() -> None:
+def test_restored_member_leads_alone_after_it_has_looked_for_its_peers(snapshot: Callable[..., None]) -> None:
     member = restored("a")
-    assert open_question(member.core.state) == "the new cluster restored-for-a looks for its peers"
+    snapshot(open_question(member.core.state))
     assert not member.advance(2 * CONFIG.maximum_election_timeout)
     assert member.advance(LONG)
     assert open_question(member.core.state) is None

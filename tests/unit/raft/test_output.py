@@ -1,5 +1,7 @@
 """Outbox: messages that wait for a write."""
 
+from collections.abc import Callable
+
 import pytest
 
 from raftq_k8s.raft import output
@@ -10,9 +12,10 @@ from raftq_k8s.raft.types import Index, MemberId, Term
 from tests.support.raft.raft_cluster import Cluster, heartbeat
 
 
-def test_unknown_receipt_is_an_error() -> None:
-    with pytest.raises(ValueError, match="never issued"):
+def test_unknown_receipt_is_an_error(snapshot: Callable[..., None]) -> None:
+    with pytest.raises(ValueError) as raised:  # noqa: PT011
         Cluster("a")["a"].persisted(Receipt(1), 2000.0)
+    snapshot(str(raised.value))
 
 
 def test_messages_waiting_for_disk_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:

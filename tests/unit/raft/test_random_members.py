@@ -28,7 +28,7 @@ from raftq_k8s.raft.messages import EntryKind, JoinRequest
 from raftq_k8s.raft.quorum import configuration_of, is_quorum
 from raftq_k8s.raft.types import NO_TERM
 from tests.support.raft.raft_cluster import Cluster, Node
-from tests.unit.raft.test_random_faults import ACTS, History, run_faults
+from tests.support.raft.random_faults import ACTS, History, run_faults
 
 pytestmark = pytest.mark.slow
 

@@ -1,5 +1,7 @@
 """Membership changes. The numbers in the names are those of the scenarios in `docs/consensus.md`."""
 
+from collections.abc import Callable
+
 import msgspec
 import pytest
 
@@ -56,12 +58,13 @@ def with_learner(name: str = "d") -> Cluster:
 # -------------------------------------------------------------------------------------------------------- one at a time
 
 
-def test_32_one_change_at_a_time() -> None:
+def test_32_one_change_at_a_time(snapshot: Callable[..., None]) -> None:
     cluster = led_by_a()
     d, e = cluster.add("d"), cluster.add("e")
     index = cluster.change("a", AddLearner(d.member))
-    with pytest.raises(ChangeRejected, match="the previous change is not committed yet"):
+    with pytest.raises(ChangeRejected) as raised:
         cluster.change("a", AddLearner(e.member))
+    snapshot(str(raised.value))
     assert cluster["a"].state.log.last_index == index
     cluster.settle()
     cluster.change("a", AddLearner(e.member))
@@ -69,7 +72,7 @@ def test_32_one_change_at_a_time() -> None:
     assert cluster["a"].state.configuration.membership.learners == (d.member, e.member)
 
 
-def test_33_config_after_noop() -> None:
+def test_33_config_after_noop(snapshot: Callable[..., None]) -> None:
     """A leader without a commit in its term cannot know whether the last configuration in its log will stay."""
     cluster = Cluster("a", "b", "c")
     for name in "bc":
@@ -83,8 +86,9 @@ def test_33_config_after_noop() -> None:
             node.sync()
         cluster.deliver(cluster.take(lambda message: not isinstance(message, AppendEntries)))
     assert not cluster["a"].state.leadership.established
-    with pytest.raises(ChangeRejected, match="no entry of this term is committed yet"):
+    with pytest.raises(ChangeRejected) as raised:
         cluster.change("a", RemoveMember(cluster.nodes["b"].member))
+    snapshot(str(raised.value))
 
 
 def test_only_leader_changes_members() -> None:
@@ -93,11 +97,12 @@ def test_only_leader_changes_members() -> None:
         cluster.change("b", RemoveMember(cluster.nodes["c"].member))
 
 
-def test_no_change_during_leadership_transfer() -> None:
+def test_no_change_during_leadership_transfer(snapshot: Callable[..., None]) -> None:
     cluster = led_by_a()
     cluster["a"].transfer(MemberId("b"), cluster.now)
-    with pytest.raises(ChangeRejected, match="transferred to b"):
+    with pytest.raises(ChangeRejected) as raised:
         cluster.change("a", RemoveMember(cluster.nodes["c"].member))
+    snapshot(str(raised.value))
 
 
 def test_truncated_change_is_undone() -> None:
@@ -172,14 +177,15 @@ def test_37_no_transfer_to_learner() -> None:
     assert cluster["d"].state.leadership.role == "follower"
 
 
-def test_37_lagging_learner_is_not_promoted() -> None:
+def test_37_lagging_learner_is_not_promoted(snapshot: Callable[..., None]) -> None:
     """Nor a learner that has everything, but is no longer heard."""
     cluster = with_learner()
     cluster.isolate("d")
     cluster.propose("a", b"x")
     cluster.advance(300)
-    with pytest.raises(ChangeRejected, match="d has not caught up yet"):
+    with pytest.raises(ChangeRejected) as raised:
         cluster.change("a", PromoteLearner(cluster.nodes["d"].member))
+    snapshot(str(raised.value))
     cluster.heal()
     cluster.advance(300)
     cluster.change("a", PromoteLearner(cluster.nodes["d"].member))
@@ -249,21 +255,23 @@ def test_38_commit_after_remove() -> None:
     assert cluster.nodes["a"].commands == [b"x"]
 
 
-def test_removal_without_remaining_quorum_is_rejected() -> None:
+def test_removal_without_remaining_quorum_is_rejected(snapshot: Callable[..., None]) -> None:
     cluster = led_by_a()
     cluster.isolate("c")
     cluster.advance(300)
-    with pytest.raises(ChangeRejected, match=r"no quorum of .* is connected and caught up"):
+    with pytest.raises(ChangeRejected) as raised:
         cluster.change("a", RemoveMember(cluster.nodes["b"].member))
+    snapshot(str(raised.value))
     assert cluster["a"].state.leadership.established
 
 
-def test_disconnected_member_does_not_count_as_available() -> None:
+def test_disconnected_member_does_not_count_as_available(snapshot: Callable[..., None]) -> None:
     """Its refusal period has not ended, but it may never return."""
     cluster = led_by_a()
     cluster["a"].peer_lost(MemberId("c"), cluster.now)
-    with pytest.raises(ChangeRejected, match=r"no quorum of .* is connected and caught up"):
+    with pytest.raises(ChangeRejected) as raised:
         cluster.change("a", RemoveMember(cluster.nodes["b"].member))
+    snapshot(str(raised.value))
 
 
 def test_35_remove_leader() -> None:
@@ -521,20 +529,22 @@ def test_34_joint_election_needs_both_halves() -> None:
     assert cluster.leader() is not None
 
 
-def test_joint_change_to_unreachable_voters_is_rejected() -> None:
+def test_joint_change_to_unreachable_voters_is_rejected(snapshot: Callable[..., None]) -> None:
     cluster = led_by_a()
     empty = tuple(cluster.add(name).member for name in "xyz")
-    with pytest.raises(ChangeRejected, match=r"no quorum of .* is connected and caught up"):
+    with pytest.raises(ChangeRejected) as raised:
         cluster.change("a", ReplaceVoters(empty))
+    snapshot(str(raised.value))
 
 
-def test_member_without_handshake_is_not_added() -> None:
+def test_member_without_handshake_is_not_added(snapshot: Callable[..., None]) -> None:
     """Nor another incarnation of a process that did: its versions are unknown."""
     cluster = led_by_a()
     cluster.add("d")
     for name in ("x", "d"):
-        with pytest.raises(ChangeRejected, match=f"{name} has not confirmed that it supports version 1"):
+        with pytest.raises(ChangeRejected) as raised:
             cluster.change("a", AddLearner(Member(MemberId(name), Incarnation("other"))))
+        snapshot(str(raised.value))
 
 
 def test_joint_configuration_stays_during_transfer() -> None:
@@ -584,10 +594,11 @@ def test_response_of_non_member_is_not_counted() -> None:
     assert cluster["a"].state.ignored_messages["not-a-member"] == 1
 
 
-def test_volume_without_cluster_is_rejected() -> None:
+def test_volume_without_cluster_is_rejected(snapshot: Callable[..., None]) -> None:
     cluster = Cluster("a")
     node = cluster.nodes["a"]
     restored = msgspec.structs.replace(node.disk.open(1 << 20), bootstrap_record=None)
-    with pytest.raises(ValueError, match="belongs to no cluster"):
+    with pytest.raises(ValueError) as raised:  # noqa: PT011
         Consensus(node.identity, restored, RaftConfig(), 1, 0.0)
+    snapshot(str(raised.value))
     assert set(node.core.state.configuration.incarnations) == {"a"}

@@ -101,8 +101,8 @@ class ObservedCluster(Cluster):
                 self.report(f"{source} asks {destination} to join")
             case JoinResponse(granted=True):
                 self.report(f"{source} confirms that {destination} is a member")
-            case JoinResponse(reason=reason):
-                self.report(f"{source} answers {destination}: {reason}")
+            case JoinResponse():
+                self.report(f"{source} does not confirm {destination} yet")
             case LeaveRequest():
                 self.report(f"{source} asks {destination} to be removed")
             case AppendResponse(success=False):
@@ -143,7 +143,7 @@ class ObservedCluster(Cluster):
             told = ", ".join(f"{title} {_names(members)}" for title, members in groups.items() if members)
             self.report(f"{node.name}'s configuration: {told}")
         if state.fenced is not None and previous[1] is None:
-            self.report(f"{node.name} is fenced: {state.fenced.reason}")
+            self.report(f"{node.name} is fenced: {state.fenced.kind}")
 
     def _observe_reads(self, node: Node) -> None:
         for context in range(1, self.reads_started + 1):

@@ -1,5 +1,6 @@
 """Snapshots and compaction. The numbers in the names are those of the scenarios in `docs/consensus.md`."""
 
+from collections.abc import Callable
 from zlib import crc32
 
 import msgspec
@@ -978,13 +979,14 @@ def test_committed_entries_are_loaded_after_restart() -> None:
     assert same_everywhere(cluster)
 
 
-def test_log_that_starts_after_its_snapshot_is_rejected() -> None:
+def test_log_that_starts_after_its_snapshot_is_rejected(snapshot: Callable[..., None]) -> None:
     cluster = lagging()
     node = cluster.nodes["a"]
     node.crash()
     node.disk.snapshot = None
-    with pytest.raises(ValueError, match="no snapshot covers that"):
+    with pytest.raises(ValueError) as raised:  # noqa: PT011
         node.start()
+    snapshot(str(raised.value))
 
 
 def test_transfer_in_progress_is_reported() -> None:

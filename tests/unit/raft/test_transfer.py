@@ -1,5 +1,7 @@
 """Leadership transfer. The numbers in the names are those of the scenarios in `docs/consensus.md`."""
 
+from collections.abc import Callable
+
 import pytest
 
 from raftq_k8s.raft.config import RaftConfig
@@ -123,27 +125,30 @@ def test_30_transfer_to_returning_target() -> None:
     assert len(cluster.nodes["b"].commands) == 21
 
 
-def test_30_transfer_to_itself_is_rejected() -> None:
+def test_30_transfer_to_itself_is_rejected(snapshot: Callable[..., None]) -> None:
     cluster = led_by_a()
-    with pytest.raises(InvalidTransferTarget, match="a is already the leader"):
+    with pytest.raises(InvalidTransferTarget) as raised:
         transfer(cluster, "a")
+    snapshot(str(raised.value))
     assert cluster["a"].lease_until is not None
 
 
-def test_30_transfer_to_unknown_node_is_rejected() -> None:
+def test_30_transfer_to_unknown_node_is_rejected(snapshot: Callable[..., None]) -> None:
     cluster = led_by_a()
-    with pytest.raises(InvalidTransferTarget, match="z is not a voter of this cluster; the voters are a, b, c"):
+    with pytest.raises(InvalidTransferTarget) as raised:
         transfer(cluster, "z")
+    snapshot(str(raised.value))
     assert cluster["a"].lease_until is not None
 
 
-def test_30_transfer_to_learner_is_rejected() -> None:
+def test_30_transfer_to_learner_is_rejected(snapshot: Callable[..., None]) -> None:
     """A known node that is not a voter."""
     cluster = led_by_a()
     cluster.change("a", RemoveMember(cluster.nodes["c"].member))
     cluster.settle()
-    with pytest.raises(InvalidTransferTarget, match="c is not a voter"):
+    with pytest.raises(InvalidTransferTarget) as raised:
         transfer(cluster, "c")
+    snapshot(str(raised.value))
 
 
 def test_30_best_target_has_longest_log() -> None:

@@ -28,7 +28,7 @@ from raftq_k8s.state.commands import (
     may_enter_log,
 )
 from raftq_k8s.state.machine import StateMachine
-from tests.unit.state.test_document import one_command
+from tests.support.raft.document_commands import one_command
 
 PUT = PutKey("k", b"1")
 PUT_BYTES = b"\x93\xa3put\xa1k\xc4\x011"

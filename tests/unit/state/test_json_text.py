@@ -65,14 +65,13 @@ def test_nesting_is_bounded() -> None:
     deepest = nested(MAX_VALUE_DEPTH)
     assert validate_value(deepest) == deepest
     assert validate_document(b'{"a":' + deepest + b"}")
-    for refused in (validate_value, nested(MAX_VALUE_DEPTH + 1)), (validate_document, nested(MAX_DOCUMENT_DEPTH + 1)):
-        method, body = refused
-        with pytest.raises(InvalidJson, match="nested"):
-            method(body)
+    for validate, depth in (validate_value, MAX_VALUE_DEPTH), (validate_document, MAX_DOCUMENT_DEPTH):
+        with pytest.raises(InvalidJson, match=rf"\b{depth}\b"):
+            validate(nested(depth + 1))
 
 
 def test_nesting_behind_duplicate_name_is_found() -> None:
-    with pytest.raises(InvalidJson, match="nested"):
+    with pytest.raises(InvalidJson, match=rf"\b{MAX_VALUE_DEPTH}\b"):
         validate_value(b'{"a":' + nested(MAX_VALUE_DEPTH) + b',"a":1}')
 
 

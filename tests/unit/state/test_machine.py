@@ -1,6 +1,7 @@
 """Snapshots of the state, and damaged ones."""
 
 import random
+from collections.abc import Callable
 
 import pytest
 from hypothesis import given
@@ -29,7 +30,7 @@ from raftq_k8s.state.commands import (
 from raftq_k8s.state.document import UnreadableCommand
 from raftq_k8s.state.machine import ApplicationHolder, SnapshotDamaged, StateMachine
 from raftq_k8s.state.sessions import KEPT_REPLIES, MAX_REPLY_BYTES, MAX_SESSION_BYTES
-from tests.unit.state.test_document import commands as document_commands
+from tests.support.raft.document_commands import commands as document_commands
 
 LARGEST = (1 << 63) - 1
 
@@ -195,12 +196,13 @@ def test_duplicate_frames_are_detected() -> None:
     refused(b"".join([*frames, others[1]]))
 
 
-def test_unknown_format_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unknown_format_is_reported(monkeypatch: pytest.MonkeyPatch, snapshot: Callable[..., None]) -> None:
     with monkeypatch.context() as patched:
         patched.setattr("raftq_k8s.state.machine.SNAPSHOT_FORMAT", 2)
         of_the_future = written(small())
-    with pytest.raises(SnapshotDamaged, match="format 2"):
+    with pytest.raises(SnapshotDamaged) as raised:
         read(of_the_future)
+    snapshot(str(raised.value))
 
 
 def test_false_length_allocates_no_memory() -> None:

@@ -172,8 +172,9 @@ def test_unreadable_command_stops_and_changes_nothing(command: bytes) -> None:
     assert session == 1
     log.tell(PutKey("a", b"1"))
     before = b"".join(log.state.freeze().chunks(1 << 20))
-    with pytest.raises(UnreadableCommand, match="index 3"):
+    with pytest.raises(UnreadableCommand) as raised:
         log.state.apply(Index(3), command)
+    assert raised.value.index == 3
     assert b"".join(log.state.freeze().chunks(1 << 20)) == before
     assert log.state.document.applied_index == 2
 

@@ -1,5 +1,6 @@
 """Volumes of each kind, for tests of what they have in common."""
 
+import re
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -7,10 +8,25 @@ from pathlib import Path
 import pytest
 
 from raftq_k8s.raft.persistence import Write
+from raftq_k8s.release import release
 from raftq_k8s.storage.database import Database
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.storage.volume import MemoryVolume, Volume
 from tests.support.raft.volume_contents import MEMBER, chunk, compaction, log, metadata
+
+
+@pytest.fixture
+def message_snapshot(snapshot: Callable[..., None], tmp_path: Path) -> Callable[..., None]:
+    """Return a function that compares an error or a text with its snapshot, whatever the folder and release are.
+
+    With `numbers=False` it also ignores numbers, for those that depend on the machine or on timing.
+    """
+
+    def compare(message: object, *, numbers: bool = True) -> None:
+        text = str(message).replace(str(tmp_path), "TMP").replace(release(), "RELEASE")
+        snapshot(text if numbers else re.sub(r"\d+(, \d+)*", "N", text))
+
+    return compare
 
 
 @pytest.fixture(params=["memory", "sqlite"])

@@ -24,6 +24,7 @@ from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import USER_NAMESPACES
 from tests.support.raft.faulty_disk import FaultyDisk
 from tests.support.raft.volume_contents import MEMBER, VOTED, entries, log, restored, write
+from tests.support.waiting import eventually
 
 RESERVE = 1 << 20
 
@@ -47,13 +48,6 @@ def of_size(index: int, size: int) -> Write:
     return Write(entries=(Entry(Index(index), Term(1), EntryKind.COMMAND, b"x" * size),))
 
 
-def until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 10
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.005)
-
-
 @pytest.fixture
 def disk(monkeypatch: pytest.MonkeyPatch) -> FaultyDisk:
     monkeypatch.setattr(sqlite, "SPACE_CHECK_S", 0.01)
@@ -69,7 +63,7 @@ def test_53_full_volume_uses_reserve_and_reports_it(tmp_path: Path, disk: Faulty
         disk.free_bytes = 10_000
         volume.write(of_size(4, 20_000)).result(timeout=10)
         volume.write(Write(hard_state=VOTED)).result(timeout=10)
-        until(lambda: reported == [False, True])
+        eventually(lambda: reported == [False, True])
         assert not (tmp_path / disk_space.RESERVE_FILE).exists()
     found = restored(tmp_path)
     assert (found.hard_state, found.entries[:3]) == (VOTED, [*entries(1, 3)])
@@ -81,9 +75,9 @@ def test_reserve_is_filled_again_with_enough_space(tmp_path: Path, disk: FaultyD
     with opened(tmp_path, reported.append) as volume:
         disk.free_bytes = 0
         volume.write(log(1, 1)).result(timeout=10)
-        until(lambda: reported == [False, True])
+        eventually(lambda: reported == [False, True])
         disk.free_bytes = 2 * RESERVE
-        until(lambda: reported == [False, True, False])
+        eventually(lambda: reported == [False, True, False])
         assert (tmp_path / disk_space.RESERVE_FILE).stat().st_size == RESERVE
 
 
@@ -92,18 +86,21 @@ def test_space_of_reserve_alone_does_not_refill_it(tmp_path: Path, disk: FaultyD
     with opened(tmp_path, reported.append) as volume:
         disk.free_bytes = 0
         volume.write(log(1, 1)).result(timeout=10)
-        until(lambda: reported == [False, True])
+        eventually(lambda: reported == [False, True])
         volume.write(log(2, 2)).result(timeout=10)
         assert not (tmp_path / disk_space.RESERVE_FILE).exists()
         assert reported == [False, True]
 
 
-def test_53_writes_fail_after_reserve_is_used_up_and_nothing_is_lost(tmp_path: Path, disk: FaultyDisk) -> None:
+def test_53_writes_fail_after_reserve_is_used_up_and_nothing_is_lost(
+    tmp_path: Path, disk: FaultyDisk, message_snapshot: Callable[..., None]
+) -> None:
     with opened(tmp_path) as volume:
         disk.free_bytes = 0
         volume.write(log(1, 3)).result(timeout=10)
-        with pytest.raises(DiskFull, match="its reserve is used up: free some space"):
+        with pytest.raises(DiskFull) as raised:
             volume.write(of_size(4, 2 * RESERVE)).result(timeout=10)
+        message_snapshot(raised.value)
         with pytest.raises(DiskFull):
             volume.write(log(4, 4)).result(timeout=10)
     disk.free_bytes = 10 * RESERVE
@@ -118,10 +115,13 @@ def test_volume_without_space_for_reserve_is_full_at_start(tmp_path: Path, disk:
         assert reported == [True]
 
 
-def test_volume_without_any_space_is_refused(tmp_path: Path, disk: FaultyDisk) -> None:
+def test_volume_without_any_space_is_refused(
+    tmp_path: Path, disk: FaultyDisk, message_snapshot: Callable[..., None]
+) -> None:
     disk.free_bytes = 0
-    with pytest.raises(VolumeUnusable, match="is full: free some space"), opened(tmp_path):
+    with pytest.raises(VolumeUnusable) as raised, opened(tmp_path):
         pass
+    message_snapshot(raised.value)
 
 
 @pytest.mark.parametrize("fault", ["broken", "read_only"])
@@ -129,8 +129,10 @@ def test_53_other_disk_errors_do_not_use_reserve(tmp_path: Path, disk: FaultyDis
     with opened(tmp_path) as volume:
         volume.write(log(1, 3)).result(timeout=10)
         setattr(disk, fault, True)
-        with pytest.raises(WriteFailed, match="could not write"):
+        with pytest.raises(WriteFailed) as raised:
             volume.write(log(4, 4)).result(timeout=10)
+        assert raised.type is WriteFailed
+        assert isinstance(raised.value.__cause__, sqlite3.Error)
         setattr(disk, fault, False)
         with pytest.raises(WriteFailed):
             volume.write(log(4, 4)).result(timeout=10)

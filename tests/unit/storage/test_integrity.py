@@ -1,9 +1,11 @@
 """A volume with lost or changed data is rejected with a clear message, and never used."""
 
 import random
+import re
 import shutil
 import sqlite3
 import threading
+from collections.abc import Callable
 from contextlib import closing
 from itertools import pairwise
 from pathlib import Path
@@ -66,65 +68,69 @@ def compacted_volume(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize(
-    ("change", "complaint"),
+    "change",
     [
-        ("UPDATE entries SET run = zeroblob(length(run)) WHERE first = 4", "damaged: its log after index 3"),
-        ("UPDATE entries SET run = CAST(run || x'00' AS BLOB) WHERE first = 8", "damaged: its log after index 7"),
-        ("UPDATE entries SET run = 'text' WHERE first = 4", "damaged: its log after index 3"),
-        ("UPDATE entries SET batch = batch + 1 WHERE first = 4", "damaged: its log after index 3"),
-        ("UPDATE entries SET batch = -1 WHERE first = 4", "damaged: its log after index 3"),
-        ("UPDATE entries SET checksum = checksum + 1 WHERE first = 5", "damaged: its log after index 4"),
-        ("UPDATE entries SET first = 10 WHERE first = 8", "damaged: its log after index 7"),
-        ("DELETE FROM entries WHERE first = 4", "damaged: its log after index 3"),
-        ("DELETE FROM entries WHERE first = 1", "damaged: its log after index 0"),
-        ("DELETE FROM entries WHERE first = 8", "lost"),
-        ("DELETE FROM entries", "lost"),
-        ("UPDATE hard_state SET state = zeroblob(length(state))", "damaged: its term and vote"),
-        ("UPDATE hard_state SET batch = batch + 1", "damaged: its term and vote"),
-        ("DELETE FROM hard_state", "damaged: its term and vote"),
-        ("UPDATE known_processes SET batch = batch + 1", "damaged: its list of peers"),
-        ("UPDATE identity SET generation = generation - 1", "damaged: its identity"),
-        ("UPDATE identity SET incarnation = 'another'", "damaged: its identity"),
-        ("UPDATE identity SET bootstrap_record = NULL", "damaged: its identity"),
-        ("DELETE FROM identity", "damaged: its identity"),
-        ("DROP TABLE entries", "no such table"),
+        "UPDATE entries SET run = zeroblob(length(run)) WHERE first = 4",
+        "UPDATE entries SET run = CAST(run || x'00' AS BLOB) WHERE first = 8",
+        "UPDATE entries SET run = 'text' WHERE first = 4",
+        "UPDATE entries SET batch = batch + 1 WHERE first = 4",
+        "UPDATE entries SET batch = -1 WHERE first = 4",
+        "UPDATE entries SET checksum = checksum + 1 WHERE first = 5",
+        "UPDATE entries SET first = 10 WHERE first = 8",
+        "DELETE FROM entries WHERE first = 4",
+        "DELETE FROM entries WHERE first = 1",
+        "DELETE FROM entries WHERE first = 8",
+        "DELETE FROM entries",
+        "UPDATE hard_state SET state = zeroblob(length(state))",
+        "UPDATE hard_state SET batch = batch + 1",
+        "DELETE FROM hard_state",
+        "UPDATE known_processes SET batch = batch + 1",
+        "UPDATE identity SET generation = generation - 1",
+        "UPDATE identity SET incarnation = 'another'",
+        "UPDATE identity SET bootstrap_record = NULL",
+        "DELETE FROM identity",
+        "DROP TABLE entries",
     ],
 )
-def test_53_changed_record_is_refused(volume: Path, change: str, complaint: str) -> None:
+def test_53_changed_record_is_refused(volume: Path, change: str, message_snapshot: Callable[..., None]) -> None:
     with closing(sqlite3.connect(volume / "raftq.sqlite")) as connection:
         assert connection.execute(change).rowcount != 0
         connection.commit()
-    with pytest.raises(VolumeUnusable, match=complaint) as refusal:
+    with pytest.raises(VolumeUnusable) as refusal:
         restored(volume)
+    message_snapshot(refusal.value)
     assert str(volume) in str(refusal.value)
 
 
 @pytest.mark.parametrize(
-    ("change", "complaint"),
+    "change",
     [
-        ("UPDATE log_base SET state = zeroblob(length(state))", "damaged: where its log begins"),
-        ("UPDATE log_base SET batch = batch + 1", "damaged: where its log begins"),
-        ("DELETE FROM log_base", "damaged: where its log begins"),
-        ("DELETE FROM entries WHERE first = 5", "damaged: its log after index 4"),
-        ("DELETE FROM entries WHERE first > 4", "damaged: its log after index 4"),
-        ("DELETE FROM entries WHERE first > 5", "lost"),
-        ("UPDATE entries SET summary = zeroblob(length(summary)) WHERE first = 5", "damaged: its log after index 4"),
-        ("UPDATE entries SET summary = 'text' WHERE first = 9", "damaged: its log after index 8"),
-        ("UPDATE entries SET run = zeroblob(length(run)) WHERE first = 5", "damaged: its log after index 4"),
-        ("UPDATE snapshot_chunks SET data = zeroblob(4) WHERE offset = 3", "damaged: its snapshot at index 6"),
-        ("UPDATE snapshot_chunks SET data = 'defg' WHERE offset = 3", "damaged: its snapshot at index 6"),
-        ("UPDATE snapshot_chunks SET data = zeroblob(2) WHERE offset = 7", "damaged: its snapshot at index 6"),
-        ("UPDATE snapshot_chunks SET offset = 8 WHERE offset = 7", "damaged: its snapshot at index 6"),
-        ("DELETE FROM snapshot_chunks WHERE offset = 7", "damaged: its snapshot at index 6"),
-        ("DELETE FROM snapshot_chunks", "damaged: its snapshot at index 6"),
+        "UPDATE log_base SET state = zeroblob(length(state))",
+        "UPDATE log_base SET batch = batch + 1",
+        "DELETE FROM log_base",
+        "DELETE FROM entries WHERE first = 5",
+        "DELETE FROM entries WHERE first > 4",
+        "DELETE FROM entries WHERE first > 5",
+        "UPDATE entries SET summary = zeroblob(length(summary)) WHERE first = 5",
+        "UPDATE entries SET summary = 'text' WHERE first = 9",
+        "UPDATE entries SET run = zeroblob(length(run)) WHERE first = 5",
+        "UPDATE snapshot_chunks SET data = zeroblob(4) WHERE offset = 3",
+        "UPDATE snapshot_chunks SET data = 'defg' WHERE offset = 3",
+        "UPDATE snapshot_chunks SET data = zeroblob(2) WHERE offset = 7",
+        "UPDATE snapshot_chunks SET offset = 8 WHERE offset = 7",
+        "DELETE FROM snapshot_chunks WHERE offset = 7",
+        "DELETE FROM snapshot_chunks",
     ],
 )
-def test_changed_log_base_or_snapshot_is_refused(compacted_volume: Path, change: str, complaint: str) -> None:
+def test_changed_log_base_or_snapshot_is_refused(
+    compacted_volume: Path, change: str, message_snapshot: Callable[..., None]
+) -> None:
     with closing(sqlite3.connect(compacted_volume / "raftq.sqlite")) as connection:
         assert connection.execute(change).rowcount != 0
         connection.commit()
-    with pytest.raises(VolumeUnusable, match=f"{complaint}.*move the volume's files away"):
+    with pytest.raises(VolumeUnusable) as raised:
         restored(compacted_volume)
+    message_snapshot(raised.value)
 
 
 @pytest.mark.parametrize(
@@ -145,7 +151,7 @@ def test_damaged_garbage_is_ignored(compacted_volume: Path, change: str) -> None
     assert found.entries == [*entries(6, 8), *entries(9, 9, 2)]
 
 
-def test_lost_compaction_is_detected(tmp_path: Path) -> None:
+def test_lost_compaction_is_detected(tmp_path: Path, message_snapshot: Callable[..., None]) -> None:
     original = tmp_path / "original"
     original.mkdir()
     write(original, log(1, 9), snapshot(9, b"state"))
@@ -155,8 +161,9 @@ def test_lost_compaction_is_detected(tmp_path: Path) -> None:
         wait_for_watermark(volume)
         robbed = copy_of(original, "robbed")
     (robbed / "raftq.sqlite-wal").unlink()
-    with pytest.raises(VolumeUnusable, match="has lost data that was on stable storage"):
+    with pytest.raises(VolumeUnusable) as raised:
         restored(robbed)
+    message_snapshot(raised.value, numbers=False)
 
 
 def test_lost_chunks_of_incomplete_snapshot_are_no_loss(tmp_path: Path) -> None:
@@ -175,14 +182,18 @@ def test_lost_chunks_of_incomplete_snapshot_are_no_loss(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("change", "complaint"),
+    ("change", "damaged_part"),
     [
-        ("UPDATE entries SET run = zeroblob(length(run)) WHERE first = 5", "its log after index 4"),
-        ("UPDATE snapshot_chunks SET data = zeroblob(4) WHERE offset = 3", "its snapshot at index 6"),
+        ("UPDATE entries SET run = zeroblob(length(run)) WHERE first = 5", "log"),
+        ("UPDATE snapshot_chunks SET data = zeroblob(4) WHERE offset = 3", "snapshot"),
     ],
 )
 def test_53_damage_during_operation_is_not_served(
-    compacted_volume: Path, change: str, complaint: str, monkeypatch: pytest.MonkeyPatch
+    compacted_volume: Path,
+    change: str,
+    damaged_part: str,
+    monkeypatch: pytest.MonkeyPatch,
+    message_snapshot: Callable[..., None],
 ) -> None:
     """Nothing more is written to such a disk, either."""
 
@@ -198,24 +209,25 @@ def test_53_damage_during_operation_is_not_served(
         volume.write(Write(hard_state=VOTED)).result(timeout=10)
         assert damaged.wait(10)
         reads = {
-            "its log after index 4": lambda: volume.load(Index(6), Index(9), 999),
-            "its snapshot at index 6": lambda: volume.read_snapshot(Index(6), 0, 999),
+            "log": lambda: volume.load(Index(6), Index(9), 999),
+            "snapshot": lambda: volume.read_snapshot(Index(6), 0, 999),
         }
-        with pytest.raises(VolumeUnusable, match=complaint):
-            reads[complaint]().result(timeout=10)
-        with pytest.raises(VolumeUnusable, match=complaint):
+        with pytest.raises(VolumeUnusable) as raised:
+            reads[damaged_part]().result(timeout=10)
+        message_snapshot(raised.value)
+        with pytest.raises(VolumeUnusable, match=re.escape(str(raised.value))):
             volume.write(log(10, 10)).result(timeout=10)
 
 
-@pytest.mark.slow
-def test_53_flipped_bits_never_change_restored_state(volume: Path) -> None:
+@pytest.mark.parametrize("flips", [100, pytest.param(300, marks=pytest.mark.long)])
+def test_53_flipped_bits_never_change_restored_state(volume: Path, flips: int) -> None:
     """Either the volume is refused, or the flipped bit is in a byte that is not used."""
     database = volume / "raftq.sqlite"
     sound, metadata = database.read_bytes(), (volume / "raftq.watermark").read_bytes()
     rng = random.Random(3)
     used = [at for at, byte in enumerate(sound) if byte]
     refused = 0
-    for _ in range(300):
+    for _ in range(flips):
         at = rng.choice(used)
         database.write_bytes(sound[:at] + bytes([sound[at] ^ 1 << rng.randrange(8)]) + sound[at + 1 :])
         (volume / "raftq.watermark").write_bytes(metadata)
@@ -228,7 +240,7 @@ def test_53_flipped_bits_never_change_restored_state(volume: Path) -> None:
             assert found.entries == [*entries(1, 6), *entries(7, 7, 2), *entries(8, 9, 2)]
         for leftover in volume.glob("raftq.sqlite-*"):
             leftover.unlink()
-    assert refused > 100
+    assert refused > flips / 3
 
 
 def copy_of(directory: Path, name: str) -> Path:
@@ -245,7 +257,7 @@ def copy_of(directory: Path, name: str) -> Path:
         log(2, 2, term=2),
     ],
 )
-def test_lost_write_ahead_log_is_detected(tmp_path: Path, lost: Write) -> None:
+def test_lost_write_ahead_log_is_detected(tmp_path: Path, lost: Write, message_snapshot: Callable[..., None]) -> None:
     """Entries, votes, bootstrap records and truncations carry the number of their batch."""
     original = tmp_path / "original"
     original.mkdir()
@@ -257,11 +269,12 @@ def test_lost_write_ahead_log_is_detected(tmp_path: Path, lost: Write) -> None:
         killed, robbed = copy_of(original, "killed"), copy_of(original, "robbed")
     (robbed / "raftq.sqlite-wal").unlink()
     restored(killed)
-    with pytest.raises(VolumeUnusable, match="has lost data that was on stable storage"):
+    with pytest.raises(VolumeUnusable) as raised:
         restored(robbed)
+    message_snapshot(raised.value, numbers=False)
 
 
-def test_torn_write_ahead_log_is_detected(tmp_path: Path) -> None:
+def test_torn_write_ahead_log_is_detected(tmp_path: Path, message_snapshot: Callable[..., None]) -> None:
     original = tmp_path / "original"
     original.mkdir()
     with closing(SqliteVolume(original, MEMBER)) as volume:
@@ -272,17 +285,19 @@ def test_torn_write_ahead_log_is_detected(tmp_path: Path) -> None:
         torn = copy_of(original, "torn")
     with (torn / "raftq.sqlite-wal").open("r+b") as file:
         file.truncate(file.seek(0, 2) - 100)
-    with pytest.raises(VolumeUnusable, match="ends with batch 6 and index 4"):
+    with pytest.raises(VolumeUnusable) as raised:
         restored(torn)
+    message_snapshot(raised.value)
 
 
-def test_older_copy_of_database_is_detected(tmp_path: Path) -> None:
+def test_older_copy_of_database_is_detected(tmp_path: Path, message_snapshot: Callable[..., None]) -> None:
     write(tmp_path, log(1, 3))
     older = (tmp_path / "raftq.sqlite").read_bytes()
     write(tmp_path, log(4, 4))
     (tmp_path / "raftq.sqlite").write_bytes(older)
-    with pytest.raises(VolumeUnusable, match="replaced by an older copy"):
+    with pytest.raises(VolumeUnusable) as raised:
         restored(tmp_path)
+    message_snapshot(raised.value, numbers=False)
 
 
 def test_lagging_watermark_after_machine_crash_is_accepted(tmp_path: Path) -> None:
@@ -294,7 +309,7 @@ def test_lagging_watermark_after_machine_crash_is_accepted(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("slot", [0, 512])
-def test_torn_watermark_leaves_previous_one(tmp_path: Path, slot: int) -> None:
+def test_torn_watermark_leaves_previous_one(tmp_path: Path, slot: int, message_snapshot: Callable[..., None]) -> None:
     write(tmp_path, log(1, 3))
     older = (tmp_path / "raftq.sqlite").read_bytes()
     write(tmp_path, log(4, 4), log(5, 5))
@@ -305,8 +320,9 @@ def test_torn_watermark_leaves_previous_one(tmp_path: Path, slot: int) -> None:
     assert restored(tmp_path).entries == [*entries(1, 5)]
     (tmp_path / "raftq.sqlite").write_bytes(older)
     (tmp_path / "raftq.watermark").write_bytes(torn)
-    with pytest.raises(VolumeUnusable, match="has lost"):
+    with pytest.raises(VolumeUnusable) as raised:
         restored(tmp_path)
+    message_snapshot(raised.value, numbers=False)
 
 
 def test_last_two_watermarks_are_readable(tmp_path: Path) -> None:
@@ -333,27 +349,30 @@ def _read_torn(directory: Path, at: int) -> DurablePosition | None:
     return found
 
 
-def test_damaged_watermark_is_refused(tmp_path: Path) -> None:
+def test_damaged_watermark_is_refused(tmp_path: Path, message_snapshot: Callable[..., None]) -> None:
     write(tmp_path, log(1, 3))
     (tmp_path / "raftq.watermark").write_bytes(b"\0" * 1024)
-    with pytest.raises(VolumeUnusable, match=r"raftq\.watermark is damaged"):
+    with pytest.raises(VolumeUnusable) as raised:
         restored(tmp_path)
+    message_snapshot(raised.value)
 
 
-def test_missing_watermark_is_refused(tmp_path: Path) -> None:
+def test_missing_watermark_is_refused(tmp_path: Path, message_snapshot: Callable[..., None]) -> None:
     write(tmp_path, log(1, 3))
     (tmp_path / "raftq.watermark").unlink()
-    with pytest.raises(VolumeUnusable, match=r"has lost its file raftq\.watermark"):
+    with pytest.raises(VolumeUnusable) as raised:
         restored(tmp_path)
+    message_snapshot(raised.value)
 
 
 @pytest.mark.parametrize("emptied", [True, False])
-def test_lost_database_is_no_blank_volume(tmp_path: Path, emptied: bool) -> None:
+def test_lost_database_is_no_blank_volume(tmp_path: Path, emptied: bool, message_snapshot: Callable[..., None]) -> None:
     write(tmp_path, log(1, 3))
     (tmp_path / "raftq.sqlite").unlink()
     if emptied:
         (tmp_path / "raftq.sqlite").touch()
     before = {path.name: path.read_bytes() for path in tmp_path.iterdir()}
-    with pytest.raises(VolumeUnusable, match="has lost data that was on stable storage"):
+    with pytest.raises(VolumeUnusable) as raised:
         restored(tmp_path)
+    message_snapshot(raised.value, numbers=False)
     assert {path.name: path.read_bytes() for path in tmp_path.iterdir()} == before

@@ -98,12 +98,15 @@ def test_entries_after_base_can_be_overwritten(create_volume: Callable[[], Volum
         pytest.param(log(3, 4, term=2), id="entries before the base"),
     ],
 )
-def test_compaction_beyond_snapshot_is_rejected(create_volume: Callable[[], Volume], wrong: Write) -> None:
+def test_compaction_beyond_snapshot_is_rejected(
+    create_volume: Callable[[], Volume], wrong: Write, message_snapshot: Callable[..., None]
+) -> None:
     with closing(create_volume()) as volume:
         volume.open()
         write_to(volume, log(1, 9), snapshot(5, b"s"), compaction(3))
-        with pytest.raises((ValueError, WriteFailed), match="begins after 3"):
+        with pytest.raises((ValueError, WriteFailed)) as raised:
             write_to(volume, wrong)
+        message_snapshot(raised.value)
     with closing(create_volume()) as volume:
         found = volume.open()
         assert (found.base, found.entries) == (3, [*entries(4, 9)])

@@ -2,6 +2,7 @@
 
 import sqlite3
 import sys
+from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
@@ -38,35 +39,39 @@ def open_volume(volume: Path, member: str = MEMBER) -> None:
         opened.open()
 
 
-def assert_refused_unchanged(volume: Path, complaint: str, member: str = MEMBER) -> None:
+def refusal_of(volume: Path, member: str = MEMBER) -> VolumeUnusable:
+    """Return the error of opening the volume, and check that the attempt has changed nothing."""
     before = content(volume)
-    with pytest.raises(VolumeUnusable, match=complaint):
+    with pytest.raises(VolumeUnusable) as raised:
         open_volume(volume, member)
     assert content(volume) == before
+    return raised.value
 
 
 @pytest.mark.parametrize(
-    ("damage", "complaint"),
+    "damage",
     [
-        ("UPDATE entries SET checksum = checksum + 1 WHERE first = (SELECT max(first) FROM entries)", "its log after"),
-        ("UPDATE parts SET data = zeroblob(length(data))", "its snapshot at index"),
-        ("UPDATE hard_state SET state = zeroblob(length(state))", "its term and vote"),
-        ("UPDATE identity SET generation = generation + 1", "its identity"),
-        ("UPDATE base SET batch = batch + 1", "where its log begins"),
-        ("DELETE FROM entries WHERE first = (SELECT max(first) FROM entries)", "has lost data that was on stable"),
-        ("DROP TABLE base", "no such table: base"),
-        ("ALTER TABLE base RENAME TO log_base", "no such table: base"),
-        ("ALTER TABLE parts RENAME TO snapshot_chunks", "no such table: parts"),
-        ("ALTER TABLE identity RENAME COLUMN birth TO bootstrap_record", "no such column: birth"),
+        "UPDATE entries SET checksum = checksum + 1 WHERE first = (SELECT max(first) FROM entries)",
+        "UPDATE parts SET data = zeroblob(length(data))",
+        "UPDATE hard_state SET state = zeroblob(length(state))",
+        "UPDATE identity SET generation = generation + 1",
+        "UPDATE base SET batch = batch + 1",
+        "DELETE FROM entries WHERE first = (SELECT max(first) FROM entries)",
+        "DROP TABLE base",
+        "ALTER TABLE base RENAME TO log_base",
+        "ALTER TABLE parts RENAME TO snapshot_chunks",
+        "ALTER TABLE identity RENAME COLUMN birth TO bootstrap_record",
     ],
 )
-def test_damaged_or_half_migrated_volume_is_refused_and_stays(volume: Path, damage: str, complaint: str) -> None:
+def test_damaged_or_half_migrated_volume_is_refused_and_stays(
+    volume: Path, damage: str, message_snapshot: Callable[..., None]
+) -> None:
     execute(volume, damage)
-    assert_refused_unchanged(volume, f"{complaint}.*let this member return with an empty volume")
+    message_snapshot(refusal_of(volume))
 
 
-def test_volume_of_another_member_is_refused_and_stays(volume: Path) -> None:
-    assert_refused_unchanged(volume, "belongs to member m-0, but this member is m-1", "m-1")
+def test_volume_of_another_member_is_refused_and_stays(volume: Path, message_snapshot: Callable[..., None]) -> None:
+    message_snapshot(refusal_of(volume, "m-1"))
 
 
 @pytest.mark.parametrize("fatal", ["PRAGMA user_version = 2", "COMMIT", "PRAGMA wal_checkpoint(TRUNCATE)"])

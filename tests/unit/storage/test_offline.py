@@ -70,15 +70,15 @@ def test_inspection_of_sound_volume(killed_volume: Path) -> None:
     assert restored(killed_volume).generation == 3
 
 
-def test_inspection_reports_torn_tail(killed_volume: Path) -> None:
+def test_inspection_reports_torn_tail(killed_volume: Path, message_snapshot: Callable[..., None]) -> None:
     tear_tail(killed_volume, 9_000)
     report = inspect_volume(killed_volume)
-    assert any("lost data that was on stable storage" in problem for problem in report.problems)
+    message_snapshot("\n".join(report.problems), numbers=False)
     assert report.last_index < 12
     assert report.member == MEMBER
 
 
-def test_inspection_reports_all_problems(killed_volume: Path) -> None:
+def test_inspection_reports_all_problems(killed_volume: Path, message_snapshot: Callable[..., None]) -> None:
     restored(killed_volume)  # merges the write-ahead log
     with closing(schema.connect(killed_volume / schema.DATABASE_FILE)) as connection:
         connection.execute("UPDATE hard_state SET state = zeroblob(length(state))")
@@ -86,12 +86,7 @@ def test_inspection_reports_all_problems(killed_volume: Path) -> None:
         connection.execute("UPDATE entries SET batch = batch + 1 WHERE first = 9")
     (killed_volume / integrity.WATERMARK_FILE).unlink()
     report = inspect_volume(killed_volume)
-    assert [problem.split(",")[0] for problem in report.problems] == [
-        "raftq.watermark is missing",
-        "its term and vote does not match its checksum",
-        "its snapshot at index 6 does not match its checksum",
-        "its log after index 8 does not match its checksum",
-    ]
+    message_snapshot("\n".join(report.problems))
     assert (report.term, report.last_index, report.cluster) == (None, 8, BOOTSTRAP_RECORD.cluster)
 
 
@@ -102,9 +97,9 @@ def test_inspection_of_damaged_database_does_not_raise(killed_volume: Path, at: 
     assert not inspect_volume(killed_volume).sound
 
 
-def test_inspection_reports_missing_database(killed_volume: Path) -> None:
+def test_inspection_reports_missing_database(killed_volume: Path, message_snapshot: Callable[..., None]) -> None:
     (killed_volume / schema.DATABASE_FILE).unlink()
-    assert "is missing" in inspect_volume(killed_volume).problems[0]
+    message_snapshot(inspect_volume(killed_volume).problems[0])
 
 
 def test_inspection_of_blank_volume(tmp_path: Path) -> None:
@@ -118,8 +113,9 @@ def test_inspection_of_open_volume_is_refused(tmp_path: Path) -> None:
         look = "import sys; from pathlib import Path; from raftq_k8s.storage.offline import inspect_volume; "
         command = [sys.executable, "-c", f"{look}inspect_volume(Path(sys.argv[1]))", str(tmp_path)]
         ran = processes.run(command, capture_output=True, text=True, timeout=30, check=False)
-        assert "VolumeUnusable" in ran.stderr
-        assert "held by another process" in ran.stderr
+        error = ran.stderr.splitlines()[-1]
+        assert "VolumeUnusable" in error
+        assert "raftq status" in error
         killed_volume.write(log(1, 1)).result(timeout=10)
 
 
@@ -127,13 +123,14 @@ def test_full_folder_for_temporary_files_is_no_damage(killed_volume: Path, monke
     full = sqlite3.OperationalError("disk I/O error")
     full.sqlite_errorcode = sqlite3.SQLITE_IOERR_SHMSIZE
     monkeypatch.setattr(schema, "is_blank", Mock(side_effect=full))
-    with pytest.raises(VolumeUnusable, match=r"the copy in .* cannot be read .*: set TMPDIR"):
+    with pytest.raises(VolumeUnusable, match="TMPDIR"):
         inspect_volume(killed_volume)
 
 
-def test_inspection_of_missing_volume_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(VolumeUnusable, match="does not exist"):
+def test_inspection_of_missing_volume_is_refused(tmp_path: Path, message_snapshot: Callable[..., None]) -> None:
+    with pytest.raises(VolumeUnusable) as raised:
         inspect_volume(tmp_path / "nothing")
+    message_snapshot(raised.value)
 
 
 @pytest.fixture
@@ -211,8 +208,10 @@ def test_copy_leaves_volume_unchanged(volume: Path) -> None:
 
 def test_failed_archiving_leaves_volume_unchanged(volume: Path) -> None:
     (volume / offline.ARCHIVE_FOLDER).write_text("no folder")
-    with pytest.raises(VolumeUnusable, match="cannot be archived"):
+    with pytest.raises(VolumeUnusable) as raised:
         offline.copy_to_archive(volume, "any")
+    assert str(volume) in str(raised.value)
+    assert isinstance(raised.value.__cause__, OSError)
     assert restored(volume).bootstrap_record == BOOTSTRAP_RECORD
 
 

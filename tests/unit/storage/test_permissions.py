@@ -1,9 +1,10 @@
 """Files of a volume are for its group, and a volume without access is not taken for a damaged one."""
 
 import os
+import re
 import shutil
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
@@ -49,13 +50,17 @@ def test_archive_is_for_the_group_whatever_the_umask(tmp_path: Path) -> None:
     assert modes(tmp_path) == dict.fromkeys(folders, "770") | dict.fromkeys(archived, "660")
 
 
-def test_file_without_access_is_named_and_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_file_without_access_is_named_and_kept(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, message_snapshot: Callable[..., None]
+) -> None:
     write(tmp_path, log(1, 1))
     with monkeypatch.context() as patched:  # root may read and write everything
         patched.setattr(os, "access", lambda path, _: Path(path).name != "raftq.watermark")
-        owner = f"raftq.watermark belongs to user {os.getuid()} and group .* runs as user {os.getuid()}"
-        with pytest.raises(VolumeAccessDenied, match=f"{owner}.*Nothing is damaged.*fsGroup"):
+        with pytest.raises(VolumeAccessDenied) as raised:
             SqliteVolume(tmp_path, MEMBER).open()
+        message = str(raised.value).replace(str(tmp_path), "TMP")
+        assert re.search(rf"\b{os.getuid()}\b", message)
+        message_snapshot(message, numbers=False)
     assert restored(tmp_path).entries == [*entries(1, 1)]
 
 
@@ -64,13 +69,16 @@ def test_file_that_another_process_has_just_removed_is_ignored(tmp_path: Path) -
     check_access(tmp_path)
 
 
-def test_read_only_file_system_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_read_only_file_system_is_reported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, message_snapshot: Callable[..., None]
+) -> None:
     found = os.statvfs(tmp_path)
     read_only = os.statvfs_result((*found[:8], found.f_flag | os.ST_RDONLY, found.f_namemax))
     monkeypatch.setattr(os, "access", lambda *_: False)
     monkeypatch.setattr(os, "statvfs", lambda _: read_only)
-    with pytest.raises(VolumeUnusable, match="mounted read-only"):
+    with pytest.raises(VolumeUnusable) as raised:
         check_access(tmp_path)
+    message_snapshot(raised.value)
 
 
 @contextmanager
@@ -117,5 +125,5 @@ def test_private_files_of_another_user_are_refused(pod_volume: Path) -> None:
     (pod_volume / "raftq.sqlite").chmod(0o600)
     with running_as(10002):
         for attempt in (lambda: SqliteVolume(pod_volume, MEMBER).open(), lambda: inspect_volume(pod_volume)):
-            with pytest.raises(VolumeAccessDenied, match=r"raftq.sqlite belongs to user 0 .* as user 10002"):
+            with pytest.raises(VolumeAccessDenied, match=r"(?=.*raftq\.sqlite)(?=.*\b0\b).*\b10002\b"):
                 attempt()

@@ -174,50 +174,57 @@ async def test_failed_restore_prevents_start() -> None:
 
 
 @pytest.mark.parametrize(
-    ("change", "complaint"),
+    ("change", "named"),
     [
-        (lambda data: data.update(term=99), "does not match its checksum"),
-        (lambda data: data["raft"]["entries"].pop(), "does not match its checksum"),
-        (lambda data: data["raft"].update(format=3), f"has format 3; this is {VERSION}.*: run the release that"),
-        (lambda data: data["raft"].update(format=1), "is not what was persisted"),
-        (lambda data: data["raft"].pop("incarnation"), "incarnation"),
-        (lambda data: data["raft"]["entries"][0].pop(), "does not match|not what was persisted"),
-        (lambda data: data.pop("raft"), "raft"),
+        pytest.param(lambda data: data.update(term=99), MEMBER, id="term"),
+        pytest.param(lambda data: data["raft"]["entries"].pop(), MEMBER, id="missing-entry"),
+        pytest.param(lambda data: data["raft"].update(format=3), VERSION, id="later-format"),
+        pytest.param(lambda data: data["raft"].update(format=1), "", id="earlier-format"),
+        pytest.param(lambda data: data["raft"].pop("incarnation"), "incarnation", id="missing-field"),
+        pytest.param(lambda data: data["raft"]["entries"][0].pop(), "", id="short-entry"),
+        pytest.param(lambda data: data.pop("raft"), "raft", id="missing-section"),
     ],
 )
-async def test_changed_data_is_refused(change: Callable[[dict[str, Any]], None], complaint: str) -> None:
+async def test_changed_data_is_refused(
+    change: Callable[[dict[str, Any]], None], named: str, message_snapshot: Callable[..., None]
+) -> None:
     store = Store()
     volume = volume_on(store)
     await opened(volume)
     await written(volume, Write(hard_state=VOTED, entries=entries(1, 3)))
     await asyncio.to_thread(volume.close)
     store.changed(change)
-    with pytest.raises(VolumeUnusable, match=complaint):
+    with pytest.raises(VolumeUnusable) as raised:
         await opened(volume_on(store))
+    assert named in str(raised.value)
+    message_snapshot(str(raised.value).replace(repr(raised.value.__cause__), "CAUSE"))
 
 
-async def test_state_of_another_member_is_refused() -> None:
+async def test_state_of_another_member_is_refused(message_snapshot: Callable[..., None]) -> None:
     store = Store()
     await opened(volume_on(store))
-    with pytest.raises(VolumeUnusable, match="is the state of raftq-0"):
+    with pytest.raises(VolumeUnusable) as raised:
         await opened(volume_on(store, MemberId("raftq-1")))
+    message_snapshot(raised.value)
 
 
-async def test_close_persists_pending_writes_and_rejects_later_ones() -> None:
+async def test_close_persists_pending_writes_and_rejects_later_ones(message_snapshot: Callable[..., None]) -> None:
     store = Store()
     volume = volume_on(store)
     await opened(volume)
     last = volume.write(log(1, 1))
     await asyncio.to_thread(volume.close)
     assert last.done()
-    with pytest.raises(WriteFailed, match="not open"):
+    with pytest.raises(WriteFailed) as raised:
         await written(volume, log(2, 2))
+    message_snapshot(raised.value)
     assert (await opened(volume_on(store))).entries == [*entries(1, 1)]
 
 
-async def test_log_gap_is_rejected_by_persist_agent_volume() -> None:
+async def test_log_gap_is_rejected_by_persist_agent_volume(message_snapshot: Callable[..., None]) -> None:
     store = Store()
     volume = volume_on(store)
     await opened(volume)
-    with pytest.raises(WriteFailed, match="gap"):
+    with pytest.raises(WriteFailed) as raised:
         await written(volume, log(3, 3))
+    message_snapshot(raised.value)

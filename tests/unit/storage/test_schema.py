@@ -3,15 +3,15 @@
 import sqlite3
 import subprocess
 import sys
+from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from raftq_k8s.raft.types import MemberId
-from raftq_k8s.release import VERSION
 from raftq_k8s.storage.sqlite import SqliteVolume
-from raftq_k8s.storage.volume import VolumeUnusable
+from raftq_k8s.storage.volume import VolumeLocked, VolumeUnusable
 from tests.support import processes
 from tests.support.paths import REPOSITORY
 from tests.support.raft.volume_contents import MEMBER, entries, log, restored, wait_for_watermark, write
@@ -21,13 +21,15 @@ def files(directory: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in directory.iterdir()}
 
 
-def assert_refused_unchanged(directory: Path, complaint: str, member: MemberId = MEMBER) -> None:
+def refusal_of(directory: Path, member: MemberId = MEMBER) -> VolumeUnusable:
+    """Return the error of opening the volume, and check that the attempt has changed nothing."""
     before = files(directory)
-    with pytest.raises(VolumeUnusable, match=complaint) as refusal:
+    with pytest.raises(VolumeUnusable) as refusal:
         SqliteVolume(directory, member).open()
     assert "\n" not in str(refusal.value)
     assert str(directory) in str(refusal.value)
     assert files(directory) == before
+    return refusal.value
 
 
 def write_and_kill(directory: Path) -> None:
@@ -42,20 +44,24 @@ def write_and_kill(directory: Path) -> None:
     assert (directory / "raftq.sqlite-wal").stat().st_size > 0
 
 
-def test_missing_directory_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(VolumeUnusable, match="does not exist: mount it, or create the directory"):
+def test_missing_directory_is_refused(tmp_path: Path, message_snapshot: Callable[..., None]) -> None:
+    with pytest.raises(VolumeUnusable) as raised:
         SqliteVolume(tmp_path / "data", MEMBER).open()
+    message_snapshot(raised.value)
     assert not (tmp_path / "data").exists()
 
 
-def test_file_instead_of_directory_is_refused(tmp_path: Path) -> None:
+def test_file_instead_of_directory_is_refused(tmp_path: Path, message_snapshot: Callable[..., None]) -> None:
     (tmp_path / "data").write_text("mine")
-    with pytest.raises(VolumeUnusable, match="is not a directory"):
+    with pytest.raises(VolumeUnusable) as raised:
         SqliteVolume(tmp_path / "data", MEMBER).open()
+    message_snapshot(raised.value)
     assert (tmp_path / "data").read_text() == "mine"
 
 
-def test_read_only_database_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_read_only_database_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, message_snapshot: Callable[..., None]
+) -> None:
     write(tmp_path, log(1, 1))
     connect = sqlite3.connect
 
@@ -63,51 +69,53 @@ def test_read_only_database_is_refused(tmp_path: Path, monkeypatch: pytest.Monke
         return connect(f"{tmp_path.as_uri()}/raftq.sqlite?mode=ro", uri=True, timeout=0, isolation_level=None)
 
     monkeypatch.setattr(sqlite3, "connect", readonly)
-    with pytest.raises(VolumeUnusable, match=r"cannot be read and written.*then restart$"):
+    with pytest.raises(VolumeUnusable) as raised:
         SqliteVolume(tmp_path, MEMBER).open()
+    message_snapshot(str(raised.value).replace(str(raised.value.__cause__), "CAUSE"))
 
 
-def test_file_that_is_no_database_is_refused(tmp_path: Path) -> None:
+def test_file_that_is_no_database_is_refused(tmp_path: Path, message_snapshot: Callable[..., None]) -> None:
     (tmp_path / "raftq.sqlite").write_bytes(b"these are my notes, not yours" * 100)
-    assert_refused_unchanged(tmp_path, "is not a database")
+    message_snapshot(refusal_of(tmp_path))
 
 
-def test_database_of_another_program_is_refused(tmp_path: Path) -> None:
+def test_database_of_another_program_is_refused(tmp_path: Path, message_snapshot: Callable[..., None]) -> None:
     with closing(sqlite3.connect(tmp_path / "raftq.sqlite")) as connection:
         connection.execute("CREATE TABLE songs (title TEXT)")
-    assert_refused_unchanged(tmp_path, "is the database of another program")
+    message_snapshot(refusal_of(tmp_path))
 
 
 @pytest.mark.parametrize("killed", [False, True])
 @pytest.mark.parametrize(
-    ("change", "complaint"),
+    "change",
     [
-        (
-            "UPDATE latest_release SET release = '9.0.0 (abcdef0)'",
-            rf"written by 9\.0\.0 \(abcdef0\); this is {VERSION}",
-        ),
-        ("DROP TABLE latest_release", f"written by a later release; this is {VERSION}.*: run a later release, or move"),
-        ("UPDATE latest_release SET release = NULL", "written by a later release"),
-        ("ALTER TABLE latest_release RENAME COLUMN release TO name", "written by a later release"),
+        "UPDATE latest_release SET release = '9.0.0 (abcdef0)'",
+        "DROP TABLE latest_release",
+        "UPDATE latest_release SET release = NULL",
+        "ALTER TABLE latest_release RENAME COLUMN release TO name",
     ],
 )
-def test_later_format_is_refused(tmp_path: Path, change: str, complaint: str, killed: bool) -> None:
+def test_later_format_is_refused(
+    tmp_path: Path, change: str, killed: bool, message_snapshot: Callable[..., None]
+) -> None:
     write(tmp_path, log(1, 3))
     with closing(sqlite3.connect(tmp_path / "raftq.sqlite", isolation_level=None)) as connection:
         connection.execute(change)
         connection.execute("PRAGMA user_version = 3")
     if killed:
         (tmp_path / "raftq.sqlite-wal").write_bytes(b"what another release left there" * 200)
-    assert_refused_unchanged(tmp_path, f"has format 3, {complaint}")
+    message_snapshot(refusal_of(tmp_path))
 
 
 @pytest.mark.parametrize("killed", [False, True])
-def test_volume_of_another_member_is_refused(tmp_path: Path, killed: bool) -> None:
+def test_volume_of_another_member_is_refused(
+    tmp_path: Path, killed: bool, message_snapshot: Callable[..., None]
+) -> None:
     if killed:
         write_and_kill(tmp_path)
     else:
         write(tmp_path, log(1, 1))
-    assert_refused_unchanged(tmp_path, "belongs to member raftq-0, but this member is raftq-1", MemberId("raftq-1"))
+    message_snapshot(refusal_of(tmp_path, MemberId("raftq-1")))
     assert restored(tmp_path).entries == [*entries(1, 1)]
 
 
@@ -116,12 +124,12 @@ def test_volume_open_in_this_process_is_refused(tmp_path: Path) -> None:
         holder.open()
         holder.write(log(1, 1)).result(timeout=10)
         wait_for_watermark(holder)
-        assert_refused_unchanged(tmp_path, "is held by another process")
+        assert isinstance(refusal_of(tmp_path), VolumeLocked)
         holder.write(log(2, 2)).result(timeout=10)
     assert restored(tmp_path).entries == [*entries(1, 2)]
 
 
-def test_volume_open_in_another_process_is_refused(tmp_path: Path) -> None:
+def test_volume_open_in_another_process_is_refused(tmp_path: Path, message_snapshot: Callable[..., None]) -> None:
     program = (
         "import sys; sys.path.insert(0, sys.argv[2])\n"
         "from pathlib import Path; from tests.support.raft.volume_contents import *\n"
@@ -132,7 +140,9 @@ def test_volume_open_in_another_process_is_refused(tmp_path: Path) -> None:
     ) as holder:
         assert holder.stdout is not None
         assert holder.stdout.readline() == b"held\n"
-        assert_refused_unchanged(tmp_path, "is held by another process: stop that one first")
+        refusal = refusal_of(tmp_path)
+        assert isinstance(refusal, VolumeLocked)
+        message_snapshot(refusal)
         holder.kill()
     assert restored(tmp_path).generation == 2
 

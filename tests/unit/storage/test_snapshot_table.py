@@ -84,21 +84,27 @@ def test_restart_drops_incomplete_snapshot(create_volume: Callable[[], Volume]) 
 
 
 @pytest.mark.parametrize("wrong", [metadata(5, b"abcd"), metadata(5, b"abx"), metadata(6, b"abc")])
-def test_incomplete_snapshot_is_not_finalized(create_volume: Callable[[], Volume], wrong: object) -> None:
+def test_incomplete_snapshot_is_not_finalized(
+    create_volume: Callable[[], Volume], wrong: object, message_snapshot: Callable[..., None]
+) -> None:
     with closing(create_volume()) as volume:
         volume.open()
         write_to(volume, chunk(5, 0, b"abc"))
-        with pytest.raises((ValueError, WriteFailed), match="not complete"):
+        with pytest.raises((ValueError, WriteFailed)) as raised:
             write_to(volume, Write(finalized_snapshot=wrong))  # type: ignore[arg-type]
+        message_snapshot(raised.value)
     with closing(create_volume()) as volume:
         assert volume.open().snapshot is None
 
 
-def test_older_snapshot_does_not_replace_newer(create_volume: Callable[[], Volume]) -> None:
+def test_older_snapshot_does_not_replace_newer(
+    create_volume: Callable[[], Volume], message_snapshot: Callable[..., None]
+) -> None:
     with closing(create_volume()) as volume:
         volume.open()
         write_to(volume, log(1, 9), snapshot(5, b"later"))
-        with pytest.raises((ValueError, WriteFailed), match="newer one"):
+        with pytest.raises((ValueError, WriteFailed)) as raised:
             write_to(volume, snapshot(4, b"earlier"))
+        message_snapshot(raised.value)
     with closing(create_volume()) as volume:
         assert volume.open().snapshot == metadata(5, b"later")

@@ -2,7 +2,7 @@
 
 import sqlite3
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from pathlib import Path
 from queue import SimpleQueue
@@ -105,16 +105,19 @@ def test_queued_write_cannot_be_cancelled(tmp_path: Path) -> None:
         volume.write(log(2, 2)).result(timeout=10)
 
 
-def test_closed_volume_rejects_writes_until_reopened(tmp_path: Path) -> None:
+def test_closed_volume_rejects_writes_until_reopened(tmp_path: Path, message_snapshot: Callable[..., None]) -> None:
     volume = SqliteVolume(tmp_path, MEMBER)
-    with pytest.raises(WriteFailed, match="not open"):
+    with pytest.raises(WriteFailed) as raised:
         volume.write(log(1, 1)).result(timeout=10)
+    message_snapshot(raised.value)
     with closing(volume):
         volume.open()
-        with pytest.raises(VolumeUnusable, match="already open"):
+        with pytest.raises(VolumeUnusable) as raised:
             volume.open()
-    with pytest.raises(WriteFailed, match="not open"):
+        message_snapshot(raised.value)
+    with pytest.raises(WriteFailed) as raised:
         volume.write(log(1, 1)).result(timeout=10)
+    message_snapshot(raised.value)
     with closing(volume):
         assert volume.open().generation == Generation(2)
         volume.write(log(1, 1)).result(timeout=10)
@@ -167,7 +170,7 @@ def test_garbage_is_deleted_between_writes(
         90_000,
         131_000,
         pytest.param(300_000, marks=pytest.mark.slow),
-        pytest.param(2_000_000, marks=pytest.mark.slow),
+        pytest.param(2_000_000, marks=pytest.mark.long),
     ],
 )
 def test_garbage_does_not_accumulate(batch_bytes: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -284,9 +287,9 @@ def test_53_full_disk_without_reserve_keeps_acknowledged_writes(
         volume.open()
         volume.write(log(1, 3)).result(timeout=10)
         large = Entry(Index(4), Term(1), EntryKind.COMMAND, b"x" * 100_000)
-        with pytest.raises(WriteFailed, match="full"):
+        with pytest.raises(WriteFailed, match="database or disk is full"):
             volume.write(Write(entries=(large,))).result(timeout=10)
-        assert_all_writes_fail(volume, 4, "full")
+        assert_all_writes_fail(volume, 4, "database or disk is full")
     monkeypatch.undo()
     assert restored(tmp_path).entries == [*entries(1, 3)]
 
@@ -345,10 +348,11 @@ def test_failed_checkpoint_is_final(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.parametrize("gap", [log(3, 3), log(0, 1), Write(entries=entries(2, 2) + entries(4, 4))])
-def test_log_gap_is_rejected(tmp_path: Path, gap: Write) -> None:
+def test_log_gap_is_rejected(tmp_path: Path, gap: Write, message_snapshot: Callable[..., None]) -> None:
     with closing(SqliteVolume(tmp_path, MEMBER)) as volume:
         volume.open()
         volume.write(log(1, 1)).result(timeout=10)
-        with pytest.raises(WriteFailed, match="gap"):
+        with pytest.raises(WriteFailed) as raised:
             volume.write(gap).result(timeout=10)
+        message_snapshot(raised.value)
     assert restored(tmp_path).entries == [*entries(1, 1)]

@@ -40,11 +40,12 @@ def test_memory_volume_rejects_writes_while_closed() -> None:
         volume.write(log(1, 1)).result()
 
 
-def test_memory_volume_rejects_log_gap() -> None:
+def test_memory_volume_rejects_log_gap(message_snapshot: Callable[..., None]) -> None:
     volume = MemoryVolume(MEMBER)
     volume.open()
-    with pytest.raises(ValueError, match="gap"):
+    with pytest.raises(ValueError) as raised:  # noqa: PT011
         volume.write(log(2, 2))
+    message_snapshot(raised.value)
 
 
 def test_load_sees_queued_writes(volume: Volume) -> None:
@@ -53,9 +54,11 @@ def test_load_sees_queued_writes(volume: Volume) -> None:
         assert volume.load(Index(index), Index(index), 1).result(timeout=10) == entries(index, index)
 
 
-def test_reads_fail_while_closed(create_volume: Callable[[], Volume]) -> None:
+def test_reads_fail_while_closed(create_volume: Callable[[], Volume], message_snapshot: Callable[..., None]) -> None:
     volume = create_volume()
-    with pytest.raises(WriteFailed, match="not open"):
+    with pytest.raises(WriteFailed) as raised:
         load(volume, 1, 1)
-    with pytest.raises(WriteFailed, match="not open"):
+    message_snapshot(raised.value)
+    with pytest.raises(WriteFailed) as raised:
         read_snapshot(volume, 1)
+    message_snapshot(raised.value)

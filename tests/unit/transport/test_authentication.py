@@ -26,7 +26,8 @@ from raftq_k8s.transport.authentication import (
 )
 from raftq_k8s.transport.dialer import HostPort
 from raftq_k8s.transport.websocket import WebsocketTransport
-from tests.support.raft.transport_nodes import KEY, UPGRADE, A, B, SimulatedNode, forward, reset, until
+from tests.support.raft.transport_nodes import KEY, UPGRADE, A, B, SimulatedNode, forward, logged_errors, reset
+from tests.support.waiting import until
 
 ZONE = ServiceZone("raftq-headless", "here")
 
@@ -147,6 +148,10 @@ async def exchange_messages(a, b, request_id=1):
     await until(lambda: any(message.request_id == request_id for message in b.received), "the message to arrive")
 
 
+def files_named(error, files):
+    return {file for file in files if str(file) in str(error)}
+
+
 async def assert_rejected(dialer, member, kind, by="listener"):
     """`dialer` dials `member`, and the side named `by` rejects and counts it."""
     dialer.discover(member)
@@ -194,7 +199,7 @@ async def test_peer_without_certificate_is_rejected_and_counted(start, certifica
     b = await start(B, tls=certificates.tls(B))
     with caplog.at_level(logging.WARNING):
         await assert_rejected(await start(A), b, "tls-plain")
-    assert len([line for line in caplog.messages if "(tls-plain)" in line]) == 1  # counted each time, logged once
+    assert len([line for line in caplog.messages if "tls-plain" in line]) == 1  # counted each time, logged once
     async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=False)) as session:
         with pytest.raises((aiohttp.ClientError, OSError)):
             await session.ws_connect(f"wss://127.0.0.1:{b.transport.port}/raft")
@@ -206,8 +211,9 @@ async def test_certificate_of_another_authority_is_rejected(start, certificates,
     b = await start(B, tls=certificates.tls(B))
     await assert_rejected(await start(A, tls=others.tls(A)), b, "tls-dialed", by="dialer")
     trusting = TlsFiles(*others.issue(A)[:2], certificates.folder / "ca.crt")
-    with pytest.raises(UnusableFile, match=r"is not accepted by a peer with"):
+    with pytest.raises(UnusableFile) as raised:
         PeerTls(trusting, A, ServiceZone())
+    assert files_named(raised.value, trusting) == {trusting.certificate, trusting.ca}
 
 
 async def test_dialer_with_certificate_of_another_name_is_rejected(start, certificates):
@@ -215,8 +221,9 @@ async def test_dialer_with_certificate_of_another_name_is_rejected(start, certif
     c = PeerTls(certificates.issue("raftq-c"), MemberId("raftq-c"), ServiceZone())
     pretender = await start(A, tls=c)
     await assert_rejected(pretender, b, "tls-name")
-    [(by, refusal)] = {(by.member, refusal.reason) for by, refusal in pretender.rejections}
-    assert (by, refusal) == (B, f"your certificate is not one of {A}")
+    [(by, refusal)] = {(by.member, refusal) for by, refusal in pretender.rejections}
+    assert (by, refusal.kind) == (B, "certificate")
+    assert A in refusal.reason
 
 
 async def test_listener_with_certificate_of_another_name_is_rejected(start, certificates):
@@ -252,30 +259,35 @@ async def test_unusable_new_certificates_are_ignored(start, certificates, caplog
         await connect_both(a, b)
         c = await start(MemberId("raftq-c"), tls=certificates.tls("raftq-c"))
         await connect_both(c, b)
-    assert len([line for line in caplog.messages if "keeping the previous" in line]) == 1
+    [logged] = [record for record in caplog.records if record.name == "raftq_k8s.reloading_file"]
+    assert logged.levelno == logging.ERROR
+    assert str(files.certificate) in logged.getMessage()
     files.key.unlink()
     d = await start(MemberId("raftq-d"), tls=certificates.tls("raftq-d"))
     await connect_both(d, b)
 
 
 @pytest.mark.parametrize(
-    ("spoil", "complaint"),
+    ("spoil", "named"),
     [
-        (lambda files: files.certificate.unlink(), "tls.crt cannot be read: No such file"),
-        (lambda files: files.ca.write_text(""), "ca.crt holds no certificates of an authority"),
-        (lambda files: files.key.write_text("no key"), "are not a certificate and its key"),
+        pytest.param(lambda files: files.certificate.unlink(), ["certificate"], id="no-certificate"),
+        pytest.param(lambda files: files.ca.write_text(""), ["ca"], id="empty-authority"),
+        pytest.param(lambda files: files.key.write_text("no key"), ["certificate", "key"], id="invalid-key"),
     ],
 )
-def test_unusable_tls_files_are_named(certificates, spoil, complaint):
+def test_unusable_tls_files_are_named(certificates, spoil, named):
     files = certificates.issue(A)
     spoil(files)
-    with pytest.raises(UnusableFile, match=complaint):
+    with pytest.raises(UnusableFile) as raised:
         PeerTls(files, A, ServiceZone())
+    assert files_named(raised.value, files) == {getattr(files, name) for name in named}
 
 
-def test_own_certificate_must_be_valid_and_name_the_member(certificates):
-    with pytest.raises(UnusableFile, match="is not a certificate of raftq-a"):
-        PeerTls(certificates.issue(A, "raftq-b"), A, ServiceZone())
+def test_own_certificate_must_be_valid_and_name_the_member(certificates, snapshot):
+    files = certificates.issue(A, "raftq-b")
+    with pytest.raises(UnusableFile) as raised:
+        PeerTls(files, A, ServiceZone())
+    snapshot(str(raised.value), {str(files.certificate): "CERTIFICATE"})
     with pytest.raises(UnusableFile, match="certificate has expired"):
         PeerTls(certificates.issue(A, days=-0.001), A, ServiceZone())
 
@@ -488,10 +500,11 @@ async def test_secret_is_replaced_without_restart(start, tmp_path):
     await connect_both(d, b)
 
 
-@pytest.mark.parametrize(("text", "complaint"), [("\n \n", "holds no secret"), ("short", "less than 16 characters")])
-def test_unusable_secret_file_is_refused(tmp_path, text, complaint):
-    with pytest.raises(UnusableFile, match=complaint):
+@pytest.mark.parametrize("text", ["\n \n", "short"], ids=["blank", "short"])
+def test_unusable_secret_file_is_refused(tmp_path, text, snapshot):
+    with pytest.raises(UnusableFile) as raised:
         shared_secret(tmp_path, text)
+    snapshot(str(raised.value), {str(tmp_path): "TMP"})
 
 
 def test_reset_during_authentication_does_not_end_node(tmp_path):
@@ -518,7 +531,7 @@ async def test_unexpected_error_during_authentication_does_not_end_node(start, t
         broken.setattr(SharedSecret, "prove", lambda *_: 1 / 0)
         a.discover(b)
         await until(lambda: b.transport.invalid_frames["failed"] > 1, "said, and tried again")
-    assert "the authentication of 127.0.0.1 failed" in caplog.messages
+    assert any("127.0.0.1" in message for message in logged_errors(caplog, "websocket", ZeroDivisionError))
     await connect_both(a, b)
 
 
@@ -527,7 +540,7 @@ async def test_unexpected_error_in_tls_handshake_does_not_end_node(start, certif
     with monkeypatch.context() as broken:
         broken.setattr(listener.IncomingConnection, "connection_made", lambda *_: 1 / 0)
         a.discover(b)
-        await until(lambda: "a handshake failed" in caplog.messages, "it to be said")
+        await until(lambda: logged_errors(caplog, "listener", ZeroDivisionError), "it to be said")
     await connect_both(a, b)
 
 

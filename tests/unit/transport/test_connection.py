@@ -21,9 +21,10 @@ from tests.support.raft.transport_nodes import (
     connected_pair,
     forward,
     hello_of,
+    logged_errors,
     raise_unexpected,
-    until,
 )
+from tests.support.waiting import until
 
 
 async def test_peer_without_answer_to_ping_is_lost(start_node: StartNode, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -49,7 +50,7 @@ async def test_ping_on_closed_socket_is_no_error(
     c.discover(a)
     await until(lambda: c.lost_peers and a.lost_peers, "lost by both")
     assert a.connected(b)
-    assert "a task of the transport failed" not in caplog.text
+    assert not [record for record in caplog.records if record.levelname == "ERROR"]
 
 
 async def test_slow_peer_loses_messages_and_delays_nobody(start_node: StartNode, connect: Connect) -> None:
@@ -95,7 +96,7 @@ async def test_unexpected_socket_error_closes_that_socket(
     with monkeypatch.context() as broken:
         broken.setattr(side, what, raise_unexpected)
         a.discover(b)
-        await until(lambda: caplog.messages.count("a connection failed") > 1, "said, and tried again")
+        await until(lambda: len(logged_errors(caplog, "connection", ZeroDivisionError)) > 1, "said, and tried again")
     await until(lambda: a.connected(b) and b.connected(a), "connected")
 
 

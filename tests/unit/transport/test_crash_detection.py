@@ -24,8 +24,8 @@ from tests.support.raft.transport_nodes import (
     hello_of,
     identity,
     started_process,
-    until,
 )
+from tests.support.waiting import until
 
 
 def knows_address(node: SimulatedNode, peer: SimulatedNode) -> bool:

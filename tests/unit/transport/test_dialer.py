@@ -2,7 +2,7 @@
 
 import asyncio
 import socket
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Coroutine, Iterator
 from typing import Any
 
 import dns.message
@@ -21,6 +21,7 @@ from raftq_k8s.transport.dialer import (
     dial_delay_s,
     resolve_address,
 )
+from tests.support.waiting import until
 
 
 class FixedResolver(AbstractResolver):
@@ -133,12 +134,6 @@ class Network:
         finally:
             async with asyncio.timeout(5):
                 await asyncio.wait(tasks)
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(5):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0)
 
 
 async def test_resolved_address_wins_if_known_one_hangs() -> None:

@@ -1,5 +1,7 @@
 """Encoding, decoding and limits of frames."""
 
+from collections.abc import Callable
+
 import msgspec
 import pytest
 
@@ -110,9 +112,9 @@ def test_common_protocol_version_is_accepted() -> None:
     assert frames.check_protocol_version(hello(1, 2), hello(2, 3)) is None
 
 
-def test_no_common_protocol_version_is_rejected() -> None:
+def test_no_common_protocol_version_is_rejected(snapshot: Callable[..., None]) -> None:
     refusal = frames.check_protocol_version(hello(2, 3), hello(1, 1))
     assert refusal is not None
     assert refusal.kind == "version"
-    assert "you have 2 to 3, this member has 1 to 1" in refusal.reason
+    snapshot(refusal.reason)
     assert frames.check_protocol_version(hello(0, 0), hello(1, 1)) is not None

@@ -23,8 +23,8 @@ from tests.support.raft.transport_nodes import (
     hello_of,
     reads_pending_connection,
     reset,
-    until,
 )
+from tests.support.waiting import until
 
 
 async def test_requests_without_websocket_are_answered_and_counted(start_node: StartNode) -> None:
@@ -34,7 +34,7 @@ async def test_requests_without_websocket_are_answered_and_counted(start_node: S
         for path in ("/raft", "/"):
             async with session.get(base + path) as response:
                 assert response.status == 426
-                assert "HTTP API has another one" in describe_other_server(response.status, await response.read())
+                assert "7480" in describe_other_server(response.status, await response.read()), "the port of the API"
         with pytest.raises(aiohttp.WSServerHandshakeError):
             await session.ws_connect(base + "/elsewhere")
     assert a.transport.invalid_frames == {"not-websocket": 3}

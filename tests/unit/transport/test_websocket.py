@@ -16,6 +16,7 @@ from raftq_k8s.raft.membership import Hello, Rejection
 from raftq_k8s.raft.types import BootId, ClusterId, MemberId
 from raftq_k8s.storage.volume import MemoryVolume
 from raftq_k8s.transport import connection, frames, websocket
+from raftq_k8s.transport.connection import ConnectionClosed
 from raftq_k8s.transport.crash_detection import AnsweredDial
 from raftq_k8s.transport.dialer import HostPort
 from raftq_k8s.transport.frames import CloseCode
@@ -34,10 +35,11 @@ from tests.support.raft.transport_nodes import (
     forward,
     hello_of,
     identity,
+    logged_errors,
     raise_unexpected,
     started_process,
-    until,
 )
+from tests.support.waiting import until
 
 
 async def test_messages_of_one_iteration_arrive_in_order_in_one_frame(start_node: StartNode) -> None:
@@ -137,9 +139,9 @@ async def test_rejected_peer_is_dialed_with_backoff_and_logged_once(
     a.discover(b)
     await until(lambda: len(b.hellos) >= 4, "a second dial")
     assert time.monotonic() - started > 0.025 + 0.05
-    assert [record.getMessage() for record in caplog.records if record.levelname == "WARNING"] == [
-        "raftq-b rejects this node: you belong to another cluster"
-    ]
+    [warning] = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
+    assert B in warning
+    assert b.rejection.reason in warning
     assert not b.connected(a)
     assert b.lost_peers == []
     b.rejection = None
@@ -211,7 +213,7 @@ async def test_peer_without_common_protocol_version_is_rejected(start_node: Star
     await peer.send(hello_of(B, minimum=2, maximum=4))
     code, reason = await peer.wait_closed()
     assert code == CloseCode.REJECTED
-    assert "protocol" in reason
+    assert ConnectionClosed(code, reason).rejection.kind == "version"
     assert a.hellos == []
 
 
@@ -503,7 +505,7 @@ async def test_unexpected_dial_error_is_logged_and_retried(
         a.discover(b)
         await until(lambda: a.transport.invalid_frames["failed"] > 1, "a second dial")
     await until(lambda: a.connected(b) and b.connected(a), "connected")
-    assert f"dialing {B} at 127.0.0.1 failed" in caplog.messages
+    assert any(B in line and "127.0.0.1" in line for line in logged_errors(caplog, "websocket", ZeroDivisionError))
 
 
 async def test_invalid_host_name_is_no_address(start_node: StartNode) -> None:
