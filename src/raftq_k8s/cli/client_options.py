@@ -194,7 +194,7 @@ async def _run_until_signal(
 def _fail_with(error: ClientError) -> int:
     """Print the error with what to do about it."""
     match error:
-        case errors.Unreachable() if str(error).endswith("no response in time"):
+        case errors.Unreachable(response_timed_out=True):
             return fail(f"{error}: is there a leader? See raftq doctor", Exit.UNAVAILABLE)
         case errors.Unreachable():
             advice = " (set the server with --server URL or RAFTQ_SERVER; on Kubernetes: raftq --namespace NAME …)"

@@ -274,8 +274,10 @@ class Client(WriteMethods):
                         raise error
                     case _:
                         raise Unreachable(f"{server} responded {head.status} to a snapshot request")
-        except (http.RequestNotSent, http.NoResponse) as error:
+        except http.RequestNotSent as error:
             raise Unreachable(str(error)) from error
+        except http.NoResponse as error:
+            raise Unreachable(str(error), response_timed_out=error.timed_out) from error
 
     async def drain(self) -> None:
         """Make the first server give up its leadership and leave the load balancer, before its process is stopped."""

@@ -37,6 +37,11 @@ class ClientError(Exception):
 class Unreachable(ClientError):
     """No server responded in time. Nothing was done."""
 
+    def __init__(self, *args: object, response_timed_out: bool = False) -> None:
+        super().__init__(*args)
+        self.response_timed_out = response_timed_out
+        """Whether the time ran out while waiting for a response, as opposed to a failed or broken connection."""
+
 
 class TokenUnreadable(ClientError):
     """The file of the bearer token cannot be read or holds no token. Nothing was done."""

@@ -40,6 +40,12 @@ class RequestNotSent(Exception):
 class NoResponse(Exception):
     """The request was sent, at least in part, and no complete response came: its outcome is unknown."""
 
+    @property
+    def timed_out(self) -> bool:
+        """Whether the time ran out while waiting for the response, as opposed to a failed or broken connection."""
+        cause = self.__cause__
+        return isinstance(cause, TimeoutError) and not isinstance(cause, aiohttp.ConnectionTimeoutError)
+
 
 class HttpRequest(NamedTuple):
     method: str

@@ -77,6 +77,7 @@ class NotExecuted(msgspec.Struct, frozen=True):
 
 class PossiblyExecuted(msgspec.Struct, frozen=True):
     reason: str
+    timed_out: bool = False
 
 
 class Rejected(msgspec.Struct, frozen=True):
@@ -171,10 +172,10 @@ class RetryBudget:
             case PossiblyExecuted(reason), RetrySafety.IDEMPOTENT:
                 self.possibly_executed = True
                 self._last_error = RequestOutcomeUnknown(reason)
-            case PossiblyExecuted(reason), RetrySafety.READ_ONLY:
+            case PossiblyExecuted(reason, timed_out), RetrySafety.READ_ONLY:
                 # `Unavailable` says more, and so does any failure before an attempt that had hardly any time.
                 if not isinstance(self._last_error, Unavailable) and not (self._failed and self._cut_short):
-                    self._last_error = Unreachable(reason)
+                    self._last_error = Unreachable(reason, response_timed_out=timed_out)
         self._failed = True
 
     def backoff_s(
@@ -246,7 +247,7 @@ class RetryingTransport:
                 hint = "; this is the leader's own address: if it is not reachable from here, use its Service"
             return NotExecuted(Unreachable(f"{error}{hint}"))
         except NoResponse as error:
-            return PossiblyExecuted(str(error))
+            return PossiblyExecuted(str(error), error.timed_out)
 
 
 async def resuming_events(
@@ -277,7 +278,7 @@ async def resuming_events(
             except RequestNotSent as error:
                 outcome = NotExecuted(Unreachable(str(error)))
             except NoResponse as error:
-                outcome = PossiblyExecuted(str(error))
+                outcome = PossiblyExecuted(str(error), error.timed_out)
             except _StreamUnavailable as error:
                 outcome = error.outcome
             failures += 1
