@@ -63,8 +63,8 @@ if hasattr(typer.core.TyperOption, "display_type_rich"):
 def run(arguments: Sequence[str]) -> int:
     """Returns the exit code. An error in the command line is printed on one line."""
     allow_any_encoding()
-    application = load_application(next(iter(_without_options(arguments)), ""))
-    arguments = cluster_options_first(typer.main.get_command(application), arguments)
+    application = typer.main.get_command(load_application(next(iter(_without_options(arguments)), "")))
+    arguments = cluster_options_first(application, arguments)
     path = _command_path(application, arguments)
     try:
         return int(application(arguments or ["--help"], prog_name="raftq", standalone_mode=False, obj=path) or 0)
@@ -133,10 +133,10 @@ def cluster_options_first(application: Any, arguments: Sequence[str]) -> list[st
     return [*moved, *kept]
 
 
-def _command_path(application: typer.Typer, arguments: Sequence[str]) -> str:
+def _command_path(application: Any, arguments: Sequence[str]) -> str:
     """The leading arguments that name a command."""
     words = ["raftq"]
-    offered: dict[str, Any] = getattr(typer.main.get_command(application), "commands", {})
+    offered: dict[str, Any] = getattr(application, "commands", {})
     for argument in _without_options(arguments):
         if argument not in offered:
             break
