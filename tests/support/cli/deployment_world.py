@@ -6,7 +6,7 @@ programs that run are counted: one for each pod without a guard, and one for all
 """
 
 import asyncio
-import copy
+import pickle
 from http import HTTPStatus
 
 from raftq_k8s.cli.adopt.guard import guard_of
@@ -57,7 +57,7 @@ class DeploymentWorld:
         """Names of the pods whose programs run."""
         running, guarded = [], {}
         for name, pod in self.pods.items():
-            guard = guard_of(pod["template"])
+            guard = pod["guard"]
             if guard is None:
                 running.append(name)
             else:
@@ -65,7 +65,7 @@ class DeploymentWorld:
         return [*running, *guarded.values()]
 
     async def elections(self):
-        guarded = [name for name, pod in self.pods.items() if guard_of(pod["template"])]
+        guarded = [name for name, pod in self.pods.items() if pod["guard"]]
         if not guarded:
             return ElectionList(())
         holder, *waiting = guarded
@@ -117,7 +117,7 @@ class DeploymentWorld:
         self.requests += 1
         self.before_request(self.requests)
         try:
-            return copy.deepcopy(carry_out())
+            return _copy(carry_out())
         finally:
             self.after_request(self.requests)
 
@@ -130,7 +130,7 @@ class DeploymentWorld:
     def _replace(self, changed, only_check):
         if changed["metadata"]["resourceVersion"] != self.deployment["metadata"]["resourceVersion"]:
             raise RequestRefused("the object has been modified", HTTPStatus.CONFLICT)
-        stored = copy.deepcopy(changed | {"status": self.deployment["status"]})
+        stored = _copy(changed | {"status": self.deployment["status"]})
         before = self.deployment
         if (stored["spec"], stored["metadata"].get("annotations")) != (
             before["spec"],
@@ -202,7 +202,7 @@ class DeploymentWorld:
         owner = {"kind": "Deployment", "name": "jobs", "uid": self.deployment["metadata"]["uid"]}
         self.replica_sets[name] = {
             "metadata": {"name": name, "uid": f"r-{self._version}", "generation": 1, "ownerReferences": [owner]},
-            "spec": {"template": copy.deepcopy(template), "replicas": 0},
+            "spec": {"template": _copy(template), "replicas": 0},
             "status": {"replicas": 0, "observedGeneration": 1},
             "desired": 0,
             "seen": (1, 0),
@@ -232,8 +232,8 @@ class DeploymentWorld:
             self.pods[name] = {
                 "metadata": {"name": name, "namespace": "shop", "ownerReferences": [owner]},
                 "spec": {"nodeName": "worker-1"},
-                "status": {"phase": "Running", **copy.deepcopy(self.container_status)},
-                "template": replica_set["spec"]["template"],
+                "status": {"phase": "Running", **_copy(self.container_status)},
+                "guard": guard_of(replica_set["spec"]["template"]),
                 "number": self._version,
                 "began_at": self.now,
                 "ends_at": None,
@@ -249,6 +249,11 @@ class DeploymentWorld:
         for pod in self.pods.values():
             if _owner(pod) not in owners and pod["ends_at"] is None:
                 self.end(pod, self.grace_s)
+
+
+def _copy(value):
+    """Return a deep copy. `copy.deepcopy` is several times slower, and would take most of the time of the tests."""
+    return pickle.loads(pickle.dumps(value))
 
 
 def _owner(pod):

@@ -1,4 +1,5 @@
 import asyncio
+import os
 import threading
 
 import pytest
@@ -50,6 +51,12 @@ class NodeInThread:
 
     def _run(self, coroutine):
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(10)
+
+
+@pytest.fixture(autouse=True)
+def no_system_certificates(monkeypatch):
+    """No test trusts them, and each connection to a Kubernetes API would spend most of its time loading them."""
+    monkeypatch.setenv("SSL_CERT_FILE", os.devnull)
 
 
 @pytest.fixture(scope="session")

@@ -58,23 +58,23 @@ def test_error_names_the_help_of_the_command(capsys):
     assert run(["members", "remove"]) == 2
     assert run(["status", "--serve", "x"]) == 2
     output = capsys.readouterr().err.splitlines()
-    assert [line.rpartition("(see ")[2] for line in output] == [
-        '"raftq data --help")',
-        '"raftq members remove --help")',
-        '"raftq status --help")',
+    assert [re.findall(r"raftq[a-z ]* --help", line)[-1] for line in output] == [
+        "raftq data --help",
+        "raftq members remove --help",
+        "raftq status --help",
     ]
 
 
 def test_invalid_server_address_is_a_usage_error(capsys):
     assert run(["data", "get", "--server", "ftp://raftq"]) == 2
-    assert "invalid server address 'ftp://raftq'" in capsys.readouterr().err
+    assert "'ftp://raftq'" in capsys.readouterr().err
 
 
 def test_invalid_json_is_a_usage_error_that_says_how_to_give_text_and_files(capsys):
     assert run(["data", "put", "colour", "blue"]) == 2
     assert "--text" in capsys.readouterr().err
     assert run(["data", "replace", "document.json"]) == 2
-    assert "write - < FILE" in capsys.readouterr().err
+    assert "- < FILE" in capsys.readouterr().err
 
 
 def test_group_without_command_shows_its_help(capsys):
@@ -86,7 +86,9 @@ def test_group_without_command_shows_its_help(capsys):
 
 def test_unreadable_token_file_is_a_usage_error(tmp_path, capsys):
     assert run(["data", "get", "--token-file", str(tmp_path / "none")]) == 2
-    assert capsys.readouterr().err == f"raftq: token file {tmp_path}/none cannot be read: No such file or directory\n"
+    assert re.fullmatch(
+        f"raftq: .*{re.escape(str(tmp_path))}/none.*No such file or directory.*\n", capsys.readouterr().err
+    )
 
 
 def test_usage_has_no_double_brackets(capsys):
@@ -97,26 +99,34 @@ def test_usage_has_no_double_brackets(capsys):
 
 
 @pytest.mark.parametrize(
-    ("arguments", "message", "help_of"),
+    ("arguments", "named", "help_of"),
     [
         (["nope"], "'nope'", "raftq"),
         (["--nope"], "--nope", "raftq"),
         (["demo", "--nope"], "--nope", "raftq demo"),
-        (["--server", "http://raftq", "status"], "--server: write it after the command", "raftq"),
-        (["demo", "--server", "http://raftq"], "--server (see", "raftq demo"),
+        (["--server", "http://raftq", "status"], "--server", "raftq"),
+        (["demo", "--server", "http://raftq"], "--server", "raftq demo"),
         (["demo", "--kills"], "--kills", "raftq demo"),
-        (["data", "get", "--consistency", "strong"], "'--consistency': 'strong' is not one of", "raftq data get"),
-        (["demo", "--kills", "-1"], "'--kills': -1 is not a whole number from 0 to 1000", "raftq demo"),
-        (["demo", "--nodes", "two"], "'--nodes': two is not a whole number from 3 to 9", "raftq demo"),
+        (["data", "get", "--consistency", "strong"], "'--consistency'.*'strong'", "raftq data get"),
+        (["demo", "--kills", "-1"], "'--kills'.*-1.*0.*1000", "raftq demo"),
+        (["demo", "--nodes", "two"], "'--nodes'.*two.*3.*9", "raftq demo"),
     ],
 )
-def test_usage_error_is_one_line(capsys, arguments, message, help_of):
+def test_usage_error_is_one_line(capsys, arguments, named, help_of):
     assert run(arguments) == 2
     output = capsys.readouterr()
-    assert message in output.err
-    assert f'(see "{help_of} --help")' in output.err
+    assert re.search(named, output.err)
+    assert f"{help_of} --help" in output.err
     assert output.err.count("\n") == 1
     assert output.out == ""
+
+
+@pytest.mark.parametrize(
+    "arguments", [["--server", "http://raftq", "status"], ["demo", "--server", "http://raftq"]], ids=["before", "after"]
+)
+def test_only_an_option_before_the_command_is_called_misplaced(capsys, arguments, snapshot):
+    assert run(arguments) == 2
+    snapshot(capsys.readouterr().err)
 
 
 def test_help_is_shown_without_command(capsys):

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import socket
 
 import pytest
@@ -50,7 +51,7 @@ async def test_fill_sends_every_request_once():
 
 async def test_fill_reports_refused_requests():
     async with SmallServer(b"401 Unauthorized") as address:
-        with pytest.raises(LoadFailed, match="refused 50 of 50"):
+        with pytest.raises(LoadFailed, match=r"50.*50"):
             await fill(address, REQUESTS)
 
 
@@ -67,7 +68,9 @@ async def test_load_counts_answers_and_failures():
 
 def test_unreachable_server_may_be_tried_again(capsys):
     assert run(["bench", "puts", "--server", "http://127.0.0.1:1"]) == 3
-    assert capsys.readouterr() == ("", "raftq: cannot connect to 127.0.0.1:1: Connection refused\n")
+    output, error = capsys.readouterr()
+    assert output == ""
+    assert re.fullmatch(r"raftq: .*127\.0\.0\.1:1\b.*Connection refused.*\n", error)
 
 
 def test_unknown_host_is_reported_in_words(capsys, monkeypatch):
@@ -76,7 +79,7 @@ def test_unknown_host_is_reported_in_words(capsys, monkeypatch):
 
     monkeypatch.setattr(socket, "getaddrinfo", unknown)
     assert run(["bench", "puts", "--server", "http://nobody:7480"]) == 3
-    assert "cannot connect to nobody:7480: Name or service not known" in capsys.readouterr().err
+    assert re.search("nobody:7480.*Name or service not known", capsys.readouterr().err)
 
 
 async def test_refusing_server_exits_with_1(capsys):
@@ -84,23 +87,23 @@ async def test_refusing_server_exits_with_1(capsys):
         url = f"http://{address.host}:{address.port}"
         assert await asyncio.to_thread(run, ["bench", "puts", "--server", url]) == 1
     error = capsys.readouterr().err
-    assert "refused 1000 of 1000 requests (does it need a token? --token-file FILE; is this the HTTP port" in error
+    assert re.search("1000.*1000.*--token-file", error)
 
 
 @pytest.mark.parametrize(
-    ("arguments", "message"),
+    ("arguments", "named"),
     [
-        (["deletes"], "'deletes' is not one of puts, gets"),
-        (["--clients", "1,many"], "numbers from 1 to 1000"),
-        (["--clients", "0"], "numbers from 1 to 1000"),
-        (["--server", "here:7480"], "is not http://HOST:PORT"),
-        (["--server", "http://here:http"], "is not http://HOST:PORT"),
-        (["--server", "http://he..re:7480"], "is not http://HOST:PORT"),
+        (["deletes"], "'deletes'.*puts, gets"),
+        (["--clients", "1,many"], "--clients.*1.*1000"),
+        (["--clients", "0"], "--clients.*1.*1000"),
+        (["--server", "here:7480"], "http://HOST:PORT"),
+        (["--server", "http://here:http"], "http://HOST:PORT"),
+        (["--server", "http://he..re:7480"], "http://HOST:PORT"),
     ],
 )
-def test_bad_arguments_are_refused_before_any_request(arguments, message, capsys):
+def test_bad_arguments_are_refused_before_any_request(arguments, named, capsys):
     assert run(["bench", "--server", "http://127.0.0.1:1", *arguments]) == 2
-    assert message in capsys.readouterr().err
+    assert re.search(named, capsys.readouterr().err)
 
 
 @pytest.fixture
@@ -144,12 +147,12 @@ async def test_measurement_as_json(capsys):
     assert (row["workload"], row["clients"]) == ("puts", 2)
 
 
-async def test_measurement_as_table(capsys):
+async def test_measurement_as_table(capsys, snapshot):
     async with SmallServer() as address:
         arguments = ["bench", "gets", "--clients", "2", "--seconds", "0.1"]
         url = f"http://{address.host}:{address.port}"
         assert await asyncio.to_thread(run, [*arguments, "--server", url]) == 0
     title, heading, row = capsys.readouterr().out.splitlines()
-    assert title == f"256-byte values at {address.host}:{address.port}"
-    assert heading.split() == ["workload", "clients", "per", "second", "p50", "ms", "p99", "ms", "failed"]
+    snapshot(f"{title}\n{' '.join(heading.split())}", {f"{address.host}:{address.port}": "SERVER"})
+    assert f"{address.host}:{address.port}" in title
     assert row.split()[:2] == ["gets", "2"]

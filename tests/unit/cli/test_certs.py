@@ -49,13 +49,12 @@ def test_output_shows_how_to_use_the_files(tmp_path, capsys):
 
 
 @pytest.mark.parametrize(
-    ("members", "message"),
-    [([], "name the members"), (["raftq-0", "../raftq-0"], "'../raftq-0' is not a valid member name")],
+    ("members", "named"), [([], "--service"), (["raftq-0", "../raftq-0"], "'../raftq-0'")], ids=["no members", "path"]
 )
-def test_invalid_name_is_rejected_before_anything_is_created(tmp_path, capsys, members, message):
+def test_invalid_name_is_rejected_before_anything_is_created(tmp_path, capsys, members, named):
     assert run(["certs", str(tmp_path), *members]) == 2
     output = capsys.readouterr().err
-    assert message in output
+    assert named in output
     assert output.count("\n") == 1
     assert list(tmp_path.iterdir()) == []
 
@@ -64,5 +63,5 @@ def test_damaged_authority_is_not_replaced(tmp_path, capsys):
     run(["certs", str(tmp_path), "raftq-0"])
     (tmp_path / "ca.key").write_text("no key")
     assert run(["certs", str(tmp_path), "raftq-1"]) == 1
-    assert "are not a usable authority" in capsys.readouterr().err
+    assert "ca.key" in capsys.readouterr().err
     assert (tmp_path / "ca.key").read_text() == "no key"

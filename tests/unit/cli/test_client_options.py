@@ -14,7 +14,7 @@ from tests.support import processes
 
 def test_invalid_unicode_is_a_usage_error(raftq):
     code, _, err = raftq("pause", "\udcff")
-    assert (code, "is not valid Unicode" in err) == (2, True)
+    assert (code, r"\udcff" in err) == (2, True)
 
 
 def test_missing_token_names_the_option(raftq, node):
@@ -38,8 +38,9 @@ def test_unreachable_server_is_exit_code_3(raftq, monkeypatch):
     monkeypatch.setattr(client_options, "Client", lambda url, **options: Client(url, **options | {"timeout_s": 0.3}))
     code, out, err = raftq("data", "get", "colour", "--server", "http://127.0.0.1:9")
     assert (code, out) == (3, "")
-    advice = "set the server with --server URL or RAFTQ_SERVER; on Kubernetes: raftq --namespace NAME …"
-    assert err == f"raftq: http://127.0.0.1:9: connection refused ({advice})\n"
+    assert err.startswith("raftq: http://127.0.0.1:9: connection refused")
+    assert all(each in err for each in ("--server", "RAFTQ_SERVER", "raftq --namespace"))
+    assert "raftq doctor" not in err
 
 
 def test_server_that_hangs_leads_to_the_doctor(raftq, monkeypatch):
@@ -47,7 +48,7 @@ def test_server_that_hangs_leads_to_the_doctor(raftq, monkeypatch):
     with socket.create_server(("127.0.0.1", 0)) as hanging:
         server = f"http://127.0.0.1:{hanging.getsockname()[1]}"
         code, _, err = raftq("status", "--server", server)
-    assert (code, err) == (3, f"raftq: {server}: no response in time: is there a leader? See raftq doctor\n")
+    assert (code, server in err, "raftq doctor" in err, "RAFTQ_SERVER" in err) == (3, True, True, False)
 
 
 def test_variables_may_end_in_a_line_end(raftq, node, monkeypatch):

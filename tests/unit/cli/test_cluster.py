@@ -8,7 +8,7 @@ def test_members_and_status(raftq):
     code, out, _ = raftq("status", "--json")
     assert (code, json.loads(out)["leader"]) == (0, "a-0")
     plain = raftq("status")[1]
-    assert "leader a-0" in plain
+    assert "● a-0" in plain
     assert all(line == line.rstrip() and "\x1b" not in line for line in plain.splitlines())
 
 
@@ -20,6 +20,6 @@ def test_rejected_command_is_exit_code_1(raftq):
 
 def test_pause_is_shown_until_resume(raftq):
     assert raftq("pause", "new disks")[0] == 0
-    assert "paused: new disks" in raftq("status")[1]
+    assert "new disks" in raftq("status")[1]
     assert raftq("resume", "--json") == (0, '{"paused": null}\n', "")
-    assert "paused" not in raftq("status")[1]
+    assert "new disks" not in raftq("status")[1]

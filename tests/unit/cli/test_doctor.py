@@ -2,6 +2,7 @@
 
 import dataclasses
 import json
+import re
 
 import pytest
 from msgspec.structs import replace
@@ -95,36 +96,36 @@ def test_problem_is_found_with_advice(seen, members_say, check, state):
 
 
 @pytest.mark.parametrize(
-    ("by_member", "members_say", "leaderless_s", "advice"),
+    ("by_member", "members_say", "leaderless_s", "recovers"),
     [
-        ({}, reports(), 90.0, "see their logs"),
-        ({0: {"slow_sync_ms": 300.0}}, reports(), 90.0, "because of slow disks"),
-        ({1: AWAY, 2: AWAY}, reports(), 90.0, "see their logs"),
-        ({1: AWAY, 2: AWAY | {"answered_s_ago": 0.0}}, reports(0), 90.0, "see their logs"),
-        ({1: AWAY, 2: AWAY}, reports(0), 9.0, "start raftq-1, raftq-2"),
-        ({1: AWAY, 2: AWAY}, reports(0), 90.0, "raftq recover"),
+        ({}, reports(), 90.0, False),
+        ({0: {"slow_sync_ms": 300.0}}, reports(), 90.0, False),
+        ({1: AWAY, 2: AWAY}, reports(), 90.0, False),
+        ({1: AWAY, 2: AWAY | {"answered_s_ago": 0.0}}, reports(0), 90.0, False),
+        ({1: AWAY, 2: AWAY}, reports(0), 9.0, False),
+        ({1: AWAY, 2: AWAY}, reports(0), 90.0, True),
     ],
     ids=[
         *("a quorum is connected", "slow disks", "a quorum can be reached from here", "a quorum answers"),
         *("a restart", "a quorum is gone"),
     ],
 )
-def test_recovery_is_advised_only_if_quorum_is_gone(by_member, members_say, leaderless_s, advice):
+def test_recovery_is_advised_only_if_quorum_is_gone(by_member, members_say, leaderless_s, recovers, snapshot):
     seen = cluster(by_member=by_member, leader=None, leaderless_s=leaderless_s)
     [leader] = [finding for finding in check_members(seen, members_say) if finding.check == "leader"]
-    assert advice in leader.advice
-    assert ("recover" in leader.advice) == (advice == "raftq recover")
+    snapshot(leader.advice)
+    assert ("raftq recover" in leader.advice) == recovers
 
 
 def test_slow_disk_is_named_with_its_duration():
     seen = cluster(by_member={1: {"slow_sync_ms": 300.0}, 2: {"slow_sync_ms": 1234.0}})
     [disks] = [finding for finding in check_members(seen, reports()) if finding.check == "disks"]
-    assert disks.found == "slow: raftq-1 takes 300 ms per write, raftq-2 takes 1.2 s per write"
+    assert re.search(r"raftq-1.*300 ms.*raftq-2.*1\.2 s", disks.found)
 
 
-def test_missing_label_is_explained_by_the_application():
+def test_missing_label_is_explained_by_the_application(snapshot):
     findings = {each.check: each for each in check_members(cluster(label=LabelReport(labelled_leaders=0)), reports())}
-    assert "it does not serve" in findings["label"].advice
+    snapshot(findings["label"].advice)
 
 
 @pytest.mark.parametrize(
@@ -139,7 +140,7 @@ def test_slow_response_is_not_a_wrong_clock(date_s, began_s, ended_s, ahead_s):
 def test_missing_voter_is_named_with_remaining_tolerance():
     seen = cluster(members=5, by_member={4: AWAY}, tolerates=1)
     [voters] = [finding for finding in check_members(seen, reports()) if finding.check == "voters"]
-    assert voters.found == "raftq-4 of 5 away; tolerates 1 further failure"
+    assert re.search(r"raftq-4.*\b5\b.*\b1\b", voters.found)
 
 
 @pytest.mark.parametrize(
@@ -188,17 +189,19 @@ class ConfigMaps:
 
 
 @pytest.mark.parametrize(
-    ("found", "state", "text"),
+    ("found", "state"),
     [
-        (None, Severity.OK, "ConfigMap raftq-bootstrap names no cluster yet"),
-        (KubeNotFound("404"), Severity.ERROR, "ConfigMap raftq-bootstrap does not exist"),
-        (KubeUnreachable("no response"), Severity.SKIPPED, "cannot read ConfigMap raftq-bootstrap: no response"),
-        ({"term": "many"}, Severity.ERROR, "ConfigMap raftq-bootstrap: invalid term 'many'"),
+        (None, Severity.OK),
+        (KubeNotFound("404"), Severity.ERROR),
+        (KubeUnreachable("no response"), Severity.SKIPPED),
+        ({"term": "many"}, Severity.ERROR),
     ],
+    ids=["empty", "missing", "unreachable", "invalid"],
 )
-async def test_bootstrap_record_is_checked(planned, found, state, text):
+async def test_bootstrap_record_is_checked(planned, found, state, snapshot):
     finding = await check_bootstrap_record(ConfigMaps(found), planned)
-    assert (finding.state, finding.found) == (state, text)
+    assert (finding.state, "raftq-bootstrap" in finding.found) == (state, True)
+    snapshot(finding.found)
 
 
 class Rights:
@@ -210,23 +213,21 @@ class Rights:
 
 
 @pytest.mark.parametrize(
-    ("addresses", "state", "text"),
-    [
-        (["10.0.0.1"], Severity.OK, "this member may write direct-ipv4"),
-        (["10.0.0.1", "fd00::1"], Severity.WARNING, "missing right: create endpointslices direct-ipv6"),
-    ],
+    ("addresses", "state", "named"),
+    [(["10.0.0.1"], Severity.OK, ["direct-ipv4"]), (["10.0.0.1", "fd00::1"], Severity.WARNING, ["direct-ipv6"])],
 )
-async def test_rights_for_the_direct_route_are_checked(addresses, state, text):
+async def test_rights_for_the_direct_route_are_checked(addresses, state, named):
     route = own_route("direct", PodReference("raftq-0", "u"), "", addresses, ())
     finding = await check_direct_route(Rights(), route)
-    assert (finding.state, finding.found) == (state, text)
+    assert (finding.state, re.findall(r"direct-ipv\d", finding.found)) == (state, named)
+    assert ("create endpointslices" in finding.found) == (state is Severity.WARNING)
 
 
 async def test_missing_rights_are_named(planned):
     lacking = {("patch", "pods", "raftq-1"), ("list", "pods", ""), ("get", "configmaps", "raftq-bootstrap")}
     finding = await check_rights(Api(lacking), planned)
     assert finding.state is Severity.ERROR
-    assert finding.found == "missing rights: list pods, patch pods raftq-1, get configmaps raftq-bootstrap"
+    assert "list pods, patch pods raftq-1, get configmaps raftq-bootstrap" in finding.found
     assert (await check_rights(Api(set()), planned)).state is Severity.OK
     assert (await check_rights(Api(KubeUnreachable("no answer in time")), planned)).state is Severity.ERROR
 
@@ -279,9 +280,9 @@ def test_settings_from_variables_are_named_as_such(monkeypatch):
     monkeypatch.setenv("RAFTQ_PEERS", "raftq-0=127.0.0.1:7400")
     monkeypatch.setenv("RAFTQ_NAME", "no-ordinal")
     _, finding = check_settings([])
-    assert "unset the variables RAFTQ_…" in finding.advice
+    assert "RAFTQ_" in finding.advice
     _, finding = check_settings(["--name", "raftq"])
-    assert "variables" not in finding.advice
+    assert "RAFTQ_" not in finding.advice
 
 
 def test_without_settings_only_the_cluster_is_checked(monkeypatch):
@@ -294,7 +295,7 @@ def test_without_settings_only_the_cluster_is_checked(monkeypatch):
 def test_error_is_exit_code_1(raftq, monkeypatch):
     code, out, _ = raftq("doctor")
     assert code == 0
-    assert "✓  leader    a-0, term" in out
+    assert re.search("✓  leader +.*a-0", out)
     code, out, _ = raftq(
         "doctor", "--json", "--", "--name", "a-0", "--data", "/nowhere", "--peers", "a-0=127.0.0.1:7400"
     )

@@ -1,6 +1,7 @@
 """`raftq elections` shows where programs run once, and what is wrong with that."""
 
 import io
+import re
 import time
 
 from msgspec.structs import replace
@@ -32,32 +33,18 @@ def picture(*elections, width=100):
     return "\n".join(line.rstrip() for line in console.file.getvalue().splitlines())
 
 
-def test_table_shows_who_runs_and_who_waits():
-    assert (
-        picture(JOBS, replace(JOBS, name="bot", namespace="", waiting=()))
-        == """
- election    runs in                for       waiting                token
- shop/jobs   jobs-7d9c5b6f4-x2x7k   3 d 2 h   jobs-7d9c5b6f4-8k2lp   12582912
- bot         jobs-7d9c5b6f4-x2x7k   3 d 2 h   nobody                 12582912
-"""
-    )
+def test_table_shows_who_runs_and_who_waits(snapshot):
+    snapshot(picture(JOBS, replace(JOBS, name="bot", namespace="", waiting=())))
 
 
 def test_pod_that_is_silent_is_shown_as_such():
-    assert f"{JOBS.holder}, silent for 6 s" in picture(replace(JOBS, silent_ms=6000.0))
-    assert "silent" not in picture(replace(JOBS, silent_ms=900.0))
+    assert re.search(f"{JOBS.holder}.* 6 s", picture(replace(JOBS, silent_ms=6000.0)))
+    assert picture(replace(JOBS, silent_ms=900.0)) == picture(JOBS)
 
 
-def test_problem_stands_below_the_table():
-    assert (
-        picture(NOWHERE)
-        == """
- election    runs in   for   waiting                token
- shop/mail   nowhere   -     jobs-7d9c5b6f4-8k2lp   -
-
- ✗ shop/mail: no program runs: see above
-"""
-    )
+def test_problem_stands_below_the_table(snapshot):
+    assert picture(NOWHERE).endswith(f"\n ✗ shop/mail: {NOWHERE.problem}\n")
+    snapshot(picture(NOWHERE))
 
 
 def test_empty_list_says_how_to_begin():
@@ -65,6 +52,4 @@ def test_empty_list_says_how_to_begin():
 
 
 def test_earlier_wrappers_stand_below_the_table():
-    assert "earlier release than the agents in jobs-a, jobs-b" in picture(
-        replace(JOBS, earlier_wrappers=("jobs-b", "jobs-a"))
-    )
+    assert "jobs-a, jobs-b" in picture(replace(JOBS, earlier_wrappers=("jobs-b", "jobs-a")))

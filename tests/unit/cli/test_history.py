@@ -2,6 +2,7 @@
 
 import io
 import json
+from collections.abc import Callable
 
 import msgspec
 import pytest
@@ -18,16 +19,16 @@ KILLED = Failover(200.0, "raftq-0", "raftq-1", 2, "connection-lost", 80.0)
 MOVED = Failover(300.0, "raftq-1", "raftq-2", 3, "transfer", 4.2)
 
 
-def test_table_has_a_line_for_each_failover() -> None:
+def test_table_has_a_line_for_each_failover(snapshot: Callable[..., None]) -> None:
     console = Console(file=io.StringIO(), width=100)
     console.print(draw([FIRST, KILLED, MOVED]))
     lines = [line.split("   ", 1)[1].split() for line in console.file.getvalue().splitlines()]
-    assert lines == [
-        ["term", "from", "to", "duration", "reason"],
-        ["1", "-", "raftq-0", "-", "first", "leader", "seen"],
-        ["2", "raftq-0", "raftq-1", "0.08", "s", "connection", "lost"],
-        ["3", "raftq-1", "raftq-2", "4.2", "ms", "leadership", "transferred"],
+    assert [line[:4] for line in lines[1:]] == [
+        ["1", "-", "raftq-0", "-"],
+        ["2", "raftq-0", "raftq-1", "0.08"],
+        ["3", "raftq-1", "raftq-2", "4.2"],
     ]
+    snapshot("\n".join(" ".join(line) for line in lines))
 
 
 def test_later_lines_continue_the_table() -> None:

@@ -103,28 +103,31 @@ def test_pod_without_a_kubeconfig_uses_its_service_account(tmp_path):
 def test_kubeconfig_comes_before_the_service_account(write):
     write(".kube/config", contents("here", **{"current-context": "here"}))
     assert read_kubeconfig(ClusterOptions()).cluster.server == "https://here"
-    with pytest.raises(KubernetesError, match="there is no /nonexistent"):
+    with pytest.raises(KubernetesError, match="/nonexistent"):
         read_kubeconfig(ClusterOptions(kubeconfig="/nonexistent"))
 
 
 @pytest.mark.parametrize(
-    ("text", "message"),
+    ("text", "place"),
     [
-        ("", "no usable kubeconfig: no contexts in"),
-        ("users:\n- token: geheim: x", "file, line 2: this is not YAML"),
-        ("users: {token: geheim}", r"file: Expected `array`, got `object` - at `\$.users`"),
+        ("", "(?i)kubeconfig"),
+        ("users:\n- token: geheim: x", "/file\\b.*\\b2\\b"),
+        ("users: {token: geheim}", r"/file.*Expected `array`, got `object` - at `\$.users`"),
         ("users: [{name: a, user: {token: [geheim]}}]", r"Expected `str`, got `array` - at `\$.users\[0\].user.token`"),
-        (contents("a"), "no current context in the kubeconfig: choose with --context from a"),
-        (contents("a", users=[], **{"current-context": "a"}), "no user a in the kubeconfig"),
+        (contents("a"), "--context.*\\ba\\b"),
+        (contents("a", users=[], **{"current-context": "a"}), "\\ba\\b"),
     ],
+    ids=["empty", "not YAML", "not a list", "not a string", "no context", "no user"],
 )
-def test_error_names_the_place_and_no_secret(write, text, message):
-    with pytest.raises(KubernetesError, match=message) as raised:
+def test_error_names_the_place_and_no_secret(write, tmp_path, text, place, snapshot):
+    with pytest.raises(KubernetesError, match=place) as raised:
         read_kubeconfig(ClusterOptions(kubeconfig=write("file", text)))
     assert "geheim" not in str(raised.value)
+    snapshot(str(raised.value), {str(tmp_path): "TMP"})
 
 
-def test_missing_file_is_named(write, monkeypatch):
+def test_missing_file_is_named(write, monkeypatch, snapshot):
     monkeypatch.setenv("KUBECONFIG", "/nonexistent")
-    with pytest.raises(KubernetesError, match="no usable kubeconfig: there is no /nonexistent"):
+    with pytest.raises(KubernetesError, match="/nonexistent") as raised:
         read_kubeconfig(ClusterOptions())
+    snapshot(str(raised.value))

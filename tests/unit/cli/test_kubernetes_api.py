@@ -7,6 +7,7 @@ import ssl
 from base64 import b64encode
 from contextlib import AsyncExitStack
 
+import aiohttp
 import pytest
 
 from raftq_k8s.cli.kubeconfig import ClusterOptions, KubernetesError
@@ -116,8 +117,9 @@ async def test_tls_server_name_is_the_name_in_the_certificate(connect, api):
     named = {"server": f"https://localhost:{api.port}"}
     assert await exchange(connect(**named, **{"tls-server-name": "127.0.0.1"})) == b"\0hello"
     async with connect(**named) as kubernetes:
-        with pytest.raises(KubernetesError, match="untrusted certificate"):
+        with pytest.raises(KubernetesError) as raised:
             await kubernetes.read(PODS, SELECTOR)
+        assert isinstance(raised.value.__cause__, aiohttp.ClientConnectorCertificateError)
 
 
 @pytest.mark.parametrize("scheme", ["http", "socks5"])
@@ -141,20 +143,22 @@ async def test_idle_connections_are_probed(connect):
         assert connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) < 60
 
 
-async def test_absent_server_and_proxy_are_named_without_password(connect):
+async def test_absent_server_and_proxy_are_named_without_password(connect, snapshot):
     async with connect(server="https://127.0.0.1:1") as kubernetes:
-        with pytest.raises(KubernetesError, match=r"^the Kubernetes API https://127\.0\.0\.1:1: connection refused"):
+        with pytest.raises(KubernetesError, match=r"https://127\.0\.0\.1:1: connection refused") as raised:
             await kubernetes.read(PODS)
+        snapshot(str(raised.value))
     async with connect(**{"proxy-url": "http://me:secret@127.0.0.1:1"}) as kubernetes:
-        with pytest.raises(KubernetesError, match=r"^the proxy http://127\.0\.0\.1:1: connection refused"):
+        with pytest.raises(KubernetesError, match=r"http://127\.0\.0\.1:1: connection refused") as raised:
             await kubernetes.read(PODS)
+        snapshot(str(raised.value))
 
 
 def test_unusable_proxy_is_named_without_password(connect, monkeypatch):
-    with pytest.raises(KubernetesError, match="the proxy-url of the kubeconfig is no http") as raised:
+    with pytest.raises(KubernetesError, match="proxy-url") as raised:
         connect(**{"proxy-url": "http://me:secret@proxy:x"})
     monkeypatch.setenv("HTTPS_PROXY", "http://me:secret@proxy:x")
-    with pytest.raises(KubernetesError, match="the variable HTTPS_PROXY is no http") as raised_for_variable:
+    with pytest.raises(KubernetesError, match="HTTPS_PROXY") as raised_for_variable:
         connect(server="https://api.example")
     assert "secret" not in f"{raised.value} {raised_for_variable.value}"
 
@@ -166,7 +170,7 @@ async def test_plugin_is_asked_again_when_a_port_was_refused(connect, api, tmp_p
     plugin = {"apiVersion": version, "command": "sh", "args": ["-c", f"echo '{output}'"]}
     api.rejected = {"Bearer old"}
     async with connect(user={"exec": plugin}) as kubernetes:
-        with pytest.raises(KubernetesError, match="status 401"):
+        with pytest.raises(KubernetesError, match=r"\b401\b"):
             await kubernetes.forward_port("shop", "raftq-0", 5432).__aenter__()
         (tmp_path / "token").write_text("fresh")
         async with kubernetes.forward_port("shop", "raftq-0", 5432):

@@ -79,19 +79,17 @@ async def test_plugin_learns_about_the_cluster(plugin):
     assert request["spec"] == {"interactive": False, "cluster": {"server": "https://api", "config": {"audience": "x"}}}
 
 
-async def test_failing_plugin_is_named(plugin):
-    with pytest.raises(
-        KubernetesError,
-        match=r"plugin of the kubeconfig does not start: No such file or directory\. Install it with krew",
-    ):
+async def test_failing_plugin_is_named(plugin, tmp_path, snapshot):
+    with pytest.raises(KubernetesError, match=r"No such file or directory.*Install it with krew"):
         await authorization(credentials_of(plugin.user(install_hint="Install it with krew")))
     plugin.issue()
-    with pytest.raises(KubernetesError, match="printed no credentials"):
+    with pytest.raises(KubernetesError) as raised:
         await authorization(credentials_of(plugin.user()))
+    snapshot(str(raised.value), {str(tmp_path): "TMP"})
     plugin.issue(token="fresh", expirationTimestamp="2030-01-01T00:00:00")  # in which time zone?
-    with pytest.raises(KubernetesError, match="printed no ExecCredential"):
+    with pytest.raises(KubernetesError, match="ExecCredential"):
         await authorization(credentials_of(plugin.user()))
-    with pytest.raises(KubernetesError, match="false of the kubeconfig failed with exit code 1"):
+    with pytest.raises(KubernetesError, match=r"false.*\b1\b"):
         await authorization(credentials_of(User(exec=Plugin(command="false", api_version=VERSION))))
 
 
@@ -114,9 +112,10 @@ async def test_password_and_impersonation_are_sent():
     ]
 
 
-async def test_line_break_in_a_token_is_explained():
-    with pytest.raises(KubernetesError, match="have a line break") as raised:
+async def test_line_break_in_a_token_is_explained(snapshot):
+    with pytest.raises(KubernetesError) as raised:
         await authorization(credentials_of(User(token="geheim\n")))
+    snapshot(str(raised.value))
     assert "geheim" not in str(raised.value)
 
 
@@ -143,10 +142,11 @@ async def test_verification_can_be_switched_off():
 
 
 async def test_unusable_certificates_are_explained():
-    with pytest.raises(KubernetesError, match="the kubeconfig names /nonexistent: No such file or directory"):
+    with pytest.raises(KubernetesError, match=r"/nonexistent.*No such file or directory"):
         await credentials_of(User(), Cluster(certificate_authority="/nonexistent")).identify()
-    with pytest.raises(KubernetesError, match="certificates of the kubeconfig are not usable"):
+    with pytest.raises(KubernetesError) as raised:
         await credentials_of(User(client_certificate_data=b64encode(b"none").decode())).identify()
+    assert isinstance(raised.value.__cause__, ssl.SSLError)
 
 
 async def test_key_is_read_from_a_closed_and_private_file(tmp_path, monkeypatch):
@@ -171,5 +171,6 @@ async def test_encrypted_key_is_an_error_and_no_question(tmp_path):
     key = ec.generate_private_key(ec.SECP256R1())
     encrypted = key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, password)
     data = {"client_certificate_data": authority.pem, "client_key_data": encrypted}
-    with pytest.raises(KubernetesError, match="certificates of the kubeconfig are not usable"):
+    with pytest.raises(KubernetesError) as raised:
         await credentials_of(User(**{name: b64encode(pem).decode() for name, pem in data.items()})).identify()
+    assert isinstance(raised.value.__cause__, ssl.SSLError)

@@ -2,6 +2,7 @@
 
 import io
 import json
+import re
 import time
 
 import pytest
@@ -36,17 +37,12 @@ def picture(*leases, width=120):
     return "\n".join(line.rstrip() for line in console.file.getvalue().splitlines())
 
 
-def test_holder_is_shown_by_its_pod():
+def test_holder_is_shown_by_its_pod(snapshot):
     taken = ago(3 * 3_600 + 750)  # not when this file was loaded: that may be long ago
     orders = replace(ORDERS, since=taken, last=HolderEnd("released", taken, "its holder is dead"))
-    assert (
-        picture(orders, FREE)
-        == """
- lease                    held by                           for          last crash                released   ran out
- orders/orders-operator   orders-operator-7d9c5b6f4-x2x7k   3 h 12 min   released 3 h 12 min ago   2          0
- orders/free              nobody                            -            -                         0          0
-"""
-    )
+    text = picture(orders, FREE)
+    assert "orders-operator-7d9c5b6f4-x2x7k " in text
+    snapshot(text)
 
 
 def test_sentences_below_the_table_say_what_to_change():
@@ -55,7 +51,7 @@ def test_sentences_below_the_table_say_what_to_change():
     text = picture(
         ran_out, replace(ORDERS, name="b", problem="correct it"), replace(ORDERS, name="c", advice="name it")
     )
-    assert f"✗ orders/a: ran out, because {why}" in text
+    assert re.search(f"✗ orders/a: .*{why}", " ".join(text.split()))
     assert "✗ orders/b: correct it" in text
     assert "✗ orders/c: name it" in text
 
@@ -75,4 +71,4 @@ def test_leases_are_listed(raftq, node):
 def test_agent_that_releases_none_says_where_to_list_them(raftq, arguments):
     code, output, error = raftq("leases", *arguments)
     assert (code, output) == (1, "")
-    assert "list them in releaseLeases of the chart, as NAMESPACE/LEASE" in error
+    assert re.search("releaseLeases.*NAMESPACE/LEASE", error)

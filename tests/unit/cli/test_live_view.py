@@ -66,7 +66,7 @@ async def test_terminal_keeps_the_last_view_while_no_server_responds(capsys, mon
     monkeypatch.setenv("TERM", "xterm")
     await watch(seen("a"), AWAY)
     last = capsys.readouterr().out.rpartition("a leads")[2]
-    assert re.search(r"no response for [0-9.]+ s: no server responds", last)
+    assert re.search(r"[0-9.]+ s\b.*no server responds", last)
 
 
 @pytest.mark.parametrize("as_json", [True, False])

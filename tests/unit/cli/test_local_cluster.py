@@ -35,5 +35,5 @@ async def test_waiting_ends_with_the_logs(tmp_path):
     async def never():
         return False
 
-    with pytest.raises(ClusterFailed, match=r"waited 0 s for the sun without success\n  raftq-0 \| it rains"):
+    with pytest.raises(ClusterFailed, match=r"the sun.*\n  raftq-0 \| it rains"):
         await cluster.until(never, "the sun", 0.0)

@@ -33,5 +33,5 @@ def test_missing_package_is_named(arguments, monkeypatch, package, extra):
 
     monkeypatch.setattr("raftq_k8s.cli.app.run", load)
     arguments("status")
-    with pytest.raises(SystemExit, match=rf'needs the package {package}\..*clone.*: pip install "\.\[{extra}\]"'):
+    with pytest.raises(SystemExit, match=rf'\b{package}\b.*pip install "\.\[{extra}\]"'):
         main.main()

@@ -1,4 +1,5 @@
 import json
+import re
 import sys
 from urllib.parse import urlsplit
 
@@ -52,7 +53,7 @@ def test_token_of_the_shell_is_not_sent_to_the_chosen_cluster(api, monkeypatch):
 def test_kubectl_plugin_uses_the_kubeconfig_without_options(api, capsys, monkeypatch):
     monkeypatch.setattr(sys, "argv", [f"/usr/bin/{KUBECTL_PLUGIN}", "status"])
     assert run(["status"]) == 0
-    assert "leader a-0" in capsys.readouterr().out
+    assert "● a-0" in capsys.readouterr().out
 
 
 def test_server_names_a_single_pod(api, capsys):
@@ -60,14 +61,14 @@ def test_server_names_a_single_pod(api, capsys):
     assert api.connections == [("portforward", "raftq-2")] * len(api.connections)
     for server in ("mail-0", "http://127.0.0.1:7480", "http://raftq-1.raftq-headless.staging:7480"):
         assert run(["-n", "shop", "status", "--server", server]) == 2
-        assert f"{server} is no pod of the chosen cluster" in capsys.readouterr().err
+        assert server in capsys.readouterr().err
     assert run(["-n", "shop", "status", "--server", "http://raftq-1.raftq-headless.shop.svc:7480"]) == 0
 
 
 @pytest.mark.parametrize("command", [["drain"], ["recover", "--yes"]])
 def test_commands_for_one_agent_want_its_name(api, capsys, command):
     assert run(["-n", "shop", *command]) == 2
-    assert "name the pod, such as raftq-0" in capsys.readouterr().err
+    assert re.search("--server.*raftq-0", capsys.readouterr().err)
     assert api.connections == []
 
 
@@ -75,16 +76,16 @@ def test_account_that_may_only_read_gets_answers_through_the_api(api, capsys):
     api.allowed = {("get", "proxy")}
     api.secret = None
     assert run(["-n", "shop", "status"]) == 0
-    assert "leader a-0" in capsys.readouterr().out
+    assert "● a-0" in capsys.readouterr().out
     assert {way for way, _ in api.connections} == {"proxy"}
     assert run(["-n", "shop", "data", "put", "colour", '"blue"']) == 1
-    assert "needs the rights to get and create pods/portforward" in capsys.readouterr().err
+    assert "pods/portforward" in capsys.readouterr().err
 
 
 def test_backup_through_the_api_is_complete_or_an_error(api, capsys, tmp_path):
     api.allowed = {("get", "proxy")}
-    assert run(["-n", "shop", "snapshot", "save", str(tmp_path / "whole")]) == 0
-    assert "up to revision 0" not in capsys.readouterr().out
+    assert run(["-n", "shop", "snapshot", "save", str(tmp_path / "whole"), "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["applied_index"] > 0
     api.cut_after = 100
     assert run(["-n", "shop", "snapshot", "save", str(tmp_path / "cut")]) != 0
     assert not (tmp_path / "cut").exists()
@@ -115,15 +116,17 @@ def test_options_of_kubectl_may_follow_the_command(api):
     assert run(["data", "put", "colour", '"blue"', "--context=here"]) == 0
 
 
-def test_account_that_sees_only_pods_gets_what_they_tell(api, capsys):
+def test_account_that_sees_only_pods_gets_what_they_tell(api, capsys, snapshot):
     api.allowed = set()
     assert run(["-n", "shop", "status"]) == 0
     output = capsys.readouterr()
-    assert "your account may not connect to pods" in output.err
-    assert "cluster c1 · 3 voters · term 7 · leader raftq-1 · tolerates no failure" in output.out
+    snapshot(output.err)
+    title = output.out.strip().splitlines()[0]
+    assert re.search("c1.*3.*7.*raftq-1", title)
+    snapshot(title)
     assert [line.split()[:3] for line in output.out.splitlines() if "raftq-2" in line] == [["✗", "raftq-2", "away"]]
     assert run(["-n", "shop", "history"]) == 1
-    assert "needs `get` pods/proxy" in capsys.readouterr().err
+    assert "pods/proxy" in capsys.readouterr().err
     assert api.connections == []
 
 
@@ -132,7 +135,7 @@ def test_account_that_sees_only_pods_is_told_the_right_to_read(api, capsys, comm
     api.allowed = set()
     assert run(["-n", "shop", command]) != 0
     [line] = capsys.readouterr().err.splitlines()
-    assert "needs the right to get pods/proxy" in line
+    assert "pods/proxy" in line
 
 
 def test_exec_plugin_brings_the_credentials(api):
@@ -145,46 +148,46 @@ def test_exec_plugin_brings_the_credentials(api):
 
 
 @pytest.mark.parametrize(
-    ("options", "message"),
+    ("options", "named"),
     [
-        (["--context", "nowhere"], "no context nowhere in the kubeconfig: choose with --context from here, away"),
-        (["--context", "away"], "the Kubernetes API http://127.0.0.1:1"),
-        (["--release", "mail"], "no pods of release mail in the namespace shop: choose with --release from raftq"),
+        (["--context", "nowhere"], "nowhere.*--context.*here, away"),
+        (["--context", "away"], "http://127\\.0\\.0\\.1:1\\b"),
+        (["--release", "mail"], "mail.*shop.*--release.*raftq"),
     ],
 )
-def test_wrong_choice_is_explained(api, capsys, options, message):
+def test_wrong_choice_is_explained(api, capsys, options, named):
     assert run([*options, "status"]) == 3
-    assert message in capsys.readouterr().err
+    assert re.search(named, capsys.readouterr().err)
 
 
 def test_namespace_without_any_release_is_explained(api, capsys):
     api.pods.clear()
     assert run(["--release", "mail", "status"]) == 3
-    assert "no pods of release mail in the namespace shop: choose with --namespace" in capsys.readouterr().err
+    assert re.search("mail.*shop.*--namespace", capsys.readouterr().err)
 
 
 def test_one_of_several_releases_must_be_chosen(api, capsys):
     api.pods.append(pod("mail-0", release="mail"))
     assert run(["-n", "shop", "status"]) == 3
-    assert "several releases, choose with --release: mail, raftq" in capsys.readouterr().err
+    assert re.search("--release.*mail, raftq", capsys.readouterr().err)
     assert run(["-n", "shop", "--release", "raftq", "status"]) == 0
 
 
-def test_missing_credentials_are_named(api, capsys):
+def test_missing_credentials_are_named(api, capsys, snapshot):
     api.kubeconfig.write_text(kubeconfig(api.port, {}))
     assert run(["-n", "shop", "status"]) == 3
-    assert "does not accept the credentials of the kubeconfig" in capsys.readouterr().err
+    snapshot(capsys.readouterr().err, {str(api.port): "PORT"})
 
 
-def test_unusable_kubeconfig_is_named(api, capsys):
+def test_unusable_kubeconfig_is_named(api, capsys, snapshot):
     api.kubeconfig.write_text("")
     assert run(["-n", "shop", "status"]) == 3
-    assert "no usable kubeconfig" in capsys.readouterr().err
+    snapshot(capsys.readouterr().err, {str(api.kubeconfig): "KUBECONFIG"})
 
 
 def test_commands_without_a_cluster_refuse_its_options(api, capsys):
     assert run(["-n", "shop", "certs", "pki"]) == 2
-    assert "certs uses no running cluster" in capsys.readouterr().err
+    assert re.search("--namespace.*certs.*raftq certs --help", capsys.readouterr().err)
 
 
 def test_leader_service_is_printed_and_created_with_the_ports_of_its_source(api, capsys):
@@ -230,15 +233,15 @@ def test_doctor_tells_why_there_are_no_pods(api, capsys):
     assert run(["-n", "shop", "doctor", "--json"]) == 1
     found = json.loads(capsys.readouterr().out)["findings"]
     assert [each["check"] for each in found] == ["pods", "rights"]
-    assert "the quota none of the namespace is exceeded" in found[0]["found"]
-    assert "your account may not list persistentvolumeclaims in the namespace shop" in found[1]["found"]
+    assert re.search("none.*pods=0", found[0]["found"])
+    assert re.search("list persistentvolumeclaims.*shop", found[1]["found"])
     assert run(["-n", "shop", "status"]) == 3
-    assert "see raftq doctor" in capsys.readouterr().err
+    assert "raftq doctor" in capsys.readouterr().err
 
 
 def test_doctor_quotes_the_log_of_an_agent_that_cannot_run(api, capsys):
     api.pods = [crashed_pod(0, container(BACK_OFF, last_state=terminated(2)))]
     api.lists |= {"log": "raftq agent: no such setting\n", "events": [], "persistentvolumeclaims": []}
     assert run(["-n", "shop", "doctor"]) == 1
-    assert "raftq-0: agent ends with exit code 2: raftq agent: no such setting" in capsys.readouterr().out
+    assert re.search("raftq-0: .*2.*raftq agent: no such setting", capsys.readouterr().out)
     assert api.connections == []

@@ -2,6 +2,7 @@
 
 import io
 import tarfile
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -71,10 +72,12 @@ async def test_server_that_does_not_respond_is_named_without_its_password(monkey
     assert "\n  127.0.0.1:9: " in files["README.txt"]
 
 
-def test_report_without_any_member_says_so(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_report_without_any_member_says_so(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], snapshot: Callable[..., None]
+) -> None:
     file = tmp_path / "report.tar.gz"
     assert run(["report", str(file), "--server", "http://127.0.0.1:9"]) == 3
-    assert "no member has responded" in capsys.readouterr().err
+    snapshot(capsys.readouterr().err, {str(file): "FILE"})
     with tarfile.open(file) as archive:
         texts = {Path(name).name: archive.extractfile(name).read().decode() for name in archive.getnames()}
     assert texts.keys() == {"README.txt", "doctor.txt"}

@@ -2,6 +2,7 @@
 
 import io
 import json
+import re
 import time
 
 import pytest
@@ -42,60 +43,42 @@ def picture(*services, width=120, **problems):
     return "\n".join(line.rstrip() for line in console.file.getvalue().splitlines())
 
 
-def test_wide_terminal_shows_why_a_pod_leads():
-    assert (
-        picture(ORDERS, replace(ORDERS, name="bot-leader", spares=()))
-        == """
- service              leads to                 for       spares   node       reason
- shop/orders-leader   orders-7d9c5b6f4-x2x7k   3 d 2 h   2        worker-1   the process of the previous pod ended
- shop/bot-leader      orders-7d9c5b6f4-x2x7k   3 d 2 h   none     worker-1   the process of the previous pod ended
-"""
-    )
+def test_wide_terminal_shows_why_a_pod_leads(snapshot):
+    text = picture(ORDERS, replace(ORDERS, name="bot-leader", spares=()))
+    assert not text.endswith(" worker-1\n")
+    snapshot(text)
 
 
-def test_narrow_terminal_drops_last_columns():
-    assert (
-        picture(ORDERS, width=80)
-        == """
- service              leads to                 for       spares   node
- shop/orders-leader   orders-7d9c5b6f4-x2x7k   3 d 2 h   2        worker-1
-"""
-    )
+def test_narrow_terminal_drops_last_columns(snapshot):
+    text = picture(ORDERS, width=80)
+    assert text.endswith(" worker-1\n")
+    snapshot(text)
 
 
 def test_long_names_are_never_cut():
     pod = "a-deployment-with-a-long-name-in-production-7d9c5b6f4-x2x7k"
     lines = picture(replace(ORDERS, leader=pod, name="a-service-with-a-long-name-leader"), width=80).splitlines()
     assert max(map(len, lines)) <= 80
-    assert "".join(line[lines[1].index("leads to") :] for line in lines[2:]) == pod
+    column = lines[2].index(pod[:10])
+    assert "".join(line[column:] for line in lines[2:]) == pod
 
 
-def test_problems_are_indented_sentences_below_the_table():
-    assert (
-        picture(NOWHERE, MISNAMED, width=80)
-        == """
- service            leads to   for   spares   node   reason
- shop/mail-leader   nowhere    -     none     -      -
- shop/invoices      nowhere    -     none     -      -
-
- ✗ shop/mail-leader: leads nowhere: no pod of the Service mail works
- ✗ shop/invoices: its name must end in -leader: agents have no right to write
-   the endpoints of other Services. Create it again as invoices-leader
-"""
-    )
+def test_problems_are_indented_sentences_below_the_table(snapshot):
+    snapshot(picture(NOWHERE, MISNAMED, width=80))
 
 
-def test_workload_that_elects_its_leader_is_named():
+def test_workload_that_elects_its_leader_is_named(snapshot):
     following = replace(ORDERS, follows="lease/lock")
-    assert "follows lease/lock" in picture(following)
+    assert "lease/lock" in picture(following)
     without = replace(following, leader=None, works=False)
-    assert "leads nowhere: no pod of the Service orders is the leader by lease/lock" in picture(without)
+    snapshot(picture(without))
 
 
-def test_pod_that_does_not_work_is_named():
+def test_pod_that_does_not_work_is_named(snapshot):
     """It leads on, because no other one can."""
     text = picture(replace(ORDERS, works=False, spares=()))
-    assert "✗ shop/orders-leader: orders-7d9c5b6f4-x2x7k does not work, and no other pod of the Service orders" in text
+    assert re.search(f"✗ shop/orders-leader: .*{ORDERS.leader}", text)
+    snapshot(text)
 
 
 def test_problem_of_a_namespace_is_told_once():
@@ -104,11 +87,11 @@ def test_problem_of_a_namespace_is_told_once():
 
 
 def test_edited_time_is_unknown():
-    assert "x2x7k   -     2" in picture(replace(ORDERS, since="yesterday"), width=200)
+    assert re.search("x2x7k +- +2", picture(replace(ORDERS, since="yesterday"), width=200))
 
 
 def test_first_steps_are_named():
-    assert picture() == "\n no leader Services yet: create a Service with the label raftq.io/leader-of\n"
+    assert "raftq.io/leader-of" in picture()
 
 
 def test_services_are_listed_and_moved(raftq, node):
@@ -122,21 +105,21 @@ def test_services_are_listed_and_moved(raftq, node):
         "orders-leader",
     ]
     move = ("services", "move", "orders-leader", *here)
-    assert raftq(*move, "--namespace", "shop") == (0, "orders-leader leads to orders-b\n", "")
+    code, output, error = raftq(*move, "--namespace", "shop")
+    assert (code, "orders-b" in output, error) == (0, True, "")
     code, _, error = raftq(*move)
-    assert (code, error.partition(": ")[2].partition(": ")[2]) == (
-        1,
-        "orders-leader exists in the namespaces shop, staging: name one; nothing was done\n",
-    )
+    assert code == 1
+    assert re.search("orders-leader.*shop, staging", error)
 
 
 @pytest.mark.parametrize("arguments", [(), ("--watch",), ("--watch", "--json"), ("move", "orders-leader")])
 def test_agent_without_leader_services_says_how_to_switch_them_on(raftq, arguments):
     code, output, error = raftq("services", *arguments)
     assert (code, output) == (1, "")
-    assert "switch them on with the value leaderServices.enabled=true of the chart" in error
+    assert "leaderServices.enabled=true" in error
 
 
 def test_options_before_move_would_have_no_effect(raftq):
     code, _, error = raftq("services", "--server", "http://127.0.0.1:9", "move", "orders-leader")
-    assert (code, "'--server': write it after move" in error) == (2, True)
+    assert code == 2
+    assert re.search(r"'--server'.*\bmove\b.*--help", error)

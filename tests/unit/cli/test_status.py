@@ -1,6 +1,7 @@
 """`raftq status` shows who leads, since when, and what can fail next."""
 
 import io
+import re
 
 import pytest
 from msgspec.structs import replace
@@ -62,20 +63,13 @@ def away(*names):
     return tuple(replace(each, connected=each.name not in names) for each in MEMBERS)
 
 
-HEALTHY = """
- cluster raftq-7f3c · 3 voters · term 12 · leader raftq-1 for 3 h 12 min · tolerates 1 failure
-
-   member    role       lag   last seen   rtt      label      version   node       address    log entries
-   raftq-0   follower   0     21 ms       0.4 ms   follower   0.2.0     worker-0   10.0.0.0   708, 41% compacted
- ● raftq-1   leader     -     -           -        leader     0.2.0     worker-1   10.0.0.1   708, 41% compacted
-   raftq-2   follower   12    33 ms       0.5 ms   -          -         -          -          -
-
- last failover 3 h 12 min ago: raftq-0 → raftq-1 in 0.29 s (connection lost)
-"""
+def title(text):
+    """Return the facts above the table, on one line."""
+    return " · ".join(line.strip() for line in text.split("\n\n")[0].strip("\n").splitlines())
 
 
-def test_healthy_cluster():
-    assert picture(width=130) == HEALTHY
+def test_healthy_cluster(snapshot):
+    snapshot(picture(width=130))
 
 
 @pytest.mark.parametrize("width", [80, 60, 40])
@@ -87,40 +81,42 @@ def test_narrow_terminal_drops_last_columns(width):
 
 @pytest.mark.parametrize("width", [40, 60, 72, 80])
 def test_narrow_terminal_breaks_title_between_facts(width):
-    title = picture(width=width).split("\n\n")[0].strip("\n")
-    facts = " · ".join(line.strip() for line in title.splitlines())
-    assert facts == "cluster raftq-7f3c · 3 voters · term 12 · leader raftq-1 for 3 h 12 min · tolerates 1 failure"
+    assert title(picture(width=width)) == title(picture(width=200))
 
 
-def test_tolerated_failures_are_shown():
-    assert "tolerates no failure" in picture(away("raftq-0"), width=110)
+def test_tolerated_failures_are_shown(snapshot):
+    snapshot(title(picture(away("raftq-0"))))
     assert "✗ raftq-0   away" in picture(away("raftq-0"))
 
 
-def test_lost_quorum_is_shown():
-    assert "no quorum: writes unavailable" in picture(away("raftq-0", "raftq-2"), width=140)
+def test_lost_quorum_is_shown(snapshot):
+    snapshot(title(picture(away("raftq-0", "raftq-2"))))
 
 
-def test_time_without_leader_is_shown():
-    assert "no leader for 12 s" in picture(own={}, leader=None, leaderless_ms=12_000.0)
+def test_time_without_leader_is_shown(snapshot):
+    text = title(picture(own={}, leader=None, leaderless_ms=12_000.0))
+    assert "12 s" in text
+    snapshot(text)
 
 
 def test_duration_of_leadership_needs_the_same_term():
-    assert "leader raftq-1 · tolerates" in picture(term=13, width=110)
+    assert "3 h 12 min" in title(picture())
+    assert "3 h 12 min" not in title(picture(term=13))
+    assert "raftq-1" in title(picture(term=13))
 
 
 def test_pause_is_shown_with_reason():
-    assert "paused: new disks" in picture(paused="new disks")
+    assert "new disks" in picture(paused="new disks")
 
 
 def test_slow_disks_are_named():
     slow = {"raftq-0": status("raftq-0", slow_sync_ms=300.0)}
-    assert "slow writes to disk: raftq-0 takes 300 ms per write\n" in picture(own=slow)
+    assert re.search("raftq-0.*300 ms", picture(own=slow))
 
 
-def test_agent_without_cluster_says_what_it_waits_for():
+def test_agent_without_cluster_says_what_it_waits_for(snapshot):
     text = picture((), (), {}, cluster=None, leader=None, waiting_for="waiting for raftq-2 to be present")
-    assert "raftq-1 does not belong to a cluster yet" in text
+    snapshot(text)
     assert "raftq-1: waiting for raftq-2 to be present" in text
 
 
@@ -128,19 +124,21 @@ def test_unconfirmed_label_is_pending():
     assert "pending" in picture(label=LabelReport(pending=True))
 
 
-def test_label_and_node_are_shown_only_for_pods():
+def test_label_and_node_are_shown_only_for_pods(snapshot):
     header = picture(own={}, label=None, node=None, width=130).splitlines()[3]
-    assert " ".join(header.split()) == "member role lag last seen rtt version address log entries"
+    snapshot(" ".join(header.split()))
 
 
 def test_commit_is_shown_beside_the_version():
     assert "0.2.0 (530d61d)" in picture(own={"raftq-0": status("raftq-0", commit="530d61d")}, width=130)
 
 
-def test_fast_transfer_is_shown_in_milliseconds():
+def test_fast_transfer_is_shown_in_milliseconds(snapshot):
     history = (Failover(NOW_S - 60, "raftq-0", "raftq-1", 3, "transfer", 9.9),)
-    assert "raftq-0 → raftq-1 in 9.9 ms (leadership transferred)" in picture(history=history)
+    last = picture(history=history).strip().splitlines()[-1]
+    assert re.search(r"raftq-0 → raftq-1.*9\.9 ms", picture(history=history))
+    snapshot(last)
 
 
 def test_first_leader_is_not_a_failover():
-    assert "failover" not in picture(history=(Failover(NOW_S, None, "raftq-1", 1, "first", 900.0),))
+    assert picture(history=(Failover(NOW_S, None, "raftq-1", 1, "first", 900.0),)) == picture(history=())

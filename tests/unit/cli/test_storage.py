@@ -1,8 +1,10 @@
 """`raftq snapshot show` and `restore`, and `raftq storage check`."""
 
 import json
+import re
 import subprocess
 import sys
+from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
@@ -36,12 +38,13 @@ def saved(tmp_path: Path) -> Path:
     return file
 
 
-def test_snapshot_file_is_summarized(saved: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_snapshot_file_is_summarized(
+    saved: Path, capsys: pytest.CaptureFixture[str], snapshot: Callable[..., None]
+) -> None:
     assert run(["snapshot", "show", str(saved)]) == 0
     output = capsys.readouterr().out
-    assert "is a valid snapshot" in output
-    assert "index 70, term 5" in output
-    assert "2 keys" in output
+    assert re.search(r"\b70\b.*\b5\b", output)
+    snapshot(output, {str(saved): "FILE"})
 
 
 def test_document_of_snapshot_is_printed(saved: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
@@ -72,9 +75,11 @@ def test_restored_volume_can_be_shown(saved: Path, tmp_path: Path, capsys: pytes
     assert (summary["cluster"], summary["keys"], summary["revision"]) == (result["cluster"], 2, 70)
 
 
-def test_restore_needs_a_valid_member_name(saved: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_restore_needs_a_valid_member_name(
+    saved: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], snapshot: Callable[..., None]
+) -> None:
     assert run(["snapshot", "restore", str(saved), "--data", str(tmp_path / "data"), "--name", "raftq"]) == 2
-    assert "does not end in an ordinal" in capsys.readouterr().err
+    snapshot(capsys.readouterr().err)
     assert not (tmp_path / "data").exists()
 
 
@@ -83,17 +88,19 @@ def test_backup_is_restored_for_the_first_member_only(
 ) -> None:
     restore = ["snapshot", "restore", str(saved), "--data", str(tmp_path / "data"), "--name", "raftq-1"]
     assert run(restore) == 2
-    assert "raftq-1 is not the first member: restore the snapshot for raftq-0 only" in capsys.readouterr().err
+    assert re.search("raftq-1.*raftq-0", capsys.readouterr().err)
     assert not (tmp_path / "data").exists()
     assert run([*restore, "--first-ordinal", "1"]) == 0
 
 
-def test_restore_does_not_replace_a_volume(saved: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_restore_does_not_replace_a_volume(
+    saved: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], snapshot: Callable[..., None]
+) -> None:
     data = tmp_path / "data"
     data.mkdir()
     offline_recovery.start_from_backup(SqliteVolume(data, MemberId("raftq-0")), HEADING, state(), ClusterId("here"))
     assert run(["snapshot", "restore", str(saved), "--data", str(data), "--name", "raftq-0"]) == 2
-    assert "name an empty folder" in capsys.readouterr().err
+    snapshot(capsys.readouterr().err, {str(data): "DATA"})
     with closing(SqliteVolume(data, MemberId("raftq-0"))) as volume:
         record = volume.open().bootstrap_record
     assert record is not None
@@ -107,11 +114,11 @@ def volume(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_valid_volume(volume: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_valid_volume(volume: Path, capsys: pytest.CaptureFixture[str], snapshot: Callable[..., None]) -> None:
     assert run(["storage", "check", str(volume)]) == 0
     output = capsys.readouterr().out
-    assert "is valid" in output
-    assert "raftq-0, incarnation" in output
+    snapshot(output.strip().splitlines()[0], {str(volume): "VOLUME"})
+    assert "raftq-0" in output
 
 
 def test_damaged_volume(volume: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -119,12 +126,12 @@ def test_damaged_volume(volume: Path, capsys: pytest.CaptureFixture[str]) -> Non
     assert run(["storage", "check", str(volume), "--json"]) == 1
     output = json.loads(capsys.readouterr().out)
     assert (output["sound"], output["member"]) == (False, "raftq-0")
-    assert "raftq.watermark is missing" in output["problems"][0]
+    assert integrity.WATERMARK_FILE in output["problems"][0]
 
 
-def test_missing_volume(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_missing_volume(tmp_path: Path, capsys: pytest.CaptureFixture[str], snapshot: Callable[..., None]) -> None:
     assert run(["storage", "check", str(tmp_path / "nothing")]) == 2
-    assert "does not exist" in capsys.readouterr().err
+    snapshot(capsys.readouterr().err, {str(tmp_path): "TMP"})
 
 
 def test_snapshot_is_saved_and_does_not_replace_a_file(raftq, tmp_path):
@@ -141,4 +148,4 @@ def test_standard_output_by_its_name_gets_the_snapshot_alone(node, tmp_path):
     command = [sys.executable, "-m", "raftq_k8s.cli.main", "snapshot", "save", "/dev/stdout", "--server", node.url]
     (tmp_path / "backup").write_bytes(processes.run(command, stdout=subprocess.PIPE, check=True).stdout)
     assert run(["snapshot", "show", str(tmp_path / "backup")]) == 0
-    assert b"up to revision" not in (tmp_path / "backup").read_bytes()
+    assert b"/dev/stdout" not in (tmp_path / "backup").read_bytes(), "the summary would name the file"

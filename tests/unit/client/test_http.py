@@ -1,4 +1,5 @@
 import asyncio
+import re
 
 import pytest
 
@@ -10,12 +11,8 @@ DONE = json_reply(200, {"revision": 7}, ETag='"7"')
 BLUE = Reply(200, b'"blue"', (("ETag", '"7"'),))
 
 
-@pytest.mark.parametrize(
-    ("response", "problem"),
-    [(b"HTTP/1.1 400 Bad Request\r\n\r\n", "does not speak TLS"), (b"", "closed the connection without a response")],
-    ids=["plain", "closed"],
-)
-async def test_server_without_tls_is_explained(response: bytes, problem: str):
+@pytest.mark.parametrize("response", [b"HTTP/1.1 400 Bad Request\r\n\r\n", b""], ids=["plain", "closed"])
+async def test_server_without_tls_is_explained(response: bytes, snapshot):
     async def respond_without_tls(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read(1 << 16)
         writer.write(response)
@@ -24,8 +21,9 @@ async def test_server_without_tls_is_explained(response: bytes, problem: str):
     async with await asyncio.start_server(respond_without_tls, "127.0.0.1", 0) as server:
         address = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         async with Client(address, timeout_s=1) as client:
-            with pytest.raises(Unreachable, match=f"^{address} {problem}"):
+            with pytest.raises(Unreachable, match=address) as raised:
                 await client.get("colour")
+            snapshot(str(raised.value), {address: "SERVER"})
 
 
 async def test_single_address_needs_no_list():
@@ -57,7 +55,7 @@ async def test_changed_token_file_is_loaded_again(tmp_path):
 
 @pytest.mark.parametrize("token", ["two\nlines", "", " ", "t\u00f6ken"])
 def test_invalid_token_is_rejected(token):
-    with pytest.raises(ValueError, match="token"):
+    with pytest.raises(ValueError, match=r"(?i)token"):
         Client(token=token)
 
 
@@ -66,7 +64,7 @@ def test_invalid_token_is_rejected(token):
     ["", "ftp://raftq", "http://", "http://a b", "http://a:b", "http://a:65536", "http://:7480", "http://[::1"],
 )
 def test_invalid_address_is_rejected(address):
-    with pytest.raises(ValueError, match="invalid server address"):
+    with pytest.raises(ValueError, match=re.escape(repr(address))):
         Client([address])
 
 

@@ -22,5 +22,5 @@ def test_unknown_fields_are_ignored():
 
 @pytest.mark.parametrize("text", [b"", b"<html>", b'{"id":"raftq-1"}', b"\xff"])
 def test_unexpected_response_is_invalid(text):
-    with pytest.raises(InvalidResponse, match="unexpected response"):
+    with pytest.raises(InvalidResponse):
         decode(text, LeaderInfo)

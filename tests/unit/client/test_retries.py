@@ -106,7 +106,7 @@ class FakeServers:
         seconds, reply = self.answers[server]
         await asyncio.sleep(min(seconds, timeout_s))
         if seconds >= timeout_s:
-            raise NoResponse(f"{server}: no response in time")
+            raise NoResponse(server) from TimeoutError()
         return HttpResponse(server, reply.status, {}, reply.body)
 
     async def call(self, method, safety, timeout_s):
@@ -123,8 +123,9 @@ def test_silent_server_leaves_time_for_the_next():
 async def test_call_ends_within_timeout_if_servers_are_silent():
     async with ScriptedServer(Silence()) as frozen, Client([frozen.url], timeout_s=1.5) as client:
         began = time.monotonic()
-        with pytest.raises(Unreachable):
+        with pytest.raises(Unreachable) as raised:
             await client.get("colour")
+        assert raised.value.response_timed_out
         with pytest.raises(RequestOutcomeUnknown):
             await client.put("colour", "blue")
     assert time.monotonic() - began < 10  # the default for each call
@@ -159,21 +160,36 @@ def test_attempt_cut_short_by_the_timeout_hides_no_earlier_reason():
     assert budget.attempt_timeout_s(0) >= 0.5
     budget.record_failure(PossiblyExecuted("it closed the connection"))
     assert budget.attempt_timeout_s(0.9) == pytest.approx(0.1)
-    budget.record_failure(PossiblyExecuted("no response in time"))
-    with pytest.raises(Unreachable, match="closed the connection"):
+    budget.record_failure(PossiblyExecuted("it was silent", timed_out=True))
+    with pytest.raises(Unreachable, match="closed the connection") as raised:
         budget.attempt_timeout_s(1.1)
+    assert not raised.value.response_timed_out
 
 
 async def test_unreachable_server_is_named():
     address = await unused_address()
     async with Client([address], timeout_s=1) as client:
-        with pytest.raises(Unreachable, match=f"^{address}: connection refused$"):
+        with pytest.raises(Unreachable, match=f"^{address}: connection refused") as raised:
             await client.get("colour")
+        assert not raised.value.response_timed_out
+
+
+@pytest.mark.parametrize(
+    ("step", "timed_out"), [(Silence(), True), (CloseConnection(), False)], ids=["silent", "closed"]
+)
+async def test_broken_stream_tells_whether_the_response_timed_out(step, timed_out, monkeypatch):
+    monkeypatch.setattr("raftq_k8s.client.retries.STREAM_IDLE_TIMEOUT_S", 0.05 if timed_out else 60)
+    async with ScriptedServer(DONE, step) as server, Client([server.url]) as client:
+        with pytest.raises(Unreachable) as of_snapshot:
+            await client.snapshot().__aenter__()
+        with pytest.raises(Unreachable) as of_watch:
+            await take(client.watch(2, reconnect_timeout_s=0.2), 1)
+    assert of_snapshot.value.response_timed_out == of_watch.value.response_timed_out == timed_out
 
 
 async def test_port_for_members_is_named_with_what_to_change():
     async with ScriptedServer(Reply(426, b"This port is for members.\n")) as server, Client([server.url]) as client:
-        with pytest.raises(RequestRejected, match="the HTTP API has another one, by default 7480"):
+        with pytest.raises(RequestRejected, match=r"\b7480\b"):
             await client.status()
 
 
@@ -221,20 +237,22 @@ async def test_unreachable_leader_is_forgotten():
         assert await client.transfer_leadership() == "raftq-1"
 
 
-async def test_unreachable_leader_address_is_explained():
+async def test_unreachable_leader_address_is_explained(snapshot):
     gone = await unused_address()
     async with ScriptedServer(redirect_to(gone)) as server, Client([server.url], timeout_s=1) as client:
-        with pytest.raises(Unreachable, match=f"{gone}: connection refused.*use its Service"):
+        with pytest.raises(Unreachable, match=f"{gone}: connection refused") as raised:
             await client.transfer_leadership()
+        snapshot(str(raised.value), {gone: "LEADER"})
 
 
-async def test_redirect_loop_ends():
+async def test_redirect_loop_ends(snapshot):
     def redirect_back(request):
         return Reply(307, b"", (("Location", f"http://{request.headers['host']}/v1/transfer"),))
 
     async with ScriptedServer(redirect_back) as server, Client([server.url], timeout_s=1.5) as client:
-        with pytest.raises(Unreachable, match="unexpected redirect"):
+        with pytest.raises(Unreachable) as raised:
             await client.transfer_leadership()
+        snapshot(str(raised.value), {server.url: "SERVER"})
     assert len(server.received) < 40
 
 

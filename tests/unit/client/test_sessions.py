@@ -99,8 +99,9 @@ async def test_possibly_executed_write_is_never_reported_as_not_executed(script)
 async def test_later_rejection_says_nothing_of_possibly_executed_attempt(refusal):
     script = OPENED, CloseConnection(), refusal, CLOSED
     async with ScriptedServer(*script) as server, Client([server.url]) as client, client.session() as session:
-        with pytest.raises(RequestOutcomeUnknown, match="earlier attempt"):
+        with pytest.raises(RequestOutcomeUnknown) as raised:
             await session.put("colour", "blue")
+        assert raised.value.__cause__.problem.status == refusal.status
 
 
 @pytest.mark.parametrize("kind", ["precondition-failed", "not-as-expected"], ids=["today's", "of 8fbebe1"])

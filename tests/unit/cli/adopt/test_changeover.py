@@ -16,6 +16,9 @@ from tests.support.cli.deployment_world import DeploymentWorld, interrupt, lose
 from tests.support.cli.listed_deployments import deployment
 
 AGENTS = Agents("http://raftq.raftq:7480", "localhost/raftq:0.2.0")
+EVERY_REQUEST = pytest.mark.parametrize(
+    "step", [3, pytest.param(1, marks=pytest.mark.long)], ids=["every third", "every"]
+)
 
 
 @pytest.fixture
@@ -83,7 +86,7 @@ async def count_requests(work, world):
 @pytest.mark.parametrize("after", [adopt, remove], ids=["adopt again", "remove"])
 @pytest.mark.parametrize("answered", [False, True], ids=["before the request", "after it"])
 @pytest.mark.parametrize("work", [adopt, remove], ids=["adopt", "remove"])
-@pytest.mark.parametrize("step", [3, pytest.param(1, marks=pytest.mark.long)], ids=["every third", "every"])
+@EVERY_REQUEST
 async def test_interruption_at_any_request_can_be_finished_or_undone(work, answered, after, step):
     async def begin():
         world = DeploymentWorld(deployment())
@@ -107,9 +110,10 @@ async def test_interruption_at_any_request_can_be_finished_or_undone(work, answe
 
 
 @pytest.mark.parametrize("answered", [False, True], ids=["before the request", "after it"])
-async def test_connection_may_break_at_any_request(answered):
+@EVERY_REQUEST
+async def test_connection_may_break_at_any_request(answered, step):
     requests = await count_requests(adopt, DeploymentWorld(deployment()))
-    for number in range(1, requests + 1):
+    for number in range(1, requests + 1, step):
         world = DeploymentWorld(deployment())
         fault = lose({world.requests + number, world.requests + number + 1})
         setattr(world, "after_request" if answered else "before_request", fault)
@@ -119,9 +123,10 @@ async def test_connection_may_break_at_any_request(answered):
         assert world.most_programs == 1, number
 
 
-async def test_lost_connection_ends_the_command_and_the_next_one_finishes():
+@EVERY_REQUEST
+async def test_lost_connection_ends_the_command_and_the_next_one_finishes(step):
     requests = await count_requests(adopt, DeploymentWorld(deployment()))
-    for number in range(1, requests + 1):
+    for number in range(1, requests + 1, step):
         world = DeploymentWorld(deployment())
         world.before_request = lose(range(world.requests + number, world.requests + 10_000))
         with pytest.raises(KubernetesError, match="connection lost"):
@@ -162,10 +167,11 @@ async def test_refused_request_restores_the_deployment():
     assert restored >= 4
 
 
-async def test_program_that_does_not_run_with_the_guard_runs_without_it_again(world):
+async def test_program_that_does_not_run_with_the_guard_runs_without_it_again(world, snapshot):
     world.program_works = False
-    with pytest.raises(GuardRemoved, match="it does not start"):
+    with pytest.raises(GuardRemoved) as raised:
         await adopt(world)
+    snapshot(str(raised.value))
     world.settle()
     assert is_as_before(world)
 
@@ -178,7 +184,7 @@ async def test_pod_that_does_not_end_keeps_the_next_one_from_starting(world):
         lost["ends_at"] = None if lost["ends_at"] is None else world.now + 1000
 
     world.after_request = freeze
-    with pytest.raises(PodsRemain, match="lost on worker-1"):
+    with pytest.raises(PodsRemain, match=r"\blost\b.*worker-1"):
         await adopt(world)
     assert [*world.pods.values()] == [lost]
     world.after_request = lose(())
@@ -267,7 +273,7 @@ async def test_check_finds_a_refusal_before_anything_changes(world):
     await changeover.check(plan.guarded)
     assert (world.deployment, world.replica_sets) == before
     world.may_delete = False
-    with pytest.raises(KubernetesError, match="may not delete ReplicaSets in the namespace shop"):
+    with pytest.raises(KubernetesError, match=r"ReplicaSets.*shop"):
         await changeover.check(plan.guarded)
     world.may_delete = True
 

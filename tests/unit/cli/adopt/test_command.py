@@ -1,6 +1,7 @@
 """`raftq adopt` as people type it, against a Kubernetes API."""
 
 import json
+import re
 import sys
 
 import pytest
@@ -51,15 +52,16 @@ def shop(open_shop):
     return open_shop(deployment())
 
 
-def test_program_is_guarded_and_released_again(shop, capsys):
+def test_program_is_guarded_and_released_again(shop, capsys, snapshot):
     assert run(["adopt", "shop/jobs", "--yes"]) == 0
     shown = capsys.readouterr().out
     assert "replicas" in shown
     assert "1  →  2" in shown
     (holder,) = shop.world.programs
-    assert f"shop/jobs runs once: in {holder}, and " in shown
+    (waiting,) = shop.world.pods.keys() - {holder}
+    snapshot(shown.splitlines()[-1], {holder: "HOLDER", waiting: "STANDBY"})
     assert run(["adopt", " Jobs\n", "--remove", "--yes"]) == 0
-    assert "runs without a guard again" in capsys.readouterr().out
+    snapshot(capsys.readouterr().out.splitlines()[-1])
     shop.world.settle()
     assert shop.world.deployment["spec"] == deployment()["spec"]
     assert shop.world.most_programs == 1
@@ -75,33 +77,33 @@ def test_nothing_happens_without_a_confirmation(shop, capsys):
     assert run(["adopt", "shop/jobs"]) == 2
     captured = capsys.readouterr()
     assert "/raftq/raftq run --election jobs" in captured.out
-    assert captured.err == "raftq: confirm this command with --yes\n"
+    assert "--yes" in captured.err
     assert shop.world.deployment["metadata"]["generation"] == 1
 
 
 def test_second_run_deletes_what_a_rollback_could_start(shop, capsys):
     assert run(["adopt", "shop/jobs", "--yes"]) == 0
     template = deployment()["spec"]["template"]
-    shop.world._create_replica_set(template)
+    unguarded = shop.world._create_replica_set(template)["metadata"]["name"]
     capsys.readouterr()
     assert run(["adopt", "shop/jobs", "--yes"]) == 0
-    assert "Deleted, so that no rollback starts them beside it: jobs-" in capsys.readouterr().out
+    assert unguarded in capsys.readouterr().out.splitlines()[-1]
     assert all(guard_of(each["spec"]["template"]) for each in shop.world.replica_sets.values())
 
 
 def test_what_the_image_runs_is_asked_for_with_what_runs_now(open_shop, capsys):
     shop = open_shop(deployment(container(command=None)))
     assert run(["adopt", "shop/jobs", "--yes"]) == 1
-    assert "process 1 (/bin/sh /start.sh serve)" in capsys.readouterr().err
+    assert "/bin/sh /start.sh serve" in capsys.readouterr().err
     assert run(["adopt", "shop/jobs", "--yes", "--", "/start.sh", "serve", "--yes"]) == 0
     command = shop.world.deployment["spec"]["template"]["spec"]["containers"][0]["command"]
     assert command[-4:] == ["--", "/start.sh", "serve", "--yes"]
 
 
-def test_account_that_may_not_look_into_pods_gets_no_hint(open_shop, capsys):
+def test_account_that_may_not_look_into_pods_gets_no_hint(open_shop, capsys, snapshot):
     open_shop(deployment(container(command=None))).process = b""
     assert run(["adopt", "shop/jobs"]) == 1
-    assert capsys.readouterr().err.endswith("write that after --; nothing was changed\n")
+    snapshot(capsys.readouterr().err)
 
 
 def test_hint_shows_no_value_of_a_variable(open_shop, capsys):
@@ -116,11 +118,12 @@ def test_container_is_named_as_people_type_it(open_shop, name, code):
     assert run(["adopt", "shop/jobs", "--container", name, "--print"]) == code
 
 
-def test_chart_gets_what_to_commit(open_shop, capsys):
+def test_chart_gets_what_to_commit(open_shop, capsys, snapshot):
     shop = open_shop(deployment(metadata=HELM))
     assert run(["adopt", "shop/jobs", "--yes"]) == 1
     shown = capsys.readouterr().out
-    assert shown.startswith("Helm (release jobs) writes shop/jobs")
+    assert "Helm" in shown
+    snapshot(shown.splitlines()[0])
     assert "    spec:\n      replicas: 0\n" in shown
     assert run(["adopt", "shop/jobs", "--json"]) == 1
     assert json.loads(capsys.readouterr().out)["steps"][0]["patch"] == {"spec": {"replicas": 0}}
@@ -132,9 +135,9 @@ def test_file_of_the_deployment_is_printed_with_the_guard(open_shop, capsys):
     shop = open_shop(deployment(metadata={"annotations": {LAST_APPLIED: json.dumps(file)}}))
     assert run(["adopt", "shop/jobs", "--print"]) == 0
     before, warning = capsys.readouterr()
-    assert "do not apply this yet" in warning
+    assert "raftq adopt shop/jobs" in warning
     assert run(["adopt", "shop/jobs", "--yes"]) == 0
-    assert "raftq adopt shop/jobs --print shows a new one" in capsys.readouterr().out
+    assert "raftq adopt shop/jobs --print" in capsys.readouterr().out
     assert run(["adopt", "shop/jobs", "--print"]) == 0
     assert capsys.readouterr() == (before, "")
     printed = yaml.safe_load(before)["spec"]
@@ -147,18 +150,20 @@ def test_file_is_printed_again_after_the_guarded_one_was_applied(shop, capsys):
     capsys.readouterr()
     assert run(["adopt", "shop/jobs", "--print"]) == 0
     printed = capsys.readouterr().out
-    assert printed.startswith("# Apply this only after raftq adopt shop/jobs")
+    assert re.match("# .*raftq adopt shop/jobs", printed)
     shop.world.deployment["metadata"]["annotations"][LAST_APPLIED] = json.dumps(yaml.safe_load(printed))
     assert run(["adopt", "shop/jobs", "--print"]) == 0
     assert capsys.readouterr().out == printed
 
 
-def test_deletion_of_revisions_and_several_unguarded_pods_are_told(open_shop, capsys):
+def test_deletion_of_revisions_and_several_unguarded_pods_are_told(open_shop, capsys, snapshot):
     open_shop(deployment(replicas=3))
     assert run(["adopt", "shop/jobs", "--yes"]) == 0
-    assert "Its earlier revisions are deleted" in capsys.readouterr().out
+    assert "kubectl rollout undo" in capsys.readouterr().out
     assert run(["adopt", "shop/jobs", "--remove", "--yes"]) == 0
-    assert "runs without a guard again, in 3 pods at once" in capsys.readouterr().out
+    result = capsys.readouterr().out.splitlines()[-1]
+    assert "3" in result
+    snapshot(result)
 
 
 def test_printed_file_has_the_command_that_was_released_since(open_shop, capsys):
@@ -176,25 +181,25 @@ def test_file_that_the_server_applies_is_mentioned_in_json(open_shop, capsys):
     open_shop(deployment(metadata={"managedFields": [written_by("kubectl", operation="Apply")]}))
     assert run(["adopt", "shop/jobs", "--yes", "--json"]) == 0
     (note,) = json.loads(capsys.readouterr().out)["notes"]
-    assert note.startswith("Its file has no guard yet")
+    assert "raftq adopt shop/jobs --print" in note
 
 
 @pytest.mark.parametrize(
-    ("scaler", "reason"),
-    [
-        (autoscaler(minReplicas=2), "the autoscaler jobs would run it in 2 pods at once"),
-        (autoscaler(labels={"scaledobject.keda.sh/name": "queue"}), "KEDA (ScaledObject queue) writes it now"),
-    ],
+    ("scaler", "named"),
+    [(autoscaler(minReplicas=2), "2"), (autoscaler(labels={"scaledobject.keda.sh/name": "queue"}), "queue")],
+    ids=["two replicas", "KEDA"],
 )
-def test_guard_stays_while_an_autoscaler_would_run_it_twice(shop, capsys, scaler, reason):
+def test_guard_stays_while_an_autoscaler_would_run_it_twice(shop, capsys, scaler, named, snapshot):
     assert run(["adopt", "shop/jobs", "--yes"]) == 0
     shop.beside["horizontalpodautoscalers"] = [scaler]
     assert run(["adopt", "shop/jobs", "--remove", "--yes"]) == 1
-    assert reason in capsys.readouterr().err
+    error = capsys.readouterr().err
+    assert named in error
+    snapshot(error)
     assert guard_of(shop.world.deployment["spec"]["template"])
 
 
-def test_removal_names_what_still_counts_on_the_guard(shop, capsys):
+def test_removal_names_what_still_counts_on_the_guard(shop, capsys, snapshot):
     assert run(["adopt", "shop/jobs", "--yes"]) == 0
     shop.world.deployment["metadata"]["annotations"][LAST_APPLIED] = json.dumps(shop.world.deployment)
     shop.beside["services"] = [service(), leader_service(**{"raftq.io/follow": "election/jobs"})]
@@ -202,63 +207,71 @@ def test_removal_names_what_still_counts_on_the_guard(shop, capsys):
     capsys.readouterr()
     assert run(["adopt", "shop/jobs", "--remove", "--yes"]) == 0
     shown = capsys.readouterr().out
-    assert "Its file has the guard" in shown
-    assert "leader Service jobs-leader" in shown
-    assert "autoscaler jobs may run it in 2 pods" in shown
+    notes = [line for line in shown.splitlines() if line.startswith(" · ")]
+    assert len(notes) == 3
+    assert "jobs-leader" in shown
+    snapshot("\n".join(notes))
 
 
-def test_removal_says_that_a_stopped_program_is_stopped_again(open_shop, capsys):
+def test_removal_says_that_a_stopped_program_is_stopped_again(open_shop, capsys, snapshot):
     open_shop(deployment(replicas=0))
     assert run(["adopt", "shop/jobs", "--yes"]) == 0
     assert run(["adopt", "shop/jobs", "--remove", "--yes"]) == 0
-    assert "shop/jobs has no guard any more, and is stopped" in capsys.readouterr().out
+    snapshot(capsys.readouterr().out.splitlines()[-1])
 
 
-def test_pod_on_a_lost_node_is_named_before_anything_changes(shop, capsys, monkeypatch):
+def test_pod_on_a_lost_node_is_named_before_anything_changes(shop, capsys, monkeypatch, snapshot):
     monkeypatch.setattr(changeover, "_GRACE_S", 0.01)
     shop.world.deployment["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = 0
-    shop.world.end(*shop.world.pods.values(), 1000)
+    (lost,) = shop.world.pods
+    shop.world.end(shop.world.pods[lost], 1000)
     assert run(["adopt", "shop/jobs", "--yes"]) == 1
-    assert capsys.readouterr().err.endswith("; nothing was changed\n")
+    error = capsys.readouterr().err
+    assert f"delete pod --force {lost}" in error
+    snapshot(error, {lost: "POD"})
+    assert shop.world.deployment["metadata"]["generation"] == 1
 
 
 @pytest.mark.parametrize(
-    ("arguments", "code", "message"),
+    ("arguments", "code", "named"),
     [
-        (["shop/jobs/x"], 2, "write NAMESPACE/NAME"),
-        (["shop/job"], 1, "there is no Deployment job in the namespace shop: write NAMESPACE/NAME"),
-        (["shop/jobs", "--container", "web"], 1, "it has no container web, only jobs; nothing was changed"),
-        (["shop/jobs", "--remove"], 1, "raftq adopt has not guarded it"),
+        (["shop/jobs/x"], 2, "NAMESPACE/NAME"),
+        (["shop/job"], 1, "NAMESPACE/NAME"),
+        (["shop/jobs", "--container", "web"], 1, "web"),
+        (["shop/jobs", "--remove"], 1, "jobs"),
         (["shop/jobs", "--remove", "--print"], 2, "'--remove'"),
     ],
+    ids=["three parts", "unknown name", "unknown container", "not adopted", "remove and print"],
 )
-def test_mistake_is_explained(shop, capsys, arguments, code, message):
+def test_mistake_is_explained(shop, capsys, arguments, code, named, snapshot):
     assert run(["adopt", *arguments]) == code
-    assert message in capsys.readouterr().err
+    error = capsys.readouterr().err
+    assert named in error
+    if code == 1:  # the text of a usage error is partly that of typer
+        snapshot(error)
 
 
 def test_service_of_the_pods_is_a_reason_to_refuse(shop, capsys):
     shop.beside["services"] = [service()]
     assert run(["adopt", "shop/jobs", "--yes"]) == 1
-    assert "create a leader Service (raftq services create jobs --namespace shop --apply)" in capsys.readouterr().err
+    assert "raftq services create jobs --namespace shop --apply" in capsys.readouterr().err
 
 
-def test_one_of_several_releases_of_the_agents_must_be_chosen(shop, capsys):
+def test_one_of_several_releases_of_the_agents_must_be_chosen(shop, capsys, snapshot):
     shop.agents.append(shop.agents[0] | {"metadata": shop.agents[0]["metadata"] | {"namespace": "raftq"}})
     assert run(["adopt", "shop/jobs"]) == 1
-    assert "choose with --namespace: shop/raftq, raftq/raftq" in capsys.readouterr().err
+    assert re.search("--namespace.*shop/raftq, raftq/raftq", capsys.readouterr().err)
     shop.agents.clear()
     assert run(["adopt", "shop/jobs"]) == 1
-    assert "there are no agents in this cluster" in capsys.readouterr().err
+    snapshot(capsys.readouterr().err)
 
 
-def test_program_that_does_not_start_runs_as_before(shop, capsys):
+def test_program_that_does_not_start_runs_as_before(shop, capsys, snapshot):
     shop.world.program_works = False
     assert run(["adopt", "shop/jobs", "--yes"]) == 1
-    assert (
-        "does not run with the guard, and is as it was: it does not start. The log of its container ends with: no agent"
-        in capsys.readouterr().err
-    )
+    error = capsys.readouterr().err
+    assert "no agent" in error
+    snapshot(error)
     shop.world.settle()
     assert shop.world.deployment["spec"] == deployment()["spec"]
 
@@ -271,4 +284,4 @@ def test_interruption_says_how_to_go_on(shop, capsys):
 
     shop.world.after_request = scale_up
     assert run(["adopt", "shop/jobs", "--yes"]) == 4
-    assert "run the same command again to go on, or raftq adopt shop/jobs --remove" in capsys.readouterr().err
+    assert "raftq adopt shop/jobs --remove" in capsys.readouterr().err

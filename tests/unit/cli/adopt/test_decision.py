@@ -1,6 +1,7 @@
 """`raftq adopt` guards a Deployment, leaves it to the tool that writes it, or refuses with what to do."""
 
 import json
+import re
 
 import pytest
 
@@ -14,7 +15,7 @@ from raftq_k8s.cli.adopt.decision import (
     decide_removal,
     source_of,
 )
-from raftq_k8s.cli.adopt.guard import Agents, read_record, with_record
+from raftq_k8s.cli.adopt.guard import RECORD, Agents, read_record, with_record
 from raftq_k8s.cli.adopt.patches import merge
 from tests.support.cli.listed_deployments import (
     LAST_APPLIED,
@@ -50,23 +51,38 @@ def test_plain_deployment_is_guarded():
 
 
 @pytest.mark.parametrize(
-    ("found", "beside", "reason"),
+    ("found", "beside", "named"),
     [
-        (deployment(pod={"shareProcessNamespace": True}), {}, "remove that field first"),
-        (deployment(pod={"hostPID": True}), {}, "remove that field first"),
-        (deployment(pod={"os": {"name": "windows"}}), {}, "needs Linux"),
+        (deployment(pod={"shareProcessNamespace": True}), {}, "shareProcessNamespace"),
+        (deployment(pod={"hostPID": True}), {}, "hostPID"),
+        (deployment(pod={"os": {"name": "windows"}}), {}, "Linux"),
         (deployment(paused=True), {}, "kubectl --namespace shop rollout resume deployment jobs"),
-        (deployment(pod={"volumes": [{"name": "raftq", "emptyDir": {}}]}), {}, "rename it"),
-        (deployment(pod=VOLUME), {"claims": [claim("ReadWriteOnce")], "nodes": 3}, "use one that is ReadWriteMany"),
-        (deployment(pod=VOLUME), {"claims": [claim("ReadWriteOnce")]}, "use one that is ReadWriteMany"),
-        (deployment(pod=VOLUME), {"claims": [claim("ReadWriteOncePod")], "nodes": 1}, "use one that is ReadWriteMany"),
+        (deployment(pod={"volumes": [{"name": "raftq", "emptyDir": {}}]}), {}, "raftq"),
+        (deployment(pod=VOLUME), {"claims": [claim("ReadWriteOnce")], "nodes": 3}, "ReadWriteMany"),
+        (deployment(pod=VOLUME), {"claims": [claim("ReadWriteOnce")]}, "ReadWriteMany"),
+        (deployment(pod=VOLUME), {"claims": [claim("ReadWriteOncePod")], "nodes": 1}, "ReadWriteMany"),
         (deployment(), {"services": [service()]}, "raftq services create jobs --namespace shop --apply"),
-        (deployment(container(), container("metrics")), {}, "jobs, metrics: name the one that must run once"),
-        (deployment(container(command=None)), {}, "write that after --"),
+        (deployment(container(), container("metrics")), {}, "--container"),
+        (deployment(container(command=None)), {}, "--"),
+    ],
+    ids=[
+        "shared processes",
+        "hostPID",
+        "Windows",
+        "paused",
+        "volume name",
+        "three nodes",
+        "unknown nodes",
+        "one pod",
+        "Service",
+        "two containers",
+        "no command",
     ],
 )
-def test_refusal_says_what_to_do(found, beside, reason):
-    assert reason in refusal(found, **beside)
+def test_refusal_says_what_to_do(found, beside, named, snapshot):
+    error = refusal(found, **beside)
+    assert named in error
+    snapshot(error)
 
 
 @pytest.mark.parametrize(
@@ -87,7 +103,7 @@ def test_what_two_pods_can_share_is_no_reason_to_refuse(pod, beside):
 def test_container_is_chosen_by_name():
     found = deployment(container(), container("metrics"))
     assert read_record(decided(found, "metrics").guarded).program.container == "metrics"
-    assert refusal(found, "web") == "it has no container web, only jobs, metrics"
+    assert re.search("web.*jobs, metrics", refusal(found, "web"))
 
 
 def test_image_that_decides_what_runs_needs_the_command():
@@ -100,19 +116,19 @@ def test_image_that_decides_what_runs_needs_the_command():
 
 def test_missing_command_names_the_arguments_that_it_replaces():
     found = deployment(container(command=None, args=["serve", "--queue=$(QUEUE)"]))
-    assert refusal(found).endswith("followed by the args of the manifest (serve '--queue=$(QUEUE)')")
+    assert "serve '--queue=$(QUEUE)'" in refusal(found)
 
 
 def test_tool_that_writes_it_gets_two_steps_that_guard_it():
     found = deployment(metadata=HELM)
     plan = decided(found)
     assert isinstance(plan, Advice)
-    assert plan.writer == "Helm (release jobs)"
+    assert re.search("Helm.*jobs", plan.writer)
     stop, guard, clean = plan.steps
     assert stop.patch == {"spec": {"replicas": 0}}
     assert merge(found, guard.patch)["spec"] == decided(deployment()).guarded["spec"]
     assert clean.patch is None
-    assert "Never roll back there" in clean.text
+    assert "helm rollback" in clean.text
 
 
 def test_keda_is_paused_before_its_deployment_changes():
@@ -131,11 +147,17 @@ def test_autoscaler_of_another_deployment_does_not_matter():
     assert isinstance(decided(deployment(), autoscalers=[other]), Adoption)
 
 
-def test_guarded_deployment_stays_as_it_is():
+def test_autoscaler_of_a_statefulset_with_the_same_name_does_not_matter():
+    other = autoscaler(labels={"scaledobject.keda.sh/name": "queue"})
+    other["spec"]["scaleTargetRef"]["kind"] = "StatefulSet"
+    assert decided(deployment(), autoscalers=[other]) == decided(deployment())
+
+
+def test_guarded_deployment_stays_as_it_is(snapshot):
     guarded = decided(deployment()).guarded
     assert decided(guarded) is None
     assert decided(with_record(guarded, None)) is None, "it was guarded by hand"
-    assert "guarded already" in refusal(guarded, command=["python3"])
+    snapshot(refusal(guarded, command=["python3"]))
 
 
 def interrupted(found, **program):
@@ -167,9 +189,11 @@ def test_guard_that_is_added_again_keeps_a_command_released_since():
     assert decided(applied).guarded["spec"]["template"]["spec"]["containers"][0]["command"][-2:] == ["--", "next"]
 
 
-def test_record_of_a_container_that_is_gone_is_explained():
+def test_record_of_a_container_that_is_gone_is_explained(snapshot):
     renamed = with_record(deployment(container("worker")), read_record(decided(deployment()).guarded))
-    assert "no container jobs any more" in refusal(renamed)
+    error = refusal(renamed)
+    assert RECORD in error
+    snapshot(error)
 
 
 def test_removal_leads_back():
@@ -177,23 +201,22 @@ def test_removal_leads_back():
 
 
 @pytest.mark.parametrize(
-    ("found", "reason"),
+    "found",
     [
-        (deployment(), "raftq adopt has not guarded it"),
-        (merge(decided(deployment()).guarded, {"metadata": HELM}), "Helm .release jobs. writes it now"),
-        (merge(decided(deployment()).guarded, {"spec": {"paused": True}}), "its rollout is paused"),
-        (
-            merge(
-                decided(deployment()).guarded,
-                {"spec": {"template": {"spec": {"containers": [{"name": "jobs", "$patch": "delete"}]}}}},
-            ),
-            "no container jobs any more",
+        deployment(),
+        merge(decided(deployment()).guarded, {"metadata": HELM}),
+        merge(decided(deployment()).guarded, {"spec": {"paused": True}}),
+        merge(
+            decided(deployment()).guarded,
+            {"spec": {"template": {"spec": {"containers": [{"name": "jobs", "$patch": "delete"}]}}}},
         ),
     ],
+    ids=["not adopted", "Helm", "paused", "container gone"],
 )
-def test_removal_is_refused_with_the_reason(found, reason):
-    with pytest.raises(CannotAdopt, match=reason):
+def test_removal_is_refused_with_the_reason(found, snapshot):
+    with pytest.raises(CannotAdopt) as raised:
         decide_removal(Surroundings(deployment=found))
+    snapshot(str(raised.value))
 
 
 def test_source_is_the_file_of_kubectl_apply():

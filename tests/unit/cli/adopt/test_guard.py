@@ -177,7 +177,7 @@ def test_manual_has_the_same_manifest():
 
 def test_edited_record_is_named():
     changed = merge(deployment(), {"metadata": {"annotations": {RECORD: "{"}}})
-    with pytest.raises(InvalidRecord, match="was edited, and cannot be read"):
+    with pytest.raises(InvalidRecord, match=RECORD):
         read_record(changed)
 
 

@@ -23,46 +23,62 @@ def notes(found, services=(), autoscalers=(), budgets=()):
 
 
 @pytest.mark.parametrize(
-    ("found", "note"),
+    ("found", "named"),
     [
-        (deployment(replicas=3), "in 3 pods at once today"),
-        (deployment(replicas=0), "It is stopped today, and starts with the guard"),
-        (deployment(container(), container("metrics")), "runs in both of them: metrics"),
-        (deployment(pod={"initContainers": [container("migrate")]}), "runs in both of them: migrate"),
-        (deployment(container(lifecycle={"preStop": {"sleep": {"seconds": 3}}})), "hooks run in both pods"),
-        (deployment(pod={"volumes": [{"name": "x", "hostPath": {"path": "/x"}}]}), "x is a folder of the node"),
-        (deployment(container(resources={"limits": {"memory": "64Mi"}})), "takes 30 MB of its memory limit of 64Mi"),
-        (deployment(container(livenessProbe={"exec": {"command": ["true"]}})), "Nothing replaces its liveness probe"),
-        (deployment(container(livenessProbe=LIVENESS | {"failureThreshold": 9}, **WEB)), "probe allowed 90 s"),
-        (deployment(container(livenessProbe=LIVENESS, env=[POD_IP], **WEB)), "If it listens only at POD_IP"),
+        (deployment(replicas=3), ["3"]),
+        (deployment(replicas=0), []),
+        (deployment(container(), container("metrics")), ["metrics"]),
+        (deployment(pod={"initContainers": [container("migrate")]}), ["migrate"]),
+        (deployment(container(lifecycle={"preStop": {"sleep": {"seconds": 3}}})), []),
+        (deployment(pod={"volumes": [{"name": "cache", "hostPath": {"path": "/x"}}]}), ["cache"]),
+        (deployment(container(resources={"limits": {"memory": "64Mi"}})), ["30", "64Mi"]),
+        (deployment(container(livenessProbe={"exec": {"command": ["true"]}})), []),
+        (deployment(container(livenessProbe=LIVENESS | {"failureThreshold": 9}, **WEB)), ["90"]),
+        (deployment(container(livenessProbe=LIVENESS, env=[POD_IP], **WEB)), ["POD_IP"]),
         (
             deployment(container(livenessProbe=LIVENESS, startupProbe=LIVENESS | {"failureThreshold": 60}, **WEB)),
-            "has not answered 300 s after its start. Its probes allowed 630 s",
+            ["300", "630"],
         ),
     ],
+    ids=[
+        "three replicas",
+        "stopped",
+        "sidecar",
+        "init container",
+        "hook",
+        "hostPath",
+        "memory limit",
+        "exec probe",
+        "tolerant probe",
+        "pod address",
+        "startup probe",
+    ],
 )
-def test_effect_is_told(found, note):
+def test_effect_is_told(found, named, snapshot):
     (told,) = notes(found)
-    assert note in told
+    assert all(value in told for value in named)
+    snapshot(told)
 
 
 @pytest.mark.parametrize(
-    ("beside", "note"),
+    ("beside", "named"),
     [
-        ({"autoscalers": [autoscaler(maxReplicas=1)]}, "one pod only, so none waits: once it is guarded, set"),
-        ({"autoscalers": [autoscaler(minReplicas=1)]}, "once it is guarded, set minReplicas to 2"),
-        ({"budgets": [budget(minAvailable=2)]}, "kubectl drain waits"),
-        ({"budgets": [budget(minAvailable="100%")]}, "kubectl drain waits"),
-        ({"budgets": [budget(maxUnavailable=0)]}, "kubectl drain waits"),
+        ({"autoscalers": [autoscaler(maxReplicas=1)]}, ["maxReplicas"]),
+        ({"autoscalers": [autoscaler(minReplicas=1)]}, ["minReplicas", "2"]),
+        ({"budgets": [budget(minAvailable=2)]}, ["kubectl drain"]),
+        ({"budgets": [budget(minAvailable="100%")]}, ["kubectl drain"]),
+        ({"budgets": [budget(maxUnavailable=0)]}, ["kubectl drain"]),
         (
             {"services": [service(), leader_service()]},
-            "kubectl --namespace shop annotate service jobs-leader raftq.io/follow=election/jobs",
+            ["kubectl --namespace shop annotate service jobs-leader raftq.io/follow=election/jobs"],
         ),
     ],
+    ids=["maxReplicas", "minReplicas", "minAvailable", "percentage", "maxUnavailable", "leader Service"],
 )
-def test_what_stays_beside_it_is_judged(beside, note):
+def test_what_stays_beside_it_is_judged(beside, named, snapshot):
     (told,) = notes(deployment(), **beside)
-    assert note in told
+    assert all(value in told for value in named)
+    snapshot(told)
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,7 @@
 """A guarded program that does not start is found out, with the reason, and runs as before."""
 
+import re
+
 import pytest
 
 from raftq_k8s.cli.adopt.changeover import Changeover
@@ -29,32 +31,33 @@ def waiting(reason, **last_state):
 
 
 @pytest.mark.parametrize(
-    ("status", "reason"),
+    ("status", "named"),
     [
         (
             {"initContainerStatuses": [{"name": "raftq", **waiting("ImagePullBackOff")}]},
-            "ImagePullBackOff, pull access denied.",
+            "ImagePullBackOff.*pull access denied",
         ),
         (
             {"containerStatuses": [{"name": "jobs", **waiting("CrashLoopBackOff", terminated={"exitCode": 127})}]},
-            "CrashLoopBackOff, exit code 127. The log of its container ends with: raftq run: no answer from the agent",
+            "CrashLoopBackOff.*127.*raftq run: no answer from the agent",
         ),
     ],
+    ids=["image", "crash"],
 )
-async def test_container_that_does_not_start_is_named(status, reason):
+async def test_container_that_does_not_start_is_named(status, named):
     world = DeploymentWorld(deployment())
     world.container_status = status
     world.program_works = False
     began_at = world.now
-    assert reason in await failure(world)
+    assert re.search(named, await failure(world))
     assert world.now - began_at < 60
 
 
-async def test_pods_that_do_not_reach_the_agents_are_found_out():
+async def test_pods_that_do_not_reach_the_agents_are_found_out(snapshot):
     async def nobody():
         return ElectionList(())
 
-    assert (await failure(DeploymentWorld(deployment()), nobody)).startswith("none of its pods has reached the agents")
+    snapshot(await failure(DeploymentWorld(deployment()), nobody))
 
 
 async def test_agents_that_do_not_answer_are_named():

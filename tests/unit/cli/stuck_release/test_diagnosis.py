@@ -1,5 +1,7 @@
 """Each cause once, and no consequence of another one."""
 
+import re
+
 from raftq_k8s.cli.stuck_release.diagnosis import diagnose
 from raftq_k8s.cli.stuck_release.helm_record import HelmRecord, decode_record
 from raftq_k8s.cli.stuck_release.objects import ReleaseObjects, Seen
@@ -32,12 +34,12 @@ def test_nothing_is_said_of_ready_pods():
 def test_agents_that_wait_for_a_stuck_pod_are_no_cause():
     pods = [pod(0, container(RUNNING)), pod(1, NOT_FOUND), ready_pod(2)]
     logs = {"raftq-0": "raftq-1 is missing"}
-    assert only(findings(pods, logs=logs)).startswith(f"image: raftq-1: the image {IMAGE}")
+    assert re.match(f"image: raftq-1: .*{IMAGE}", only(findings(pods, logs=logs)))
 
 
 def test_agent_that_waits_does_not_hide_the_container_beside_it():
     own = container(waiting("ErrImagePull", "postgres:99: not found"), name="postgres", image="postgres:99")
-    assert only(findings([pod(0, container(RUNNING), own)])).startswith("image: raftq-0: the image postgres:99")
+    assert re.match("image: raftq-0: .*postgres:99", only(findings([pod(0, container(RUNNING), own)])))
 
 
 def test_two_causes_are_both_named():
@@ -75,23 +77,24 @@ def test_event_of_an_earlier_pod_with_the_same_name_does_not_count():
     assert "tls" not in only(findings([pod(0, container(waiting("ContainerCreating")))], events=[failed]))
 
 
-def test_pod_that_ends_takes_its_time():
-    assert "the pod is ending" in only(findings([pod(0, container(RUNNING), deletionTimestamp="2026-01-05T09:00:07Z")]))
+def test_pod_that_ends_takes_its_time(snapshot):
+    snapshot(only(findings([pod(0, container(RUNNING), deletionTimestamp="2026-01-05T09:00:07Z")])))
 
 
 def test_absent_release_leads_to_another_namespace_or_to_the_installation():
     [found] = diagnose(Seen(elsewhere=("raftq",)), SHOP).findings
-    assert found.found == "there is no raftq in the namespace shop"
+    assert (found.check, "shop" in found.found) == ("release", True)
     assert "raftq --namespace raftq doctor" in found.advice
     [found] = diagnose(Seen(), SHOP, "mail").findings
-    assert found.found == "there is no release mail in the namespace shop"
+    assert found.check == "release"
+    assert re.search("mail.*shop", found.found)
     assert "helm --namespace shop install mail CHART" in found.advice
 
 
 def test_missing_rights_are_named_and_the_rest_is_told():
-    assert diagnose(Seen(denied=("list pods", "list events")), SHOP).findings[0].found == (
-        "your account may not list pods, list events in the namespace shop"
-    )
+    found = diagnose(Seen(denied=("list pods", "list events")), SHOP).findings[0]
+    assert found.check == "rights"
+    assert re.search("list pods, list events.*shop", found.found)
     release = ReleaseObjects(name="raftq")
     states = [each.state.value for each in diagnose(Seen(releases=(release,), denied=("list events",)), SHOP).findings]
     assert states == ["warning"]

@@ -16,7 +16,7 @@ def check(status, description=""):
 
 def test_reason_of_the_failure_is_told():
     found = check("failed", 'Release "raftq" failed: context deadline exceeded')
-    assert found.found == 'the release raftq has failed: Release "raftq" failed: context deadline exceeded'
+    assert 'Release "raftq" failed: context deadline exceeded' in found.found
     assert found.advice.endswith("helm --namespace shop upgrade raftq CHART --reuse-values")
 
 

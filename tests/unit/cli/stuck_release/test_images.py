@@ -1,3 +1,5 @@
+import re
+
 import pytest
 
 from tests.support.cli.stuck_objects import IMAGE, container, event, findings, only, pod, waiting
@@ -30,13 +32,9 @@ def image_finding(reason, message, events=(), image=IMAGE):
             f'{RESOLVE}: failed to do request: Head "https://registry.example.org/v2/raftq/manifests/0.2.0": dial tcp: '
             "lookup registry.example.org on 10.96.0.10:53: no such host",
             'Head "https://registry.example.org/v2/raftq/manifests/0.2.0": dial tcp: lookup',
-            "image.repository to a registry that the nodes reach",
+            "image.repository",
         ),
-        (
-            f'{BEHIND} "{IMAGE}": no match for platform in manifest: not found',
-            "no match for platform in manifest",
-            "processors of the nodes",
-        ),
+        (f'{BEHIND} "{IMAGE}": no match for platform in manifest: not found', "no match for platform in manifest", ""),
         (
             f"unable to pull image or OCI artifact: pull image err: initializing source docker://{IMAGE}: reading "
             "manifest 0.2.0 in registry.example.org/raftq: manifest unknown",
@@ -51,14 +49,13 @@ def image_finding(reason, message, events=(), image=IMAGE):
     ],
     ids=["no tag", "no access", "no login", "no host", "other processor", "CRI-O", "Docker"],
 )
-@pytest.mark.parametrize("is_waiting", [False, True])
-def test_answer_of_the_registry_is_named_with_the_value_to_set(message, answer, advice, is_waiting):
-    reason = "ErrImagePull"
-    if is_waiting:
-        reason, message = "ImagePullBackOff", f'Back-off pulling image "{IMAGE}": ErrImagePull: {message}'
-    found, _, advised = image_finding(reason, message).partition(" → ")
-    assert found.startswith(f"image: raftq-0: the image {IMAGE} cannot be pulled: {answer}")
+def test_answer_of_the_registry_is_named_with_the_value_to_set(message, answer, advice, snapshot):
+    finding = image_finding("ErrImagePull", message)
+    assert image_finding("ImagePullBackOff", f'Back-off pulling image "{IMAGE}": ErrImagePull: {message}') == finding
+    found, _, advised = finding.partition(" → ")
+    assert re.match(f"image: raftq-0: .*{IMAGE}.*{re.escape(answer)}", found)
     assert advice in advised
+    snapshot(finding)
 
 
 def test_older_kubernetes_has_the_answer_in_an_event():
@@ -67,32 +64,33 @@ def test_older_kubernetes_has_the_answer_in_an_event():
         event("raftq-0", "Failed", f'Failed to pull image "{IMAGE}": {RESOLVE}: {IMAGE}: not found'),
     ]
     found = image_finding("ImagePullBackOff", f'Back-off pulling image "{IMAGE}"', events)
-    assert f"{IMAGE} cannot be pulled: not found → " in found
+    assert found == image_finding("ErrImagePull", f"{RESOLVE}: {IMAGE}: not found")
 
 
-def test_unknown_answer_leaves_the_name_to_check():
+def test_unknown_answer_leaves_the_name_to_check(snapshot):
     found = image_finding("ImagePullBackOff", f'Back-off pulling image "{IMAGE}"')
-    assert f"{IMAGE} cannot be pulled → check image.repository and image.tag" in found
+    assert re.match("image: .*image.repository.*image.tag", found)
+    snapshot(found)
 
 
-def test_local_image_has_to_be_loaded_into_the_nodes():
+def test_local_image_has_to_be_loaded_into_the_nodes(snapshot):
     image = "localhost/raftq:0.2.0"
     refused = f'{BEHIND} "{image}": failed to do request: Head "https://localhost/v2/": dial tcp: connection refused'
-    assert "→ load it into each node" in image_finding("ErrImagePull", refused, image=image)
+    snapshot(image_finding("ErrImagePull", refused, image=image))
     never = f'Container image "{image}" is not present with pull policy of Never'
-    assert "image.pullPolicy is Never → load it into each node" in image_finding(
-        "ErrImageNeverPull", never, image=image
-    )
+    found = image_finding("ErrImageNeverPull", never, image=image)
+    assert re.match("image: .*image.pullPolicy.*Never", found)
+    snapshot(found)
 
 
 def test_misspelled_image_is_quoted():
     message = 'Failed to apply default image tag "raftq:0.2.0 ": couldn\'t parse image name: invalid reference format'
-    assert "'raftq:0.2.0 ' is no name of an image" in image_finding("InvalidImageName", message, image="raftq:0.2.0 ")
+    assert "'raftq:0.2.0 '" in image_finding("InvalidImageName", message, image="raftq:0.2.0 ")
 
 
 def test_image_of_an_own_container_is_no_value_of_the_agent():
     message = 'Back-off pulling image "postgres:99": ErrImagePull: docker.io/library/postgres:99: not found'
     own = container(waiting("ImagePullBackOff", message), name="postgres", image="postgres:99")
     found = only(findings([pod(0, own)]))
-    assert "correct the container postgres in your values" in found
+    assert "postgres" in found.partition(" → ")[2]
     assert "image.tag" not in found

@@ -1,3 +1,5 @@
+import re
+
 import pytest
 
 from tests.support.cli.stuck_objects import claim, event, findings, only, ready_pod, storage_class, unscheduled_pod
@@ -8,54 +10,47 @@ def creation_finding(error, what="create Pod raftq-0 in StatefulSet raftq"):
 
 
 @pytest.mark.parametrize(
-    ("error", "found", "advice"),
+    ("error", "named"),
     [
         (
             'pods "raftq-0" is forbidden: exceeded quota: none, requested: pods=1, used: pods=0, limited: pods=0',
-            "the quota none of the namespace is exceeded (limit pods=0, used pods=0, requested pods=1)",
-            "raise the quota none",
+            ["pods=0", "pods=1"],
         ),
         (
             'pods "raftq-0" is forbidden: failed quota: compute: must specify limits.cpu for: agent',
-            "the quota compute of the namespace demands a value that the pod lacks: limits.cpu for: agent",
-            "--set resources.limits.cpu=1",
+            ["compute", "--set resources.limits.cpu=1"],
         ),
         (
             'pods "raftq-0" is forbidden: violates PodSecurity "restricted:latest": allowPrivilegeEscalation != false '
             '(container "web" must set securityContext.allowPrivilegeEscalation=false)',
-            "the namespace enforces the Pod Security Standard restricted:latest: allowPrivilegeEscalation != false "
-            '(container "web" must set',
-            "correct your values and your own containers",
+            ["restricted:latest", "allowPrivilegeEscalation != false"],
         ),
         (
             'admission webhook "policy.example.org" denied the request: not our registry',
-            'a policy of the cluster rejects it: admission webhook "policy.example.org" denied the request: not our',
-            "by values of the chart",
+            ["policy.example.org", "not our registry"],
         ),
         (
             'Internal error occurred: failed calling webhook "inject.example.org": failed to call webhook: Post '
             '"https://injector.mesh.svc:443/inject?timeout=10s": dial tcp 10.96.7.7:443: connect: connection refused',
-            "the admission webhook inject.example.org does not answer",
-            "start its pods",
+            ["inject.example.org"],
         ),
         (
             'pods "raftq-0" is forbidden: error looking up service account shop/agents: serviceaccount "agents" not '
             "found",
-            "the ServiceAccount agents does not exist",
-            "kubectl create serviceaccount agents",
+            ["kubectl create serviceaccount agents"],
         ),
         (
             'pods "raftq-0" is forbidden: no PriorityClass with name urgent was found',
-            "Kubernetes rejects it: no PriorityClass with name urgent was found",
-            "tries again",
+            ["no PriorityClass with name urgent was found"],
         ),
     ],
     ids=["quota", "limits", "Pod Security", "webhook", "webhook away", "account", "other"],
 )
-def test_rejection_is_named_once_for_all_pods(error, found, advice):
-    said, _, advised = creation_finding(error).partition(" → ")
-    assert said.startswith(f"pods: raftq-0, raftq-1, raftq-2: {found}")
-    assert advice in advised
+def test_rejection_is_named_once_for_all_pods(error, named, snapshot):
+    found = creation_finding(error)
+    assert found.startswith("pods: raftq-0, raftq-1, raftq-2: ")
+    assert all(value in found for value in named)
+    snapshot(found)
 
 
 def test_quota_of_storage_is_about_the_size_of_the_volumes():
@@ -67,12 +62,14 @@ def test_quota_of_storage_is_about_the_size_of_the_volumes():
         creation_finding(error, "create Claim data-raftq-0 for Pod raftq-0 in StatefulSet raftq"),
         creation_finding(f"failed to create PVC data-raftq-0: {error}"),
     ):
-        assert said.startswith("volume: raftq-0, raftq-1, raftq-2: the quota disks of the namespace is exceeded")
+        assert re.match("volume: raftq-0, raftq-1, raftq-2: .*disks", said)
         assert "--set persistence.size=SIZE" in said
 
 
-def test_pods_that_are_missing_without_a_word_are_named():
-    assert "raftq-0, raftq-1: not created yet, and no event says why" in only(findings(replicas=2))
+def test_pods_that_are_missing_without_a_word_are_named(snapshot):
+    found = only(findings(replicas=2))
+    assert re.match(".*raftq-0, raftq-1: ", found)
+    snapshot(found)
 
 
 def test_statefulset_without_pods_has_to_be_scaled():
@@ -89,20 +86,20 @@ def claim_finding(spec, *events, classes=CLASSES, phase="Pending"):
     return only(findings(pods, [claim(0, phase, **spec)], events, classes))
 
 
-@pytest.mark.parametrize("classes", [CLASSES, None], ids=["", "classes unknown"])
-def test_missing_default_class_is_the_cause_and_not_the_pod_without_a_node(classes):
+@pytest.mark.parametrize("classes", [CLASSES, None], ids=["classes known", "classes unknown"])
+def test_missing_default_class_is_the_cause_and_not_the_pod_without_a_node(classes, snapshot):
     found = claim_finding({}, event("data-raftq-0", "FailedBinding", NO_CLASS, "Normal"), classes=classes)
-    assert found.startswith(
-        "volume: data-raftq-0: the cluster has no default StorageClass → set persistence.storageClass"
-    )
-    assert ("to fast or slow" in found) == (classes is not None)
+    assert re.match("volume: data-raftq-0: .*persistence.storageClass", found)
+    snapshot(found)
+    assert bool(re.search("fast.*slow", found)) == (classes is not None)
 
 
-@pytest.mark.parametrize("classes", [CLASSES, None], ids=["", "classes unknown"])
-def test_unknown_class_is_named(classes):
+@pytest.mark.parametrize("classes", [CLASSES, None], ids=["classes known", "classes unknown"])
+def test_unknown_class_is_named(classes, snapshot):
     events = [event("data-raftq-0", "ProvisioningFailed", 'storageclass.storage.k8s.io "fsat" not found')]
     found = claim_finding({"storageClassName": "fsat"}, *events, classes=classes)
-    assert "there is no StorageClass fsat → set persistence.storageClass" in found
+    assert re.match("volume: .*fsat.* → .*persistence.storageClass", found)
+    snapshot(found)
 
 
 def test_new_claims_need_a_new_statefulset_and_only_unbound_ones_are_deleted():
@@ -115,13 +112,14 @@ def test_new_claims_need_a_new_statefulset_and_only_unbound_ones_are_deleted():
     ]
 
 
-def test_cluster_without_storage_needs_a_driver():
-    assert "install a storage driver with a StorageClass: the cluster has none" in claim_finding({}, classes=[])
+def test_cluster_without_storage_needs_a_driver(snapshot):
+    snapshot(claim_finding({}, classes=[]))
 
 
-def test_claim_without_a_class_needs_a_volume():
+def test_claim_without_a_class_needs_a_volume(snapshot):
     found = claim_finding({"storageClassName": ""}, event("data-raftq-0", "FailedBinding", NO_CLASS, "Normal"))
-    assert "no volume is free, and the claim asks for no StorageClass → create a PersistentVolume" in found
+    assert re.match("volume: .* → .*PersistentVolume", found)
+    snapshot(found)
 
 
 @pytest.mark.parametrize(
@@ -133,33 +131,35 @@ def test_claim_without_a_class_needs_a_volume():
         'waiting for a volume to be created, either by external provisioner "disk.example.org" or manually created by '
         "system administrator",
     ],
+    ids=["current Kubernetes", "older Kubernetes"],
 )
-def test_storage_driver_that_does_nothing_is_named(message):
+def test_storage_driver_that_does_nothing_is_named(message, snapshot):
     found = claim_finding(
         {"storageClassName": "fast"}, event("data-raftq-0", "ExternalProvisioning", message, "Normal")
     )
-    assert "the storage driver disk.example.org has not created the volume yet" in found
+    assert re.match("volume: .*disk.example.org", found)
+    snapshot(found)
 
 
-def test_error_of_the_storage_driver_is_quoted():
+def test_error_of_the_storage_driver_is_quoted(snapshot):
     message = (
         'failed to provision volume with StorageClass "fast": rpc error: code = ResourceExhausted desc = pool full'
     )
     found = claim_finding({"storageClassName": "fast"}, event("data-raftq-0", "ProvisioningFailed", message))
-    assert "pool full → solve that in the storage, or choose another class" in found
+    assert re.match("volume: .*pool full → ", found)
+    snapshot(found)
 
 
-def test_lost_volume_is_named():
-    assert "its volume does not exist any more" in claim_finding({"storageClassName": "fast"}, phase="Lost")
+def test_lost_volume_is_named(snapshot):
+    snapshot(claim_finding({"storageClassName": "fast"}, phase="Lost"))
 
 
-def test_claim_that_waits_for_a_node_leaves_the_cause_to_the_scheduler():
+def test_claim_that_waits_for_a_node_leaves_the_cause_to_the_scheduler(snapshot):
     waits = event("data-raftq-0", "WaitForFirstConsumer", "waiting for first consumer to be created before binding")
     pods = [unscheduled_pod(0, "0/3 nodes are available: 3 node(s) had volume node affinity conflict.")]
     found = only(findings(pods, [claim(0, storageClassName="fast")], [waits], CLASSES))
-    assert found.startswith(
-        "node: raftq-0: no node can run it: node(s) had volume node affinity conflict → no node that"
-    )
+    assert re.match("node: raftq-0: .*volume node affinity conflict → ", found)
+    snapshot(found)
 
 
 PREEMPTION = "preemption: 0/3 nodes are available: 3 Preemption is not helpful for scheduling."
@@ -172,12 +172,12 @@ PREEMPTION = "preemption: 0/3 nodes are available: 3 Preemption is not helpful f
             "0/3 nodes are available: 1 node(s) had untolerated taint {node-role.kubernetes.io/control-plane: }, 2 "
             f"Insufficient cpu. {PREEMPTION}",
             "Insufficient cpu, node(s) had untolerated taint {node-role.kubernetes.io/control-plane: }",
-            "lower resources.requests",
+            "resources.requests",
         ),
         (
             f"0/3 nodes are available: 3 Insufficient memory. no new claims to deallocate, {PREEMPTION}",
             "Insufficient memory",
-            "lower resources.requests",
+            "resources.requests",
         ),
         (
             f"0/3 nodes are available: 3 node(s) had untolerated taint(s). {PREEMPTION}",
@@ -187,12 +187,12 @@ PREEMPTION = "preemption: 0/3 nodes are available: 3 Preemption is not helpful f
         (
             f"0/2 nodes are available: 2 node(s) didn't match pod anti-affinity rules. {PREEMPTION}",
             "node(s) didn't match pod anti-affinity rules",
-            "lower replicaCount",
+            "replicaCount",
         ),
         (
             f"0/3 nodes are available: 3 node(s) didn't match Pod's node affinity/selector. {PREEMPTION}",
             "node(s) didn't match Pod's node affinity/selector",
-            "correct nodeSelector",
+            "nodeSelector",
         ),
         (
             f"0/3 nodes are available: 3 node(s) didn't match pod topology spread constraints. {PREEMPTION}",
@@ -202,35 +202,36 @@ PREEMPTION = "preemption: 0/3 nodes are available: 3 Preemption is not helpful f
         (
             f"0/3 nodes are available: 3 node(s) didn't find available persistent volumes to bind. {PREEMPTION}",
             "node(s) didn't find available persistent volumes to bind",
-            "volume's zone",
+            "",
         ),
-        (f"0/1 nodes are available: 1 Too many pods. {PREEMPTION}", "Too many pods", "add nodes"),
+        (f"0/1 nodes are available: 1 Too many pods. {PREEMPTION}", "Too many pods", ""),
         ("no nodes available to schedule pods", "no nodes available to schedule pods", "kubectl describe pod"),
     ],
     ids=["cpu", "memory", "taints", "anti-affinity", "selector", "spread", "volume", "full", "no nodes"],
 )
-def test_reasons_of_the_scheduler_lead_to_an_advice(message, reasons, advice):
+def test_reasons_of_the_scheduler_lead_to_an_advice(message, reasons, advice, snapshot):
     found, _, advised = only(findings([unscheduled_pod(0, message)])).partition(" → ")
-    assert found == f"node: raftq-0: no node can run it: {reasons}"
+    assert re.fullmatch(f"node: raftq-0: .*{re.escape(reasons)}", found)
     assert advice in advised
+    snapshot(f"{found} → {advised}")
 
 
-def test_pods_with_the_same_reasons_are_named_together():
+def test_pods_with_the_same_reasons_are_named_together(snapshot):
     messages = [
         "0/3 nodes are available: 1 Too many pods, 2 Insufficient cpu.",
         "0/3 nodes are available: 3 Insufficient cpu.",
     ]
     pods = [unscheduled_pod(number, messages[1]) for number in range(7)]
-    assert only(findings(pods)).startswith("node: raftq-0, raftq-1, raftq-2, raftq-3, raftq-4 and 2 more: no node")
+    found = only(findings(pods))
+    assert re.match("node: raftq-0, raftq-1, raftq-2, raftq-3, raftq-4 .*2", found)
+    snapshot(found)
 
 
 def test_unbound_claims_that_may_not_be_read_are_still_named():
     message = "0/3 nodes are available: pod has unbound immediate PersistentVolumeClaims. not found"
-    assert only(findings([unscheduled_pod(0, message)])) == (
-        "ready: raftq-0: it waits for its volume → see why it has none: kubectl describe pvc"
-    )
+    assert re.match("ready: raftq-0: .*kubectl describe pvc", only(findings([unscheduled_pod(0, message)])))
 
 
-def test_scheduling_gate_is_named():
+def test_scheduling_gate_is_named(snapshot):
     message = "Scheduling is blocked due to non-empty scheduling gates"
-    assert "a scheduling gate holds it back" in only(findings([unscheduled_pod(0, message, "SchedulingGated")]))
+    snapshot(only(findings([unscheduled_pod(0, message, "SchedulingGated")])))
