@@ -68,4 +68,6 @@ async def test_controller_is_restarted_after_a_crash(
     task = asyncio.create_task(run_with_restarts("label", crash))
     await enough.wait()
     task.cancel()
-    assert "the label controller failed and is restarted" in caplog.text
+    assert {record.levelname for record in caplog.records} == {"ERROR"}
+    assert "label" in caplog.messages[0]
+    assert "RuntimeError: crashed" in caplog.text

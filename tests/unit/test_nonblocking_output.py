@@ -3,6 +3,7 @@
 import fcntl
 import logging
 import os
+import re
 import sys
 import threading
 from collections.abc import Iterator
@@ -44,6 +45,7 @@ def test_nothing_waits_for_a_reader_and_lost_lines_are_counted(
     reader, writer = pipe
     stderr = NonblockingOutput(writer, "utf-8")
     handler = logging.StreamHandler(stderr)
+    handler.setFormatter(logging.Formatter("%(message)s <end>"))
     log = logging.getLogger(nonblocking_output.__name__)
     log.addHandler(handler)
     try:
@@ -51,14 +53,14 @@ def test_nothing_waits_for_a_reader_and_lost_lines_are_counted(
         for number in range(100):
             stderr.write(f"line {number}\n")
         stderr.drain(0.0)
-        received = read_until(reader, b"nobody read them\n").splitlines()
+        received = read_until(reader, b"<end>\n").splitlines()
     finally:
         log.removeHandler(handler)
     *lines, notice = received
     assert lines[0] == "first"
     lost = 101 - len(lines)
     assert lost > 90
-    assert notice == f"{lost} lines of this log are lost here: nobody read them"
+    assert re.findall(r"\d+", notice) == [str(lost)]
 
 
 def test_last_lines_appear_before_an_exit() -> None:

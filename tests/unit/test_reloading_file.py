@@ -60,21 +60,22 @@ def test_file_is_loaded_once_until_it_changes(file: ReloadingFile[str], load: Co
 
 
 @pytest.mark.parametrize(
-    ("spoil", "message"),
+    ("spoil", "cause"),
     [
-        (lambda path: path.unlink(), "token cannot be read: No such file or directory"),
-        (lambda path: path.write_text(""), "token: it is empty"),
-        (lambda path: path.write_bytes(b"\xff"), "token: 'utf-8' codec"),
+        (lambda path: path.unlink(), "No such file or directory"),
+        (lambda path: path.write_text(""), "it is empty"),
+        (lambda path: path.write_bytes(b"\xff"), "'utf-8' codec"),
     ],
 )
 def test_get_raises_while_file_is_unusable(
-    file: ReloadingFile[str], load: CountedLoad, spoil: Callable[[Path], object], message: str
+    file: ReloadingFile[str], load: CountedLoad, spoil: Callable[[Path], object], cause: str
 ) -> None:
     file.get()
     spoil(load.path)
     for _ in range(2):
-        with pytest.raises(UnusableFile, match=message):
+        with pytest.raises(UnusableFile, match=cause) as raised:
             file.get()
+        assert str(load.path) in str(raised.value)
     load.path.write_text("first")
     assert file.get() == "first"
 
@@ -90,8 +91,12 @@ def test_last_valid_value_is_kept_and_error_logged_once(
     assert file.get_last_valid() == "second"
     load.path.write_text("")
     assert file.get_last_valid() == "second"
-    error = f"cannot use the new token, keeping the previous: {load.path}: it is empty"
-    assert caplog.messages == [error, "loaded the new token", error]
+    assert [record.levelname for record in caplog.records] == ["ERROR", "INFO", "ERROR"]
+    first, loaded, second = caplog.messages
+    assert first == second
+    assert str(load.path) in first
+    assert "it is empty" in first
+    assert "token" in loaded
 
 
 def test_without_any_valid_value_both_raise(file: ReloadingFile[str], load: CountedLoad) -> None:
@@ -155,7 +160,7 @@ def test_failed_read_is_repeated_but_invalid_content_is_not(tmp_path: Path) -> N
         return result
 
     file = ReloadingFile("token", [tmp_path], load)
-    with pytest.raises(UnusableFile, match="cannot be read: Too many open files"):
+    with pytest.raises(UnusableFile, match="Too many open files"):
         file.get()
     for _ in range(2):
         with pytest.raises(UnusableFile, match="it is empty"):

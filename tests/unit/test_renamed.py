@@ -1,5 +1,6 @@
 """Earlier names beside today's: what they give, and what they say."""
 
+import re
 import sys
 from types import ModuleType
 
@@ -36,11 +37,17 @@ def module(monkeypatch):
     return found
 
 
-def test_earlier_name_of_a_module(module):
-    with pytest.warns(DeprecationWarning, match=r"^shop\.Cellar is now Store$") as warned:
+def naming(*names):
+    """Return a pattern for a message that contains all these names, in any order."""
+    return "".join(rf"(?=.*\b{re.escape(name)}\b)" for name in names)
+
+
+def test_earlier_name_of_a_module(module, snapshot):
+    with pytest.warns(DeprecationWarning, match=naming("shop.Cellar", "Store")) as warned:
         assert module.Cellar is module.Store
+    snapshot(str(warned[0].message))
     assert warned[0].filename == __file__
-    with pytest.warns(DeprecationWarning, match=r"^shop\.Sequence is now collections\.abc\.Sequence$"):
+    with pytest.warns(DeprecationWarning, match=naming("shop.Sequence", "collections.abc.Sequence")):
         assert issubclass(list, module.Sequence)
 
 
@@ -52,17 +59,17 @@ def test_import_of_an_earlier_name(module):
 
 
 def test_unknown_name_is_an_error(module):
-    with pytest.raises(AttributeError, match="module 'shop' has no attribute 'Celar'"):
+    with pytest.raises(AttributeError, match=naming("shop", "Celar")):
         _ = module.Celar
     with pytest.raises(ImportError):
         from shop import Celar  # noqa: F401
 
 
 def test_earlier_name_of_a_method(module):
-    with pytest.warns(DeprecationWarning, match=r"^Store\.get is now find$") as warned:
+    with pytest.warns(DeprecationWarning, match=naming("Store.get", "find")) as warned:
         assert module.Store().get("a") == 1
     assert warned[0].filename == __file__
-    with pytest.warns(DeprecationWarning, match=r"^Store\.keys is now state\.keys$"):
+    with pytest.warns(DeprecationWarning, match=naming("Store.keys", "state.keys")):
         assert list(module.Store().keys()) == ["a"]
 
 
@@ -70,9 +77,10 @@ def test_method_can_be_read_from_the_class_by_its_earlier_name(module):
     assert module.Store.get(module.Store(), "a") == 1
 
 
-def test_earlier_name_of_an_argument(module):
-    with pytest.warns(DeprecationWarning, match=r"^argument otherwise of Store\.find is now default$") as warned:
+def test_earlier_name_of_an_argument(module, snapshot):
+    with pytest.warns(DeprecationWarning, match=naming("otherwise", "Store.find", "default")) as warned:
         assert module.Store().find("b", otherwise=2) == 2
+    snapshot(str(warned[0].message))
     assert warned[0].filename == __file__
     with pytest.raises(TypeError, match="multiple values"), pytest.warns(DeprecationWarning, match="otherwise"):
         module.Store().find("b", otherwise=2, default=3)
@@ -85,5 +93,5 @@ def test_current_names_do_not_warn(module):
 
 def test_earlier_field_of_a_result():
     member = MemberInfo("raftq-0", "voter", connected=True, last_seen_ms=21.0)
-    with pytest.warns(DeprecationWarning, match=r"^MemberInfo\.heard_ms is now last_seen_ms$"):
+    with pytest.warns(DeprecationWarning, match=naming("MemberInfo.heard_ms", "last_seen_ms")):
         assert member.heard_ms == 21.0

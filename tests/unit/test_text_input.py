@@ -1,6 +1,7 @@
 """Text as editors, shells and people leave it."""
 
 import codecs
+from collections.abc import Callable
 
 import pytest
 
@@ -23,11 +24,12 @@ def test_other_bytes_are_unchanged(data: bytes) -> None:
     assert to_utf8(data) == data
 
 
-def test_legacy_code_page_is_named(tmp_path) -> None:
+def test_legacy_code_page_is_named(tmp_path, snapshot: Callable[..., None]) -> None:
     path = tmp_path / "raftq.toml"
     path.write_bytes(TEXT.encode("latin-1"))
-    with pytest.raises(ValueError, match="byte 11 is not UTF-8: save the file as UTF-8"):
+    with pytest.raises(ValueError, match="UTF-8") as raised:
         read_text(path)
+    snapshot(str(raised.value))
 
 
 @pytest.mark.parametrize("typed", ["fast", " fast ", "fast\r\n", "\ufefffast", "\u00a0fast\t"])

@@ -31,8 +31,9 @@ def test_each_setting_is_in_exactly_one_section():
 
 def test_program_without_its_election_is_told_to_name_one(monkeypatch):
     monkeypatch.setattr(config.socket, "gethostname", lambda: "laptop")
-    with pytest.raises(ConfigError, match=r"'laptop' does not end in an ordinal.* raftq run --election NAME"):
+    with pytest.raises(ConfigError, match="raftq run --election NAME") as refusal:
         resolve(AgentConfig(application_watchdog=5))
+    assert "laptop" in str(refusal.value)
 
 
 def test_lowest_ordinal_proposes_the_cluster():
@@ -102,9 +103,9 @@ def test_ipv6_address_is_advertised_in_brackets():
     assert resolve(AgentConfig(name="raftq-2", peers=PEERS)).advertise_http == "[fd00::3]:7480"
 
 
-def test_warning_for_an_even_number_of_members():
+def test_warning_for_an_even_number_of_members(snapshot):
     (warning,) = resolve(in_a_pod(initial_cluster_size=4)).warnings
-    assert "4 members tolerate no more failures than 3" in warning
+    snapshot(warning)
     assert resolve(in_a_pod(initial_cluster_size=3)).warnings == ()
 
 
@@ -155,68 +156,66 @@ def test_valid_addresses_are_accepted(address):
 
 def test_warning_if_peers_use_another_port():
     (warning,) = resolve(AgentConfig(name="raftq-2", peers=PEERS)).warnings
-    assert "peers names port 7401 for raftq-2, but raft_port is 7400" in warning
+    assert all(named in warning for named in ("7401", "raftq-2", "raft_port", "7400"))
     assert resolve(AgentConfig(name="raftq-2", peers=PEERS, raft_port=7401)).warnings == ()
 
 
 @pytest.mark.parametrize(
-    ("settings", "complaint"),
+    ("settings", "named"),
     [
-        (in_a_pod(name="raftq"), "does not end in an ordinal"),
-        (in_a_pod(name="raftq-01"), "does not end in an ordinal"),
-        (in_a_pod(initial_cluster_size=0), "initial_cluster_size 0"),
-        (in_a_pod(initial_cluster_size=-3), "initial_cluster_size -3"),
-        (in_a_pod(initial_cluster_size=65), "initial_cluster_size 65: a cluster has 1 to 64 members"),
-        (in_a_pod(initial_cluster_size=1 << 70), "a cluster has 1 to 64 members"),
-        (in_a_pod(data=""), "data is empty"),
-        (in_a_pod(tls_cert="a"), "needs tls_key and tls_ca as well"),
-        (in_a_pod(tls_ca="a", tls_key="b"), "needs tls_cert as well"),
-        (AgentConfig(name="raftq-7", peers=PEERS), "but not this member, raftq-7"),
-        (
-            AgentConfig(name="raftq-0", peers=PEERS + ",other-3=h:1", initial_cluster_size=3),
-            "a cluster of 3 is raftq-0",
-        ),
-        (in_a_pod(namespace=""), "service needs namespace"),
-        (in_a_pod(service=""), "no other members"),
-        (in_a_pod(service="a.b"), "service 'a.b' is not a valid name of a Service"),
-        (in_a_pod(namespace="No_Such"), "namespace 'No_Such' is not a valid name of a namespace"),
-        (in_a_pod(peers=PEERS), "peers and service are both set"),
-        (AgentConfig(name="raftq-0", peers=PEERS, initial_cluster_size=5), "a cluster of 5 is raftq-0"),
-        (AgentConfig(name="other-0", peers=PEERS), "a cluster of 3 is other-0"),
-        (AgentConfig(name="raftq-0", peers="raftq-0"), "is not NAME-0=HOST:PORT"),
-        (AgentConfig(name="raftq-0", peers="raftq-0=host"), "is not HOST:PORT"),
-        (AgentConfig(name="raftq-0", peers="raftq-0=host:0"), "is not HOST:PORT"),
-        (AgentConfig(name="raftq-0", peers="raftq-0=h:1,raftq-0=h:2"), "raftq-0 is named twice"),
-        (in_a_pod(heartbeat_ms=201), "at least twice heartbeat_ms 201"),
-        (in_a_pod(minimum_election_timeout_ms=800), "must exceed minimum_election_timeout_ms 800"),
-        (in_a_pod(advertise_http="host"), "advertise_http: 'host' is not HOST:PORT"),
-        (in_a_pod(advertise_http="x y:1"), "advertise_http: 'x y:1' is not HOST:PORT"),
-        (in_a_pod(advertise_http="http://x:1"), "is not HOST:PORT"),
-        (in_a_pod(advertise_http="fd00::3:7480"), "is not HOST:PORT"),
-        (in_a_pod(advertise_http="[fd00::g]:7480"), "is not HOST:PORT"),
-        (in_a_pod(advertise_http="host:٧٤"), "is not HOST:PORT"),
-        (in_a_pod(cluster_domain=".local"), "cluster_domain '.local' is not a valid DNS domain"),
-        (in_a_pod(label_key="bad key!"), "label_key 'bad key!' is not a valid label key"),
-        (in_a_pod(label_key="Example.com/role"), "is not a valid label key"),
-        (in_a_pod(label_key=""), "label_key '' is not a valid label key"),
-        (in_a_pod(label_key="r" * 64), "is not a valid label key"),
-        (in_a_pod(auth_reads="on"), "auth_reads needs token_file as well"),
-        (in_a_pod(auth_reads="on", auth_writes="off", token_file="t"), "with auth_writes off and auth_reads on"),
-        (in_a_pod(auth_secret="/etc/raftq/auth", kubernetes="off"), "set kubernetes to on"),
-        (in_a_pod(kubernetes="on", direct_route="direct"), "direct_route needs pod_uid, pod_ips and namespace as well"),
-        (in_a_pod(**DIRECT | {"pod_ips": "10.0.0.1,"}), "pod_ips: '' does not appear to be an IPv4 or IPv6 address"),
-        (in_a_pod(**DIRECT, direct_route_ports="http"), "direct_route_ports: 'http' is not NAME=PORT"),
-        (in_a_pod(**DIRECT, direct_route_ports="a=1,b=65536"), "direct_route_ports: 'b=65536' is not NAME=PORT"),
-        (in_a_pod(leader_priority="raftq-1=5"), "leader_priority: 'raftq-1=5' is not ORDINAL=PRIORITY"),
-        (in_a_pod(leader_priority="1"), "leader_priority: '1' is not ORDINAL=PRIORITY"),
-        (AgentConfig(name="raftq-1", peers=PEERS, leader_zone="a"), "leader_zone needs service as well"),
+        (in_a_pod(name="raftq"), "raftq"),
+        (in_a_pod(name="raftq-01"), "raftq-01"),
+        (in_a_pod(initial_cluster_size=0), "initial_cluster_size"),
+        (in_a_pod(initial_cluster_size=-3), "initial_cluster_size"),
+        (in_a_pod(initial_cluster_size=65), "initial_cluster_size"),
+        (in_a_pod(initial_cluster_size=1 << 70), "initial_cluster_size"),
+        (in_a_pod(data=""), "data"),
+        (in_a_pod(tls_cert="a"), "tls_key"),
+        (in_a_pod(tls_ca="a", tls_key="b"), "tls_cert"),
+        (AgentConfig(name="raftq-7", peers=PEERS), "raftq-7"),
+        (AgentConfig(name="raftq-0", peers=PEERS + ",other-3=h:1", initial_cluster_size=3), "raftq-0"),
+        (in_a_pod(namespace=""), "namespace"),
+        (in_a_pod(service=""), "service"),
+        (in_a_pod(service="a.b"), "a.b"),
+        (in_a_pod(namespace="No_Such"), "No_Such"),
+        (in_a_pod(peers=PEERS), "peers"),
+        (AgentConfig(name="raftq-0", peers=PEERS, initial_cluster_size=5), "raftq-0"),
+        (AgentConfig(name="other-0", peers=PEERS), "other-0"),
+        (AgentConfig(name="raftq-0", peers="raftq-0"), "NAME-0=HOST:PORT"),
+        (AgentConfig(name="raftq-0", peers="raftq-0=host"), "HOST:PORT"),
+        (AgentConfig(name="raftq-0", peers="raftq-0=host:0"), "HOST:PORT"),
+        (AgentConfig(name="raftq-0", peers="raftq-0=h:1,raftq-0=h:2"), "raftq-0"),
+        (in_a_pod(heartbeat_ms=201), "heartbeat_ms"),
+        (in_a_pod(minimum_election_timeout_ms=800), "minimum_election_timeout_ms"),
+        (in_a_pod(advertise_http="host"), "advertise_http"),
+        (in_a_pod(advertise_http="x y:1"), "advertise_http"),
+        (in_a_pod(advertise_http="http://x:1"), "advertise_http"),
+        (in_a_pod(advertise_http="fd00::3:7480"), "advertise_http"),
+        (in_a_pod(advertise_http="[fd00::g]:7480"), "advertise_http"),
+        (in_a_pod(advertise_http="host:٧٤"), "advertise_http"),
+        (in_a_pod(cluster_domain=".local"), "cluster_domain"),
+        (in_a_pod(label_key="bad key!"), "label_key"),
+        (in_a_pod(label_key="Example.com/role"), "label_key"),
+        (in_a_pod(label_key=""), "label_key"),
+        (in_a_pod(label_key="r" * 64), "label_key"),
+        (in_a_pod(auth_reads="on"), "token_file"),
+        (in_a_pod(auth_reads="on", auth_writes="off", token_file="t"), "auth_writes"),
+        (in_a_pod(auth_secret="/etc/raftq/auth", kubernetes="off"), "kubernetes"),
+        (in_a_pod(kubernetes="on", direct_route="direct"), "pod_uid"),
+        (in_a_pod(**DIRECT | {"pod_ips": "10.0.0.1,"}), "pod_ips"),
+        (in_a_pod(**DIRECT, direct_route_ports="http"), "direct_route_ports"),
+        (in_a_pod(**DIRECT, direct_route_ports="a=1,b=65536"), "b=65536"),
+        (in_a_pod(leader_priority="raftq-1=5"), "leader_priority"),
+        (in_a_pod(leader_priority="1"), "leader_priority"),
+        (AgentConfig(name="raftq-1", peers=PEERS, leader_zone="a"), "leader_zone"),
     ],
 )
-def test_invalid_combinations_are_rejected_with_one_line(settings, complaint):
+def test_invalid_combinations_are_rejected_with_one_line(settings, named, snapshot):
     with pytest.raises(ConfigError) as refusal:
         resolve(settings)
-    assert complaint in str(refusal.value)
+    assert named in str(refusal.value)
     assert "\n" not in str(refusal.value)
+    snapshot(str(refusal.value))
 
 
 def test_address_may_be_written_as_people_write_it():

@@ -1,5 +1,9 @@
 """Flags, variables and the file: who wins, and that no misspelling passes."""
 
+import errno
+import os
+import tomllib
+
 import pytest
 
 from raftq_k8s.agent import config_loader
@@ -84,59 +88,76 @@ def test_service_link_variables_are_ignored():
 
 
 @pytest.mark.parametrize(
-    ("arguments", "environment", "complaint"),
+    ("arguments", "environment", "named"),
     [
         (["--prot", "1"], {}, "--prot"),
-        (["--raft-prot", "1"], {}, "unrecognized arguments: --raft-prot 1 (did you mean --raft-port?)"),
-        (["--name", "a", "--raft-prot=1"], {}, "--raft-prot=1 (did you mean --raft-port?)"),
-        (["--electoin", "jobs", "--application-watchdog", "5"], {}, "(did you mean --election?)"),
+        (["--raft-prot", "1"], {}, "--raft-port"),
+        (["--name", "a", "--raft-prot=1"], {}, "--raft-port"),
+        (["--electoin", "jobs", "--application-watchdog", "5"], {}, "--election"),
         (["--raft", "1"], {}, "--raft"),
         (["stray"], {}, "stray"),
-        (["--", "stray"], {}, "stray (see"),
-        (["--raft-port"], {}, "--raft-port"),
-        (["--raft-port", "x"], {}, "--raft-port: 'x' is not a whole number from 1 to 65535"),
-        (["--raft-port", "0"], {}, "--raft-port: '0' is not a whole number from 1 to 65535"),
-        (["--profile", "quick"], {}, "--profile: 'quick' is not one of fast, steady"),
-        (["--heartbeat-ms", "0"], {}, "--heartbeat-ms: '0' is not a number from 1 to 60000"),
-        (["--heartbeat-ms", "1e-9"], {}, "--heartbeat-ms: '1e-9' is not a number from 1 to 60000"),
-        (["--minimum-election-timeout-ms", "1e300"], {}, "is not a number from 1 to 60000"),
-        (
-            ["--maximum-election-timeout-ms", "inf"],
-            {},
-            "--maximum-election-timeout-ms: 'inf' is not a number from 1 to 60000",
-        ),
-        (["--maximum-election-timeout-ms", "3700000"], {}, "is not a number from 1 to 60000"),
-        (["--initial-cluster-size", "2.5"], {}, "--initial-cluster-size: '2.5' is not a whole number"),
-        (["--config", "/nowhere/raftq.toml"], {}, "/nowhere/raftq.toml: No such file"),
-        ([], {"RAFTQ_PROFIL": "fast"}, "unknown setting RAFTQ_PROFIL in the environment (did you mean RAFTQ_PROFILE?)"),
-        ([], {"RAFTQ_LOG_LEVEL": "loud"}, "RAFTQ_LOG_LEVEL: 'loud' is not one of debug, info"),
-        ([], {"RAFTQ_LEADER_PORT": "7480"}, "unknown setting RAFTQ_LEADER_PORT"),
-        ([], {"RAFTQ_HTTP_PORT": "http"}, "RAFTQ_HTTP_PORT: 'http' is not a whole number"),
+        (["--", "stray"], {}, "stray"),
+        (["--raft-port", "x"], {}, "--raft-port"),
+        (["--raft-port", "0"], {}, "--raft-port"),
+        (["--profile", "quick"], {}, "--profile"),
+        (["--heartbeat-ms", "0"], {}, "--heartbeat-ms"),
+        (["--heartbeat-ms", "1e-9"], {}, "--heartbeat-ms"),
+        (["--minimum-election-timeout-ms", "1e300"], {}, "--minimum-election-timeout-ms"),
+        (["--maximum-election-timeout-ms", "inf"], {}, "--maximum-election-timeout-ms"),
+        (["--maximum-election-timeout-ms", "3700000"], {}, "--maximum-election-timeout-ms"),
+        (["--initial-cluster-size", "2.5"], {}, "--initial-cluster-size"),
+        ([], {"RAFTQ_PROFIL": "fast"}, "RAFTQ_PROFILE"),
+        ([], {"RAFTQ_LOG_LEVEL": "loud"}, "RAFTQ_LOG_LEVEL"),
+        ([], {"RAFTQ_LEADER_PORT": "7480"}, "RAFTQ_LEADER_PORT"),
+        ([], {"RAFTQ_HTTP_PORT": "http"}, "RAFTQ_HTTP_PORT"),
     ],
 )
-def test_unknown_setting_is_rejected_with_one_line(arguments, environment, complaint):
+def test_unknown_setting_is_rejected_with_one_line(arguments, environment, named, snapshot):
     with pytest.raises(ConfigError) as refusal:
         load_config(arguments, environment)
-    assert complaint in str(refusal.value)
+    assert named in str(refusal.value)
+    assert "\n" not in str(refusal.value)
+    snapshot(str(refusal.value), {"-- stray": "stray"})  # only some versions of argparse keep the separator
+
+
+def test_option_without_a_value_is_rejected_with_one_line():
+    with pytest.raises(ConfigError, match="--raft-port") as refusal:
+        load_config(["--raft-port"], {})
+    assert "\n" not in str(refusal.value)
+
+
+def test_missing_file_is_rejected_with_one_line():
+    with pytest.raises(ConfigError, match=r"/nowhere/raftq\.toml") as refusal:
+        load_config(["--config", "/nowhere/raftq.toml"], {})
+    assert os.strerror(errno.ENOENT) in str(refusal.value)
     assert "\n" not in str(refusal.value)
 
 
 @pytest.mark.parametrize(
-    ("text", "complaint"),
+    ("text", "named"),
     [
-        ("raft_prot = 1", "unknown setting raft_prot (did you mean raft_port?)"),
-        ("raft_port = 1.5", "raft_port: 1.5 is not a whole number"),
-        ("raft_port = true", "raft_port: True is not a whole number"),
-        ("heartbeat_ms = nan", "heartbeat_ms: nan is not a number from 1 to 60000"),
-        ("name = 3", "name: 3 is not a text"),
-        ("[raft]\nport = 1", "unknown setting raft"),
-        ("raft_port = ", "is not valid TOML"),
+        ("raft_prot = 1", "raft_port"),
+        ("raft_port = 1.5", "raft_port"),
+        ("raft_port = true", "raft_port"),
+        ("heartbeat_ms = nan", "heartbeat_ms"),
+        ("name = 3", "name"),
+        ("[raft]\nport = 1", "raft"),
     ],
 )
-def test_invalid_file_is_rejected_with_one_line(config, text, complaint):
+def test_invalid_file_is_rejected_with_one_line(config, text, named, snapshot):
+    path = config(text)
     with pytest.raises(ConfigError) as refusal:
-        load_config(["--config", config(text)], {})
-    assert complaint in str(refusal.value)
+        load_config(["--config", path], {})
+    assert named in str(refusal.value).replace(path, "")
+    assert "\n" not in str(refusal.value)
+    snapshot(str(refusal.value), {path: "FILE"})
+
+
+def test_syntax_error_in_the_file_is_rejected_with_one_line(config):
+    with pytest.raises(ConfigError) as refusal:
+        load_config(["--config", config("raft_port = ")], {})
+    assert isinstance(refusal.value.__cause__, tomllib.TOMLDecodeError)
+    assert str(refusal.value.__cause__) in str(refusal.value)
     assert "\n" not in str(refusal.value)
 
 

@@ -48,10 +48,11 @@ def test_earlier_name_sets_the_current_setting_and_warns(load, earlier):
     assert key in warning
 
 
-def test_both_names_must_have_equal_values(load):
+def test_both_names_must_have_equal_values(load, snapshot):
     assert load(birth_replicas="5", initial_cluster_size="5").initial_cluster_size == 5
-    with pytest.raises(ConfigError, match="birth_replicas 5 is the earlier name of initial_cluster_size 3: remove"):
+    with pytest.raises(ConfigError, match="birth_replicas") as refusal:
         load(birth_replicas="5", initial_cluster_size="3")
+    snapshot(str(refusal.value))
 
 
 def test_later_source_overrides_an_earlier_name():
@@ -65,20 +66,24 @@ def test_birth_of_the_lowest_member_changes_nothing(load):
     assert load(birth="lowest").kubernetes == "auto"
 
 
-def test_birth_by_the_witness_needs_kubernetes(load):
+def test_birth_by_the_witness_needs_kubernetes(load, snapshot):
     assert load(birth="witness", kubernetes="auto").kubernetes == "on"
-    with pytest.raises(ConfigError, match="birth witness needs the Kubernetes API, but kubernetes is off"):
+    with pytest.raises(ConfigError, match="witness") as refusal:
         load(birth="witness", kubernetes="off")
+    snapshot(str(refusal.value))
 
 
 def test_invalid_value_names_the_setting_as_it_was_given(load):
-    with pytest.raises(ConfigError, match=r"(?i)birth.*'both' is not one of lowest, witness"):
+    with pytest.raises(ConfigError, match=r"(?i)birth") as refusal:
         load(birth="both")
+    assert all(value in str(refusal.value) for value in ("both", "lowest", "witness"))
 
 
 def test_agent_logs_the_warning(load):
     config = load(birth_replicas="3", name="raftq-0", service="raftq", namespace="there")
-    assert resolve(config).warnings == ("the setting birth_replicas is now called initial_cluster_size",)
+    [warning] = resolve(config).warnings
+    assert "birth_replicas" in warning
+    assert "initial_cluster_size" in warning
     assert "warnings" not in describe_settings(config)
 
 
@@ -86,5 +91,5 @@ def test_help_and_suggestions_show_current_names_only(capsys):
     with pytest.raises(SystemExit):
         load_config(["--help"], {})
     assert "birth" not in capsys.readouterr().out
-    with pytest.raises(ConfigError, match="did you mean"):
+    with pytest.raises(ConfigError, match="RAFTQ_MINIMUM_ELECTION_TIMEOUT_MS"):
         load_config([], {"RAFTQ_MINIMUM_ELECTION_M": "1"})

@@ -11,6 +11,7 @@ from raftq_k8s.agent.failover_log import FILE, MAX_BYTES, FailoverLog, Remembere
 from raftq_k8s.node.status import MAX_FAILOVERS, Failover
 from raftq_k8s.raft.membership import BootstrapRecord
 from tests.support.kube.fake_leadership import FakeNode
+from tests.support.waiting import until
 
 ELECTED = Failover(1000.0, "raftq-1", "raftq-0", 5, "silent", 290.0)
 SEEN_AFTER_A_RESTART = Failover(1800.0, None, "raftq-0", 5, "first", 12.0)
@@ -43,9 +44,7 @@ def keep(tmp_path, monkeypatch):
     async def keep(node, *later):
         kept = FailoverLog(node, tmp_path)
         running = asyncio.create_task(kept.run())
-        async with asyncio.timeout(30):
-            while kept._earlier is None:  # noqa: ASYNC110
-                await asyncio.sleep(0)
+        await until(lambda: kept._earlier is not None, "the file to be read", every_s=0)
         node.seen += later
         running.cancel()
         await asyncio.wait([running])
@@ -69,8 +68,7 @@ async def test_change_of_leader_is_written_while_the_process_runs(tmp_path, monk
     async with asyncio.timeout(30):
         node.seen = (ELECTED,)
         await node.follow(5, "raftq-0")
-        while not (tmp_path / FILE).exists():  # noqa: ASYNC110
-            await asyncio.sleep(0.001)
+        await until((tmp_path / FILE).exists, "the file to be written")
     running.cancel()
     assert decode((tmp_path / FILE).read_bytes()) == Remembered("c", (ELECTED,))
 
@@ -116,7 +114,9 @@ async def test_unusable_file_is_replaced(keep, tmp_path, spoil):
 async def test_file_that_cannot_be_written_is_reported(keep, tmp_path, caplog):
     (tmp_path / FILE).mkdir()
     assert await keep(Node(ELECTED)) == (ELECTED,)
-    assert "the failovers cannot be kept" in caplog.text
+    _, of_writing = caplog.records  # the first warning is about reading
+    assert of_writing.levelname == "WARNING"
+    assert str(tmp_path / FILE) in of_writing.getMessage()
     assert [each.name for each in tmp_path.iterdir()] == [FILE]
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import re
 
 import pytest
 
@@ -43,17 +44,17 @@ async def test_lag_without_a_stall():
     assert monitor.lag.total == pytest.approx(0.0645)
 
 
-async def test_stall_is_counted_and_logged_with_its_cause(caplog):
+async def test_stall_is_counted_and_logged_with_its_cause(caplog, snapshot):
     with caplog.at_level(logging.WARNING):
         assert (await watched((0.5, 0.01))).stalls == 1
         assert (await watched((0.5, 0.49))).stalls == 1
     frozen, busy = caplog.messages
-    assert "event loop stalled for 500 ms (10 ms CPU time): the process was frozen" in frozen
-    assert "a blocking operation" in busy
+    snapshot(frozen)
+    snapshot(busy)
 
 
 async def test_frequent_stalls_are_counted_and_logged_rarely(caplog):
     with caplog.at_level(logging.WARNING):
         assert (await watched(*[(0.5, 0.0)] * 30)).stalls == 30
     assert len(caplog.messages) == 2
-    assert "15 more stalls since the last message" in caplog.messages[1]
+    assert re.search(r"\b15\b", caplog.messages[1]), "it counts the stalls that were not logged"

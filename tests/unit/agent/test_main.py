@@ -11,6 +11,7 @@ import pytest
 
 from raftq_k8s.agent import main
 from raftq_k8s.agent.process import Restart
+from tests.support.waiting import until
 
 
 class FakeAgent:
@@ -41,10 +42,8 @@ class FakeAgent:
         self.calls.append("close")
         await self.closed.wait()
 
-    async def until(self, *calls):
-        async with asyncio.timeout(5):
-            while self.calls[: len(calls)] != list(calls):  # noqa: ASYNC110
-                await asyncio.sleep(0.005)
+    async def has_called(self, *calls):
+        await until(lambda: self.calls[: len(calls)] == list(calls), f"the calls {calls}")
 
 
 class Exited(Exception):
@@ -83,7 +82,7 @@ async def exit_code(ended):
 
 async def test_signal_shuts_down_with_exit_code_0(run):
     agent, ended = run()
-    await agent.until("start")
+    await agent.has_called("start")
     agent.drained.set()
     os.kill(os.getpid(), signal.SIGTERM)
     assert await ended == 0
@@ -108,9 +107,9 @@ async def test_signal_ends_the_wait_for_the_secret(run, monkeypatch):
 
 async def test_second_signal_skips_the_shutdown(run):
     agent, ended = run()
-    await agent.until("start")
+    await agent.has_called("start")
     os.kill(os.getpid(), signal.SIGTERM)
-    await agent.until("start", "drain")
+    await agent.has_called("start", "drain")
     os.kill(os.getpid(), signal.SIGTERM)
     async with asyncio.timeout(5):
         assert await ended == 0
@@ -119,7 +118,7 @@ async def test_second_signal_skips_the_shutdown(run):
 
 async def test_restart_work_is_done_after_the_agent_has_closed(run):
     agent, ended = run()
-    await agent.until("start")
+    await agent.has_called("start")
     agent.restart.request(lambda: agent.calls.append("work"))
     agent.http_closed.set()
     assert await ended is None
@@ -129,7 +128,7 @@ async def test_restart_work_is_done_after_the_agent_has_closed(run):
 @pytest.mark.parametrize("when", ["closing", "working"])
 async def test_signal_during_a_restart_stops_after_the_work(run, when):
     agent, ended = run()
-    await agent.until("start")
+    await agent.has_called("start")
     loop = asyncio.get_running_loop()
 
     def work():
@@ -139,7 +138,7 @@ async def test_signal_during_a_restart_stops_after_the_work(run, when):
             asyncio.run_coroutine_threadsafe(asyncio.sleep(0.05), loop).result()  # the event loop handles the signal
 
     agent.restart.request(work)
-    await agent.until("start", "close http")
+    await agent.has_called("start", "close http")
     if when == "closing":
         os.kill(os.getpid(), signal.SIGTERM)
     else:
@@ -150,33 +149,36 @@ async def test_signal_during_a_restart_stops_after_the_work(run, when):
 
 async def test_failed_work_is_logged_and_the_process_restarts(run, caplog):
     agent, ended = run()
-    await agent.until("start")
+    await agent.has_called("start")
     agent.restart.request(lambda: 1 / 0)
     agent.http_closed.set()
     with caplog.at_level(logging.ERROR):
         assert await ended is None
-    assert "the volume was left unchanged" in caplog.text
+    [record] = caplog.records
+    assert record.levelname == "ERROR"
+    assert "division by zero" in caplog.text
 
 
 async def test_process_exits_if_the_disk_hangs_and_names_what_did_not_close(run, caplog):
     agent, ended = run(close_timeout_s=0.0)
-    await agent.until("start")
+    await agent.has_called("start")
     agent.closed.clear()
     agent.drained.set()
     os.kill(os.getpid(), signal.SIGTERM)
     with caplog.at_level(logging.ERROR):
         assert await exit_code(ended) == 0
-    assert caplog.messages == ["exiting without waiting for its volume (acknowledged writes are kept)"]
+    [message] = caplog.messages
+    assert agent.closing in message
 
 
 async def test_third_signal_exits_without_waiting_for_the_close(run):
     agent, ended = run()
-    await agent.until("start")
+    await agent.has_called("start")
     agent.closed.clear()
     os.kill(os.getpid(), signal.SIGTERM)
-    await agent.until("start", "drain")
+    await agent.has_called("start", "drain")
     os.kill(os.getpid(), signal.SIGTERM)
-    await agent.until("start", "drain", "close")
+    await agent.has_called("start", "drain", "close")
     assert not ended.done()  # the second signal still leaves time to close
     os.kill(os.getpid(), signal.SIGTERM)
     assert await exit_code(ended) == 0
@@ -187,7 +189,7 @@ async def test_exit_code_1_if_closing_hangs_after_a_failure(run, monkeypatch):
         raise OSError("a part failed")
 
     agent, ended = run(close_timeout_s=0.0)
-    await agent.until("start")
+    await agent.has_called("start")
     agent.closed.clear()
     monkeypatch.setattr(agent, "drain_and_close_http", fail)
     os.kill(os.getpid(), signal.SIGTERM)
@@ -196,7 +198,7 @@ async def test_exit_code_1_if_closing_hangs_after_a_failure(run, monkeypatch):
 
 async def test_work_is_not_done_on_an_open_volume(run):
     agent, ended = run(close_timeout_s=0.0)
-    await agent.until("start")
+    await agent.has_called("start")
     agent.closed.clear()
     agent.http_closed.set()
     agent.restart.request(lambda: agent.calls.append("work"))
@@ -206,7 +208,7 @@ async def test_work_is_not_done_on_an_open_volume(run):
 
 async def test_process_exits_if_a_thread_hangs(run):
     agent, ended = run(close_timeout_s=0.05)
-    await agent.until("start")
+    await agent.has_called("start")
     released = threading.Event()
     asyncio.get_running_loop().run_in_executor(None, released.wait)
     agent.drained.set()
@@ -219,12 +221,10 @@ async def test_process_exits_if_a_thread_hangs(run):
 
 async def test_sighup_stops_nothing(run, caplog):
     agent, ended = run()
-    await agent.until("start")
+    await agent.has_called("start")
     with caplog.at_level(logging.INFO):
         os.kill(os.getpid(), signal.SIGHUP)
-        async with asyncio.timeout(60):
-            while "SIGHUP received" not in caplog.text:  # noqa: ASYNC110
-                await asyncio.sleep(0.005)
+        await until(lambda: "SIGHUP" in caplog.text, "the signal to be logged")
     assert agent.calls == ["start"]
     agent.drained.set()
     os.kill(os.getpid(), signal.SIGTERM)

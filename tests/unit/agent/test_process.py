@@ -1,5 +1,7 @@
+import errno
 import json
 import logging
+import os
 import resource
 import socket
 from typing import Any
@@ -81,13 +83,16 @@ def taken():
 
 @pytest.mark.parametrize("host", ["127.0.0.1", ""])
 def test_port_in_use_is_rejected(taken, host):
-    with pytest.raises(ConfigError, match=f"cannot listen for peers on port {taken}.*Address already in use"):
+    with pytest.raises(ConfigError, match=str(taken)) as refusal:
         check_ports_free(ListenAddress("peers", host, taken))
+    assert "peers" in str(refusal.value)
+    assert os.strerror(errno.EADDRINUSE) in str(refusal.value)
 
 
 def test_address_of_another_machine_is_rejected():
-    with pytest.raises(ConfigError, match="cannot listen for HTTP on port 7480 of 192"):
+    with pytest.raises(ConfigError, match="HTTP") as refusal:
         check_ports_free(ListenAddress("HTTP", "192.0.2.1", 7480))
+    assert all(named in str(refusal.value) for named in ("192.0.2.1", "7480"))
 
 
 def test_port_with_a_connection_in_time_wait_is_free(taken):
@@ -115,8 +120,9 @@ def free():
     [("127.0.0.1", "127.0.0.1"), ("", "127.0.0.1"), ("127.0.0.1", ""), ("", ""), ("0.0.0.0", "127.1")],
 )
 def test_raft_and_http_need_different_ports(free, raft_host, http_host):
-    with pytest.raises(ConfigError, match=f"cannot listen for HTTP on port {free}.*in use.*also the port for peers"):
+    with pytest.raises(ConfigError, match=str(free)) as refusal:
         check_ports_free(ListenAddress("peers", raft_host, free), ListenAddress("HTTP", http_host, free))
+    assert all(named in str(refusal.value) for named in ("HTTP", "peers", os.strerror(errno.EADDRINUSE)))
 
 
 def test_same_port_on_two_addresses_is_allowed(free):
@@ -134,8 +140,9 @@ def test_address_listed_twice_is_checked_once(free, monkeypatch):
 
 @pytest.mark.parametrize("host", ["a..b", "a" * 64 + ".example"])
 def test_invalid_host_is_rejected(host):
-    with pytest.raises(ConfigError, match="cannot listen for HTTP on"):
+    with pytest.raises(ConfigError, match="HTTP") as refusal:
         check_ports_free(ListenAddress("HTTP", host, 7480))
+    assert host in str(refusal.value)
 
 
 @pytest.fixture(autouse=True)

@@ -65,31 +65,34 @@ class Member:
 
 
 @pytest.mark.parametrize(
-    ("status", "reason"),
+    "status",
     [
-        (replace(LEADERLESS, cluster=ClusterId("other")), "belongs to cluster other, not 7f3c"),
-        (replace(LEADERLESS, cluster=None), "belongs to no cluster yet"),
-        (LED, "raftq-1 leads"),
-        (replace(LEADERLESS, leaderless_ms=LEADERLESS.leaderless_ms - 1), "no leader for 5.0 s"),
-        (replace(LEADERLESS, voters=(MemberId("raftq-1"),)), "not a member of cluster 7f3c any more"),
-        (replace(LEADERLESS, waiting_for="raftq-1 continues this cluster"), "raftq-1 continues this cluster"),
+        pytest.param(replace(LEADERLESS, cluster=ClusterId("other")), id="other cluster"),
+        pytest.param(replace(LEADERLESS, cluster=None), id="blank"),
+        pytest.param(LED, id="led"),
+        pytest.param(replace(LEADERLESS, leaderless_ms=LEADERLESS.leaderless_ms - 1), id="too early"),
+        pytest.param(replace(LEADERLESS, voters=(MemberId("raftq-1"),)), id="removed"),
+        pytest.param(replace(LEADERLESS, waiting_for="raftq-1 continues this cluster"), id="waiting"),
     ],
 )
-async def test_recovery_is_rejected_while_there_may_be_a_quorum(status: NodeStatus, reason: str) -> None:
+async def test_recovery_is_rejected_while_there_may_be_a_quorum(
+    status: NodeStatus, snapshot: Callable[..., None]
+) -> None:
     member = Member(status)
-    with pytest.raises(OperationRefused, match=reason):
+    with pytest.raises(OperationRefused) as refusal:
         await member.operations.recover(HERE)
+    snapshot(str(refusal.value))
     assert member.work == []
 
 
-@pytest.mark.parametrize(
-    ("status", "reason"),
-    [(replace(LEADERLESS, cluster=NEW), "already belongs to cluster 91ab"), (LED, "raftq-1 leads")],
-)
-async def test_join_is_rejected_while_the_own_cluster_may_have_a_leader(status: NodeStatus, reason: str) -> None:
+@pytest.mark.parametrize("status", [replace(LEADERLESS, cluster=NEW), LED], ids=["joined", "led"])
+async def test_join_is_rejected_while_the_own_cluster_may_have_a_leader(
+    status: NodeStatus, snapshot: Callable[..., None]
+) -> None:
     member = Member(status)
-    with pytest.raises(OperationRefused, match=reason):
+    with pytest.raises(OperationRefused) as refusal:
         await member.operations.join(NEW)
+    snapshot(str(refusal.value))
     assert member.work == []
 
 
@@ -105,11 +108,12 @@ async def test_blank_node_can_be_told_at_once_which_cluster_to_join() -> None:
     assert len(member.work) == 1
 
 
-async def test_second_restart_is_rejected() -> None:
+async def test_second_restart_is_rejected(snapshot: Callable[..., None]) -> None:
     member = Member(LEADERLESS)
     await member.operations.recover(HERE)
-    with pytest.raises(OperationRefused, match="already restarting"):
+    with pytest.raises(OperationRefused) as refusal:
         await member.operations.join(NEW)
+    snapshot(str(refusal.value))
 
 
 @pytest.mark.parametrize(
@@ -122,7 +126,7 @@ async def test_new_leader_before_the_node_stops_prevents_the_change(
     await request_change(member.operations)
     member.become(LED)
     member.operations.check_still_leaderless()
-    with pytest.raises(OperationRefused, match="raftq-1 leads"):
+    with pytest.raises(OperationRefused, match="raftq-1"):
         member.work[0]()
     assert files(tmp_path) == []
 
@@ -145,4 +149,5 @@ def test_rejected_join_of_a_recovered_cluster_is_logged(caplog: pytest.LogCaptur
     member = Member(LED)
     member.operations.join_recovered(NEW)
     assert member.work == []
-    assert "cannot join it now: raftq-1 leads" in caplog.text
+    assert caplog.records[-1].levelname == "WARNING"
+    assert "raftq-1" in caplog.messages[-1], "it names the leader"

@@ -11,6 +11,7 @@ from raftq_k8s.kube.client import KubeForbidden
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
 from raftq_k8s.node.status import UNSTARTED
 from raftq_k8s.raft.consensus import InvalidTransferTarget
+from tests.support.waiting import until
 
 LONG = ShutdownTimeouts(quorum=5.0, transfer=5.0, route=5.0, settle=5.0)
 
@@ -132,7 +133,7 @@ async def test_shutdown_continues_if_the_application_cannot_be_stopped(caplog):
     node.stop_fails = RuntimeError("a hook is broken")
     await node.shutdown().run("asked")
     assert node.calls[-4:] == ["transfer", "routes released", "routed to b?", "sleep 5"]
-    assert "could not stop the application" in caplog.text
+    assert [record.exc_info[1] for record in caplog.records if record.levelname == "ERROR"] == [node.stop_fails]
 
 
 async def test_transfer_is_not_repeated_without_connected_voters():
@@ -144,8 +145,7 @@ async def test_transfer_is_not_repeated_without_connected_voters():
 async def test_shutdown_waits_while_the_others_have_no_quorum():
     node = FakeNode(NotLeader("b"), connected=("b",))
     waiting = asyncio.create_task(node.shutdown().run("asked"))
-    while node.calls.count("sleep 0.1") < 3:  # noqa: ASYNC110
-        await asyncio.sleep(0)
+    await until(lambda: node.calls.count("sleep 0.1") >= 3, "three checks of the quorum", every_s=0)
     assert not {"application stopped", "eligible: False"} & set(node.calls)  # no other member may be electable
     node.connected = ("b", "c")
     await waiting
@@ -215,7 +215,7 @@ async def test_wait_for_services_is_limited(caplog):
     node.routed = [False] * 1_000_000
     await node.shutdown(ShutdownTimeouts(quorum=0, transfer=5, route=0.01, settle=0)).run("asked")
     assert node.calls[-1] == "sleep 0"
-    assert "do not route to b yet" in caplog.text
+    assert [record.args for record in caplog.records if record.levelname == "WARNING"] == [("b",)]
 
 
 async def test_missing_right_to_read_services_does_not_delay_the_shutdown():

@@ -13,6 +13,7 @@ from raftq_k8s.api.server import HttpApi
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.state.commands import PutKey
 from tests.support.api.fake_raftq import OTHER, FakeRaftq, problem
+from tests.support.waiting import until
 
 LIMIT = 1 << 16
 
@@ -67,14 +68,13 @@ async def test_malformed_chunk_is_refused_at_once(
 ) -> None:
     reader, writer = await asyncio.open_connection("127.0.0.1", api.port)
     async with asyncio.timeout(10):
-        while not api.connections._open:  # noqa: ASYNC110
-            await asyncio.sleep(0)
+        await until(lambda: api.connections._open, "the connection", every_s=0)
         (connection,) = api.connections._open
         connection.data_received(
             b"PUT /v1/data/a HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n1\r\n1\r\n"
         )
-        while is_awaited and connection._body is None:  # noqa: ASYNC110
-            await asyncio.sleep(0)
+        if is_awaited:
+            await until(lambda: connection._body is not None, "the handler to read the body", every_s=0)
         connection.data_received(rest)
         answer = await reader.read()
     writer.close()
@@ -154,9 +154,7 @@ async def test_incomplete_bodies_leak_no_memory(raftq: FakeRaftq) -> None:
         before, _ = tracemalloc.get_traced_memory()
         for _ in range(8):
             await cut()
-        async with asyncio.timeout(10):
-            while api.connections._open:  # noqa: ASYNC110
-                await asyncio.sleep(0.01)
+        await until(lambda: not api.connections._open, "all connections to close")
         after, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()

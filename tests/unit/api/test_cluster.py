@@ -127,7 +127,7 @@ async def test_failed_transfer_returns_reason(
     raftq.error = error
     async with http.post("/v1/transfer", json={"to": "raftq-9"}) as response:
         assert response.status == status
-        assert (await response.json(content_type=None))["detail"].startswith(str(error))
+        assert str(error) in (await response.json(content_type=None))["detail"]
 
 
 @pytest.mark.parametrize("body", [b'{"to": 3}', b'{"to": "raftq-1", "force": true}', b'"raftq-1"'])

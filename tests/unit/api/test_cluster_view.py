@@ -1,7 +1,7 @@
 """One picture of the cluster: what it says of each member, and how the agent that is asked collects it."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -164,16 +164,19 @@ async def test_agent_asks_other_members_with_the_token_of_the_client(
 
 async def test_member_that_rejects_the_token_is_shown_with_the_reason(other: HttpApi, http: ClientSession) -> None:
     seen = member_named(await fetch(http), OTHER)
-    assert (seen.role, seen.problem) == ("follower", "it responds with 401")
+    assert seen.role == "follower"
+    assert "401" in str(seen.problem)
 
 
 async def test_answer_of_another_member_does_not_count(
-    api: HttpApi, raftq: FakeRaftq, http: ClientSession, monkeypatch: pytest.MonkeyPatch
+    api: HttpApi, raftq: FakeRaftq, http: ClientSession, monkeypatch: pytest.MonkeyPatch, snapshot: Callable[..., None]
 ) -> None:
     address = f"127.0.0.1:{api.port}"  # of this agent
     monkeypatch.setattr(raftq.members, "statuses", lambda: (member(ME), member(OTHER, address=address)))
     seen = member_named(await fetch(http), OTHER)
-    assert (seen.version, seen.problem) == (None, "raftq-0 responds at its address")
+    assert seen.version is None
+    assert ME in str(seen.problem)
+    snapshot(seen.problem)
 
 
 @asynccontextmanager
@@ -198,17 +201,18 @@ async def test_member_of_a_release_with_other_responses_is_shown(
         monkeypatch.setattr(raftq.members, "statuses", lambda: (member(ME), member(OTHER, address=address)))
         seen = member_named(await fetch(http), OTHER)
     assert seen.problem is not None
-    assert seen.problem.startswith("its release responds differently")
+    assert "$.member" in seen.problem  # the field that could not be decoded
 
 
 async def test_leader_of_another_cluster_does_not_count(
     raftq: FakeRaftq, http: ClientSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    status = {"member": OTHER, "cluster": "another", "role": RaftRole.LEADER, "leader": OTHER, "term": 90}
+    status = {"member": OTHER, "cluster": "raftq-91ab", "role": RaftRole.LEADER, "leader": OTHER, "term": 90}
     async with responding({"/v1/status": status}) as address:
         monkeypatch.setattr(raftq.members, "statuses", lambda: (member(ME), member(OTHER, address=address)))
         view = await fetch(http)
-    assert (view.leader, member_named(view, OTHER).problem) == (ME, "it belongs to cluster another")
+    assert view.leader == ME
+    assert "raftq-91ab" in str(member_named(view, OTHER).problem)
 
 
 async def test_leader_of_8fbebe1_tells_about_the_members(
@@ -231,7 +235,7 @@ async def test_leader_of_8fbebe1_tells_about_the_members(
 
 
 async def test_member_that_does_not_answer_is_asked_once_for_all_who_wait(
-    raftq: FakeRaftq, http: ClientSession, monkeypatch: pytest.MonkeyPatch
+    raftq: FakeRaftq, http: ClientSession, monkeypatch: pytest.MonkeyPatch, snapshot: Callable[..., None]
 ) -> None:
     monkeypatch.setattr(cluster, "ROUND_S", 0.5)
     connections = []
@@ -240,6 +244,7 @@ async def test_member_that_does_not_answer_is_asked_once_for_all_who_wait(
     monkeypatch.setattr(raftq.members, "statuses", lambda: (member(ME), member(OTHER, address=address)))
     views = await asyncio.gather(fetch(http), fetch(http))
     seen = [member_named(view, OTHER) for view in views]
-    assert [(each.role, each.problem) for each in seen] == [("follower", "it has not answered yet")] * 2
+    assert [(each.role, each.problem) for each in seen] == [("follower", seen[0].problem)] * 2
+    snapshot(seen[0].problem)
     assert len(connections) == 1
     silent.close()

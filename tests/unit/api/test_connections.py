@@ -18,6 +18,7 @@ from raftq_k8s.node.status import RaftRole
 from raftq_k8s.programs.election_controller import Elections
 from raftq_k8s.state.commands import PutKey
 from tests.support.api.fake_raftq import FakeRaftq
+from tests.support.waiting import until
 
 Exchange = Callable[[bytes], Awaitable[bytes]]
 Stream = tuple[asyncio.StreamReader, asyncio.StreamWriter]
@@ -211,12 +212,6 @@ LAST = b"GET /livez HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
 
 def statuses(responses: bytes) -> list[bytes]:
     return re.findall(rb"HTTP/\d\.\d (\d+) ", responses)
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(10):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0)
 
 
 @pytest.mark.parametrize(

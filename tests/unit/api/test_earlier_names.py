@@ -67,6 +67,8 @@ async def test_document_marks_earlier_names_as_deprecated(http: ClientSession) -
         for name, field in schema.get("properties", {}).items()
         if "deprecated" in field
     }
-    assert deprecated["heard_ms"] == (True, "Earlier name of last_seen_ms")
-    assert deprecated["ask_left_ms"] == (True, "Earlier name of renew_deadline_ms")
+    for earlier, current in ("heard_ms", "last_seen_ms"), ("ask_left_ms", "renew_deadline_ms"):
+        is_deprecated, description = deprecated[earlier]
+        assert is_deprecated is True
+        assert current in description
     assert deprecated.keys() == {"heard_ms", "ask_left_ms", "earlier_type"}

@@ -1,6 +1,7 @@
 """Elections over HTTP, with a real node that leads alone."""
 
 import asyncio
+import re
 from types import SimpleNamespace
 
 import pytest
@@ -22,6 +23,7 @@ from raftq_k8s.release import VERSION
 from raftq_k8s.run.wrapper import KEEPS_MS
 from raftq_k8s.storage.volume import MemoryVolume
 from tests.support.api.fake_raftq import fake_pods, problem
+from tests.support.waiting import until
 
 ME = MemberId("raftq-0")
 ANNA, BERT = "anna" * 8, "bert" * 8
@@ -68,8 +70,10 @@ class Scene:
         return token
 
     async def waits(self, pod):
-        while not any(pod in each.waiting for each in self.elections.list()):  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until(lambda: any(pod in each.waiting for each in self.elections.list()), f"{pod} to be a candidate")
+
+    async def has_no_candidates(self):
+        return not (await self.list())[0]["waiting"]
 
     async def list(self):
         async with self.session.get("/v1/elections") as response:
@@ -106,13 +110,13 @@ async def test_first_candidate_starts_and_the_second_one_waits(scene):
     assert [(each["name"], each["holder"], each["token"]) for each in listed] == [("orders", "orders-a", token)]
 
 
-async def test_pod_of_another_workload_is_told_that_it_shares_an_election(scene):
+async def test_pod_of_another_workload_is_told_that_it_shares_an_election(scene, snapshot):
     first, second, other = ("shop.orders-5f-a.uid-a", "shop.orders-6c-b.uid-b", "shop.mails-7d-c.uid-c")
     token = (await scene.ask("join", {"key": ANNA, "hold_ms": 20_000.0}, first))[1]["token"]
     assert (await scene.ask("renew", {"token": token, "key": ANNA, "namespace": "shop"}))[1]["lease_ms"] > 0
     waiting = {"key": BERT, "hold_ms": 20.0}
     assert (await scene.ask("join", waiting, second))[1]["problem"] is None
-    assert "give each program an election of its own" in (await scene.ask("join", waiting, other))[1]["problem"]
+    snapshot((await scene.ask("join", waiting, other))[1]["problem"])
 
 
 async def test_answers_list_the_agents_by_their_addresses(scene):
@@ -152,8 +156,7 @@ async def test_candidate_that_has_gone_is_not_invited(scene):
     gone = asyncio.create_task(scene.join(BERT, "orders-b"))
     await scene.waits("orders-b")
     gone.cancel()
-    while (await scene.list())[0]["waiting"]:  # noqa: ASYNC110
-        await asyncio.sleep(0.01)
+    await until(scene.has_no_candidates, "the candidate to be forgotten")
     await scene.ask("stopped", {"token": token, "key": ANNA})
     assert await scene.list() == []
 
@@ -164,26 +167,29 @@ async def test_candidate_between_two_requests_is_invited(scene, monkeypatch):
     assert (await scene.join(BERT, "orders-b", hold_ms=20.0))["token"] is None
     assert (await scene.list())[0]["waiting"] == ["orders-b"]
     await scene.ask("stopped", {"token": token, "key": ANNA})
-    while not (listed := await scene.list()) or listed[0]["token"] == token:  # noqa: ASYNC110
-        await asyncio.sleep(0.01)
+
+    async def has_new_token():
+        return (listed := await scene.list()) and listed[0]["token"] != token
+
+    await until(has_new_token, "the next fencing token")
     assert (await scene.join(BERT, "orders-b"))["token"] == token + 1
 
 
-async def test_candidate_that_asks_again_does_not_count_twice(scene, monkeypatch):
+async def test_candidate_that_asks_again_does_not_count_twice(scene, monkeypatch, snapshot):
     monkeypatch.setattr(desk, "MAX_WAITING", 1)
     monkeypatch.setattr(controller, "_ASKS_AGAIN_S", 60.0)
     await scene.start()
     for _ in range(2):
         await scene.join(BERT, "orders-b", hold_ms=20.0)
     status, answer = await scene.ask("join", {"key": "carl" * 8})
-    assert (status, "run fewer replicas" in answer["detail"]) == (409, True)
+    assert status == 409
+    snapshot(answer["detail"])
 
 
 async def test_candidate_that_does_not_ask_again_is_forgotten(scene):
     token = await scene.start()
     await scene.join(BERT, "orders-b", hold_ms=20.0)
-    while (await scene.list())[0]["waiting"]:  # noqa: ASYNC110
-        await asyncio.sleep(0.01)
+    await until(scene.has_no_candidates, "the candidate to be forgotten")
     await scene.ask("stopped", {"token": token, "key": ANNA})
     assert await scene.list() == []
 
@@ -201,11 +207,11 @@ async def test_program_is_moved_to_a_pod_that_waits(scene):
 
 
 @pytest.mark.parametrize("body", [{}, {"to": "orders-z"}])
-async def test_program_is_not_moved_where_nobody_waits(scene, body):
+async def test_program_is_not_moved_where_nobody_waits(scene, body, snapshot):
     await scene.start()
     status, answer = await scene.ask("move", body)
     assert (status, answer["type"]) == (409, "urn:raftq:problem:election-refused")
-    assert "no candidate does" in answer["detail"]
+    snapshot(answer["detail"])
 
 
 async def test_unknown_election_is_not_moved(scene):
@@ -219,14 +225,11 @@ async def test_election_belongs_to_the_namespace_of_the_pod(scene):
     assert [(each["namespace"], each["holder"]) for each in await scene.list()] == [("shop", "orders-a")]
 
 
-@pytest.mark.parametrize(
-    ("token", "container", "reason"),
-    [("no.valid.token", "uid-a/main", "it has expired"), ("shop.orders-b.uid-b", "uid-a/main", "to another one")],
-)
-async def test_wrong_token_is_refused_with_the_reason(scene, token, container, reason):
-    status, answer = await scene.ask("join", {"key": ANNA, "container": container}, token=token)
+@pytest.mark.parametrize("token", ["no.valid.token", "shop.orders-b.uid-b"], ids=["expired", "other pod"])
+async def test_wrong_token_is_refused_with_the_reason(scene, token, snapshot):
+    status, answer = await scene.ask("join", {"key": ANNA, "container": "uid-a/main"}, token=token)
     assert (status, answer["type"]) == (403, "urn:raftq:problem:invalid-token")
-    assert reason in answer["detail"]
+    snapshot(answer["detail"])
 
 
 async def test_end_without_a_proof_is_refused(scene):
@@ -263,15 +266,18 @@ async def test_field_of_a_later_wrapper_is_ignored(scene):
     assert (await scene.ask("join", {"key": ANNA, "hold_ms": 9000.0, "later": 1}))[1]["token"]
 
 
-async def test_program_that_goes_on_without_agents_is_released_by_a_person(scene):
+async def test_program_that_goes_on_without_agents_is_released_by_a_person(scene, snapshot):
     token = (await scene.join(stops_within_ms=KEEPS_MS))["token"]
     assert (await scene.renew(token))["lease_ms"] > 0.8 * KEEPS_MS
     listed = (await scene.list())[0]
     assert (listed["stops_within_ms"], listed["problem"]) == (None, None)
     status, answer = await scene.ask("release", {})
-    assert (status, "may still run the program" in answer["detail"]) == (409, True)
+    assert status == 409
+    snapshot(re.sub(r"\d+", "N", answer["detail"]))  # it contains the time since the renewal
     scene.clock.ahead += USUAL_LEASE
-    assert "orders-a has not been heard of for 10 s" in (await scene.list())[0]["problem"]
+    silence = (await scene.list())[0]["problem"]
+    assert "orders-a" in silence
+    assert re.search(r"\b10\b", silence)
     waiting = asyncio.create_task(scene.join(BERT, "orders-b"))
     await scene.waits("orders-b")
     assert await scene.ask("release", {}) == (200, {"released": "orders-a"})
@@ -317,8 +323,11 @@ async def test_move_ends_with_its_client(scene):
     waiting = asyncio.create_task(scene.join(BERT, "orders-b"))
     await scene.waits("orders-b")
     moving = asyncio.create_task(scene.ask("move", {}))
-    while not (await scene.renew(token))["stop"]:  # noqa: ASYNC110
-        await asyncio.sleep(0.01)
+
+    async def must_stop():
+        return (await scene.renew(token))["stop"]
+
+    await until(must_stop, "the holder to be told to stop")
     for task in (waiting, moving):
         task.cancel()
     await asyncio.sleep(0.3)

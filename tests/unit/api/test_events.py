@@ -3,7 +3,7 @@
 import asyncio
 import json
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 import pytest
@@ -18,6 +18,7 @@ from raftq_k8s.raft.types import Index
 from raftq_k8s.state.commands import DeleteKey, PutKey, ReplaceDocument, Transaction
 from raftq_k8s.state.document import MAX_CHANGES, ChangeHistory
 from tests.support.api.fake_raftq import ME, OTHER, FakeRaftq
+from tests.support.waiting import until
 
 EventFields = dict[str, str]
 
@@ -62,12 +63,6 @@ async def open_stream(api: HttpApi, path: str, *headers: str) -> AsyncIterator[E
         yield await EventClient(reader, writer).connect("\r\n".join((f"{path} HTTP/1.1", *headers)))
     finally:
         writer.close()
-
-
-async def until(holds: Callable[[], bool]) -> None:
-    async with asyncio.timeout(10):
-        while not holds():  # noqa: ASYNC110
-            await asyncio.sleep(0.001)
 
 
 class Counting(asyncio.Protocol):
@@ -318,7 +313,8 @@ async def test_failed_feed_ends_streams_and_restarts(
         patched.setattr(raftq, "next_applied", broken)
         async with open_stream(api, "/v1/events") as client:
             await client.read_to_end()
-    assert "event streams end after an error" in caplog.text
+    assert [(record.name, record.levelname) for record in caplog.records] == [(events.__name__, "ERROR")]
+    assert "RuntimeError: broken" in caplog.text
     async with open_stream(api, "/v1/events") as client:
         raftq.apply(PutKey("a", b"1"))
         assert (await client.event())["id"] == "1"

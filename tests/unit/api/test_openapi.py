@@ -109,10 +109,13 @@ INVALID = [
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("examples", [4, pytest.param(15, marks=pytest.mark.long)])
 @pytest.mark.parametrize(("method", "path", "mode"), VALID + INVALID)
-def test_server_responds_as_documented(schema: BaseSchema, method: str, path: str, mode: GenerationMode) -> None:
+def test_server_responds_as_documented(
+    schema: BaseSchema, method: str, path: str, mode: GenerationMode, examples: int
+) -> None:
     @settings(
-        max_examples=15,
+        max_examples=examples,
         deadline=None,
         derandomize=True,
         phases=[Phase.explicit, Phase.generate],

@@ -1,5 +1,7 @@
 """`If-Match` and `If-None-Match`, from a real client."""
 
+from collections.abc import Callable
+
 import pytest
 from aiohttp import ClientSession
 
@@ -143,8 +145,8 @@ async def test_missing_key_is_404_with_any_precondition(http: ClientSession) -> 
             await problem(response, 404)
 
 
-async def test_tag_that_a_proxy_weakened_is_explained(http: ClientSession) -> None:
+async def test_tag_that_a_proxy_weakened_is_explained(http: ClientSession, snapshot: Callable[..., None]) -> None:
     async with http.put("/v1/data/a", data=b"3", headers={"If-Match": 'W/"1"'}) as response:
         detail = str((await problem(response, 412))["detail"])
-    assert "proxy" in detail
-    assert 'send If-Match: "1"' in detail
+    assert 'If-Match: "1"' in detail
+    snapshot(detail)

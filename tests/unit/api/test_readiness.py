@@ -1,5 +1,7 @@
 """When a member counts as ready, and what it says while it does not."""
 
+from collections.abc import Callable
+
 import pytest
 
 from raftq_k8s.api.readiness import Readiness
@@ -34,28 +36,34 @@ def readiness(raftq: FakeRaftq, cluster: Cluster) -> Readiness:
     return Readiness(raftq, cluster.list_ready_leaders)
 
 
-async def test_member_without_leader_is_ready_after_a_minute(raftq: FakeRaftq, readiness: Readiness) -> None:
+async def test_member_without_leader_is_ready_after_a_minute(
+    raftq: FakeRaftq, readiness: Readiness, snapshot: Callable[..., None]
+) -> None:
     await readiness.check()
     assert readiness.unready_reason() is None
     raftq.set_status(leaderless_ms=59_999.0)
-    assert "ready without a leader after 60 s" in str(readiness.unready_reason())
+    snapshot(readiness.unready_reason())
 
 
 async def test_missing_voters_are_named(
-    raftq: FakeRaftq, readiness: Readiness, caplog: pytest.LogCaptureFixture
+    raftq: FakeRaftq, readiness: Readiness, caplog: pytest.LogCaptureFixture, snapshot: Callable[..., None]
 ) -> None:
     """As when one pod is started on the volumes of three."""
     raftq.set_status(leaderless_ms=12_000.0)
     await readiness.check()
-    missing = "no connection to raftq-1, raftq-2 (2 of 3 voters)"
-    assert caplog.messages == [f"no leader: {missing}"]
-    assert f"no leader for 12 s: {missing}" in str(readiness.unready_reason())
+    [logged] = caplog.messages
+    for message in logged, str(readiness.unready_reason()):
+        assert "raftq-1" in message
+        assert "raftq-2" in message
+        snapshot(message)
 
 
-async def test_member_that_cannot_join_a_leader_stays_unready(readiness: Readiness, cluster: Cluster) -> None:
+async def test_member_that_cannot_join_a_leader_stays_unready(
+    readiness: Readiness, cluster: Cluster, snapshot: Callable[..., None]
+) -> None:
     cluster.ready_leaders = ("raftq-1",)
     await readiness.check()
-    assert "raftq-1 leads, so this member cannot join" in str(readiness.unready_reason())
+    snapshot(readiness.unready_reason())
     cluster.ready_leaders = ()
     for _ in range(3):
         assert readiness.unready_reason() is not None, "the others may just change their leader"
@@ -64,21 +72,21 @@ async def test_member_that_cannot_join_a_leader_stays_unready(readiness: Readine
 
 
 async def test_change_of_the_leader_at_the_end_of_the_minute_makes_no_member_ready(
-    raftq: FakeRaftq, readiness: Readiness, cluster: Cluster
+    raftq: FakeRaftq, readiness: Readiness, cluster: Cluster, snapshot: Callable[..., None]
 ) -> None:
     for leaderless_ms, leaders in ((55_000.0, ("raftq-1",)), (60_000.0, ())):
         raftq.set_status(leaderless_ms=leaderless_ms)
         cluster.ready_leaders = leaders
         await readiness.check()
-    assert "raftq-1 leads, so this member cannot join" in str(readiness.unready_reason())
+    snapshot(readiness.unready_reason())
 
 
 async def test_member_without_leader_stays_unready_until_the_api_responds(
-    readiness: Readiness, cluster: Cluster
+    readiness: Readiness, cluster: Cluster, snapshot: Callable[..., None]
 ) -> None:
     cluster.responds = False
     await readiness.check()
-    assert "waiting for the Kubernetes API" in str(readiness.unready_reason())
+    snapshot(readiness.unready_reason())
 
 
 async def test_outside_of_kubernetes_no_other_pod_is_asked_for(raftq: FakeRaftq, readiness: Readiness) -> None:
@@ -95,9 +103,12 @@ async def test_api_is_asked_only_when_its_response_decides(
     assert cluster.requests == 0
 
 
-async def test_member_behind_its_leader_is_not_ready(raftq: FakeRaftq, readiness: Readiness) -> None:
+async def test_member_behind_its_leader_is_not_ready(
+    raftq: FakeRaftq, readiness: Readiness, snapshot: Callable[..., None]
+) -> None:
     raftq.set_status(leader=OTHER, leaderless_ms=0.0)
-    assert "catching up with raftq-1" in str(readiness.unready_reason())
+    assert OTHER in str(readiness.unready_reason())
+    snapshot(readiness.unready_reason())
 
 
 async def test_leader_beside_another_cluster_stays_ready_and_logs_an_error(
@@ -108,21 +119,22 @@ async def test_leader_beside_another_cluster_stays_ready_and_logs_an_error(
     await readiness.check()
     await readiness.check()
     assert [record.levelname for record in caplog.records] == ["ERROR"]
-    assert "raftq-0 belongs to cluster raftq-7f3c, but raftq-1 to 91ab" in caplog.text
+    assert all(name in caplog.text for name in ("raftq-0", "raftq-7f3c", "raftq-1", "91ab"))
     assert readiness.unready_reason() is None
 
 
 async def test_member_without_leader_stays_unready_beside_another_cluster(
-    raftq: FakeRaftq, readiness: Readiness
+    raftq: FakeRaftq, readiness: Readiness, snapshot: Callable[..., None]
 ) -> None:
     """It has an old volume, and a backup was restored for another member."""
     await readiness.check()
     raftq.set_status(other_clusters={OTHER: "91ab"})
-    assert "raftq-0 belongs to cluster raftq-7f3c, but raftq-1 to 91ab" in str(readiness.unready_reason())
+    assert "91ab" in str(readiness.unready_reason())
+    snapshot(readiness.unready_reason())
 
 
-async def test_failed_node_is_not_ready(raftq: FakeRaftq, readiness: Readiness) -> None:
+async def test_failed_node_is_not_ready(raftq: FakeRaftq, readiness: Readiness, snapshot: Callable[..., None]) -> None:
     await readiness.check()
     raftq.failure.set_exception(OSError("the disk is gone"))
     raftq.failure.exception()
-    assert "this node has failed" in str(readiness.unready_reason())
+    snapshot(readiness.unready_reason())

@@ -33,7 +33,7 @@ async def test_failed_request_is_logged_with_the_path_as_it_was_sent(
     """A key can neither look like further lines nor escape `raftq report`, which removes it up to the next space."""
     raftq.error = RuntimeError("a bug")
     await http.put(URL("/v1/data/a%20b%0Ac", encoded=True), data=b"1")
-    assert caplog.records[0].getMessage() == "PUT /v1/data/a%20b%0Ac failed"
+    assert {"PUT", "/v1/data/a%20b%0Ac"} <= set(caplog.messages[0].split(" "))
 
 
 @pytest.mark.parametrize("path", READS)

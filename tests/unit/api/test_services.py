@@ -1,5 +1,7 @@
 """Leader Services over HTTP."""
 
+from collections.abc import Callable
+
 import pytest
 from aiohttp import ClientSession
 
@@ -41,30 +43,30 @@ async def test_service_is_moved(http: ClientSession, leader_services: FakeLeader
 async def test_name_in_two_namespaces_needs_the_namespace(http: ClientSession) -> None:
     async with http.post(MOVE) as response:
         body = await problem(response, 409)
-    assert (body["type"], body["detail"]) == (
-        "urn:raftq:problem:ambiguous-service",
-        "orders-leader exists in the namespaces shop, staging: name one; nothing was done",
-    )
+    assert body["type"] == "urn:raftq:problem:ambiguous-service"
+    assert all(name in str(body["detail"]) for name in ("orders-leader", "shop", "staging"))
 
 
 @pytest.mark.parametrize(
-    ("name", "body", "detail"),
+    ("name", "body", "named"),
     [
-        ("other-leader", {}, "there is no leader Service other-leader"),
-        ("orders-leader", {"namespace": "billing"}, "there is no leader Service billing/orders-leader"),
-        ("%ff", {}, "there is no leader Service \N{REPLACEMENT CHARACTER}"),
+        ("other-leader", {}, "other-leader"),
+        ("orders-leader", {"namespace": "billing"}, "billing/orders-leader"),
+        ("%ff", {}, "\N{REPLACEMENT CHARACTER}"),
     ],
 )
-async def test_unknown_service_is_404(http: ClientSession, name: str, body: dict[str, str], detail: str) -> None:
+async def test_unknown_service_is_404(http: ClientSession, name: str, body: dict[str, str], named: str) -> None:
     async with http.post(f"/v1/services/{name}/move", json=body) as response:
         found = await problem(response, 404)
-    assert (found["type"], found["detail"]) == ("urn:raftq:problem:no-such-service", f"{detail}; nothing was done")
+    assert found["type"] == "urn:raftq:problem:no-such-service"
+    assert named in str(found["detail"])
 
 
-async def test_impossible_move_is_refused_with_the_reason(http: ClientSession) -> None:
+async def test_impossible_move_is_refused_with_the_reason(http: ClientSession, snapshot: Callable[..., None]) -> None:
     async with http.post(MOVE, json={"namespace": "shop", "to": "orders-z"}) as response:
         body = await problem(response, 409)
-    assert body["detail"] == "orders-z cannot take over; ready pods: orders-b; nothing was done"
+    assert all(pod in str(body["detail"]) for pod in ("orders-z", "orders-b"))
+    snapshot(body["detail"])
 
 
 @pytest.mark.parametrize("body", [b'{"to": 3}', b'{"pod": "orders-b"}', b"[]"])

@@ -1,6 +1,7 @@
 """`/v1/upload`: a document that is larger than a request replaces the previous one."""
 
 import json
+from collections.abc import Callable
 
 from aiohttp import ClientSession
 
@@ -30,17 +31,19 @@ async def test_document_is_uploaded_in_pieces(raftq: FakeRaftq, http: ClientSess
     assert raftq.members.version == 2
 
 
-async def test_incomplete_upload_is_rejected(raftq: FakeRaftq, http: ClientSession) -> None:
+async def test_incomplete_upload_is_rejected(
+    raftq: FakeRaftq, http: ClientSession, snapshot: Callable[..., None]
+) -> None:
     session = await opened(http)
     async with http.put("/v1/upload", data='{"keys":2}', headers=key(session, 1)) as response:
-        assert "only 0 of 2 keys" in str((await problem(response, 409))["detail"])
+        snapshot((await problem(response, 409))["detail"])
     async with http.put("/v1/upload", data='{"keys":0}', headers=key(session, 2) | {"If-Match": '"5"'}) as response:
         assert (await problem(response, 412))["found"] == 0
 
 
-async def test_upload_needs_a_session_and_an_object(http: ClientSession) -> None:
+async def test_upload_needs_a_session_and_an_object(http: ClientSession, snapshot: Callable[..., None]) -> None:
     async with http.post("/v1/upload", data="{}") as response:
-        assert "belongs to a session" in str((await problem(response, 400))["detail"])
+        snapshot((await problem(response, 400))["detail"])
     for body, status in (("[1]", 422), ("{", 400)):
         async with http.post("/v1/upload", data=body, headers=key("1", 1)) as response:
             await problem(response, status)
@@ -49,7 +52,7 @@ async def test_upload_needs_a_session_and_an_object(http: ClientSession) -> None
 async def test_upload_waits_for_the_end_of_an_upgrade(raftq: FakeRaftq, http: ClientSession) -> None:
     raftq.members.supported_version = 1
     async with http.post("/v1/upload", data="{}", headers=key("1", 1)) as response:
-        assert "complete the upgrade first" in str((await problem(response, 409))["detail"])
+        assert (await problem(response, 409))["type"] == "urn:raftq:problem:version-not-supported"
 
 
 async def test_first_upload_is_redirected_to_the_leader(raftq: FakeRaftq, http: ClientSession) -> None:

@@ -66,8 +66,8 @@ async def test_long_list_is_cut(leader, monkeypatch):
     assert [each["name"] for each in (await read(leader.address))["elections"]] == ["mail"]
 
 
-async def test_missing_elections_have_a_reason(leader):
+async def test_missing_elections_have_a_reason(leader, snapshot):
     leader.status = 500
-    assert "it responds with 500" in (await read(leader.address))["problem"]
-    assert (await read(""))["problem"] == "no leader knows them"
+    assert "500" in (await read(leader.address))["problem"]
+    snapshot((await read(""))["problem"])
     assert (await read("", leads=True))["problem"] is None

@@ -4,12 +4,12 @@ import asyncio
 import signal
 import subprocess
 import sys
-import time
 
 import pytest
 
 from tests.support import processes
 from tests.support.running_process import alive
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.slow
 SCRIPTS = pytest.mark.parametrize(
@@ -18,10 +18,7 @@ SCRIPTS = pytest.mark.parametrize(
 
 
 def assert_exits(pid):
-    deadline = time.monotonic() + 60
-    while alive(int(pid)):
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
+    eventually(lambda: not alive(int(pid)), f"process {int(pid)} to exit")
 
 
 @SCRIPTS
