@@ -5,7 +5,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from typing import Any
+from typing import Any, NamedTuple
 
 Object = dict[str, Any]
 KINDS = {
@@ -42,9 +42,15 @@ def _discovery(version: str) -> dict[str, Object]:
     }
 
 
+class ServedCluster(NamedTuple):
+    url: str
+    responses: dict[str, Object]
+    """The response to each path."""
+
+
 @contextmanager
-def fake_cluster(*objects: Object, version: str = "1.34.0") -> Iterator[str]:
-    """Serve these objects of the namespace `here`. Yields the URL."""
+def fake_cluster(*objects: Object, version: str = "1.34.0") -> Iterator[ServedCluster]:
+    """Serve these objects of the namespace `here`."""
     answers = _discovery(version)
     for api, kinds in KINDS.items():
         for kind in kinds:
@@ -72,7 +78,7 @@ def fake_cluster(*objects: Object, version: str = "1.34.0") -> Iterator[str]:
     server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
     try:
-        yield f"http://127.0.0.1:{server.server_port}"
+        yield ServedCluster(f"http://127.0.0.1:{server.server_port}", answers)
     finally:
         server.shutdown()
         server.server_close()

@@ -28,6 +28,13 @@ _AsKubernetes.add_implicit_resolver(
 class Refused(Exception):
     """Helm rendered nothing; the message is what it said."""
 
+    @property
+    def chart_message(self) -> str:
+        """The text that the chart passed to `fail`, without Helm's words and the place in the template."""
+        found = re.search(r"execution error at \(.*?\): (.*)", str(self))
+        assert found, f"Helm failed for another reason: {self}"
+        return found[1]
+
 
 class Objects(tuple[Object, ...]):
     def one(self, kind: str, name: str | None = None) -> Object:
@@ -55,7 +62,7 @@ class Deployment(NamedTuple):
     template: Callable[..., Objects]
     """Renders with the values given as keywords.
 
-    Beside them `release`, `namespace`, `files` of values, `tests`: its pod too, another `chart`, and the address of a
+    Beside them `release`, `namespace`, `files` of values, `tests`: its pod too, another `chart`, and a
     `cluster` whose objects the chart looks up.
     """
     render_manifests: Callable[[], Objects]
@@ -71,6 +78,22 @@ def copy_with_notes(copy: Path) -> Path:
     config_map = f"apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: notes}}\ndata: {notes}\n"
     (copy / "templates" / "notes.yaml").write_text(config_map)
     return copy
+
+
+def selected(selector: dict[str, str], labels: dict[str, str]) -> bool:
+    return selector.items() <= labels.items()
+
+
+def allowed(policy: dict[str, Any], port: int, labels: dict[str, str]) -> bool:
+    """Whether a pod of the same namespace with these labels reaches a TCP port."""
+    return any(
+        any(
+            each.get("protocol", "TCP") == "TCP" and each["port"] <= port <= each.get("endPort", each["port"])
+            for each in rule["ports"]
+        )
+        and all(selected(peer["podSelector"]["matchLabels"], labels) for peer in rule.get("from", []))
+        for rule in policy["spec"]["ingress"]
+    )
 
 
 def parse(text: str) -> Objects:

@@ -4,6 +4,7 @@ These are the programs that RAFTQ_HELM and RAFTQ_KUBECTL specify, or else those 
 those on the PATH.
 """
 
+import hashlib
 import json
 import os
 import pickle
@@ -14,6 +15,7 @@ from typing import Any
 import pytest
 
 from tests.support import processes
+from tests.support.deploy.fake_cluster import ServedCluster
 from tests.support.deploy.rendered_chart import CHART, MANIFESTS, Deployment, Objects, Refused, parse
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import HELM, KUBECTL, Prerequisite
@@ -32,13 +34,25 @@ def helm() -> str:
 
 
 @pytest.fixture(scope="session")
-def rendered() -> dict[tuple[str | Path, ...], bytes]:
-    """Objects that helm has made of files in this repository, by its command line and the values."""
-    return {}
+def rendered(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return the folder in which all workers of this test run keep what Helm has rendered, by a hash of its inputs."""
+    base = tmp_path_factory.getbasetemp()
+    folder = (base.parent if "PYTEST_XDIST_WORKER" in os.environ else base) / "rendered"
+    folder.mkdir(exist_ok=True)
+    return folder
+
+
+def identity(path: Path) -> object:
+    """Identify an input of Helm: by its path if it is in the repository, which no test changes, or else by content."""
+    if path.is_relative_to(REPOSITORY):
+        return path
+    if path.is_dir():
+        return [(each.name, identity(each.resolve())) for each in sorted(path.iterdir())]
+    return hashlib.sha256(path.read_bytes()).hexdigest()
 
 
 @pytest.fixture
-def deployment(helm: str, tmp_path: Path, rendered: dict[tuple[str | Path, ...], bytes]) -> Deployment:
+def deployment(helm: str, tmp_path: Path, rendered: Path) -> Deployment:
     def run(*words: str | Path, **environment: str) -> str:
         done = processes.run(
             [str(word) for word in words],
@@ -58,7 +72,7 @@ def deployment(helm: str, tmp_path: Path, rendered: dict[tuple[str | Path, ...],
         files: tuple[Path, ...] = (),
         tests: bool = False,
         chart: Path = CHART,
-        cluster: str = "",
+        cluster: ServedCluster | None = None,
         apis: tuple[str, ...] = (),
         **values: Any,
     ) -> Objects:
@@ -68,15 +82,16 @@ def deployment(helm: str, tmp_path: Path, rendered: dict[tuple[str | Path, ...],
             options.append("--skip-tests")
         options += [f"--api-versions={name}" for name in apis]
         if cluster:
-            options += ["--dry-run=server", "--disable-openapi-validation", "--kube-apiserver", cluster]
-        command = (helm, "template", release, chart, "--namespace", namespace, *options)
-        if (known := rendered.get((*command, text))) is None:
-            given = tmp_path / "values.json"
+            options += ["--dry-run=server", "--disable-openapi-validation", "--kube-apiserver", cluster.url]
+        inputs = (release, namespace, tests, apis, text, cluster and cluster.responses, *map(identity, (chart, *files)))
+        known = rendered / hashlib.sha256(repr(inputs).encode()).hexdigest()
+        if not known.exists():
+            given, result = tmp_path / "values.json", tmp_path / "objects.pickle"
             given.write_text(text)
-            known = pickle.dumps(parse(run(*command, "--values", given)))
-            if not cluster and all(path.is_relative_to(REPOSITORY) for path in (chart, *files)):
-                rendered[(*command, text)] = known
-        objects: Objects = pickle.loads(known)
+            output = run(helm, "template", release, chart, "--namespace", namespace, *options, "--values", given)
+            result.write_bytes(pickle.dumps(parse(output)))
+            result.replace(known)  # other workers see the whole file or none
+        objects: Objects = pickle.loads(known.read_bytes())
         return objects
 
     def render_manifests() -> Objects:

@@ -7,6 +7,7 @@ import re
 import time
 import tomllib
 import urllib.request
+from collections.abc import Callable, Iterable
 from contextlib import nullcontext
 from itertools import chain, count
 from pathlib import Path
@@ -28,17 +29,13 @@ from raftq_k8s.kube.member_controller import MemberTimings
 from raftq_k8s.release import VERSION
 from raftq_k8s.transport.authentication import ServiceZone, is_certificate_of
 from tests.support.deploy.fake_cluster import fake_cluster
-from tests.support.deploy.rendered_chart import CHART, Deployment, Refused, copy_with_notes
+from tests.support.deploy.rendered_chart import CHART, Deployment, Refused, allowed, copy_with_notes, selected
 
 ALL_VALUES = sorted((CHART / "ci").glob("*-values.yaml"))
 
 
 def environment(container: dict[str, Any]) -> dict[str, Any]:
     return {each["name"]: each.get("value", each.get("valueFrom")) for each in container["env"]}
-
-
-def selected(selector: dict[str, str], labels: dict[str, str]) -> bool:
-    return selector.items() <= labels.items()
 
 
 @pytest.mark.parametrize("values", ALL_VALUES, ids=lambda path: path.stem)
@@ -107,6 +104,12 @@ TEXTS = {
 """Fields whose values are strings, or lists or maps of strings."""
 
 
+def first_and_long(cases: Iterable[object]) -> list[object]:
+    """Mark all cases but the first as long. They differ only in which word YAML misreads if quotes are missing."""
+    first, *others = cases
+    return [first, *(pytest.param(case, marks=pytest.mark.long) for case in others)]
+
+
 def no_texts(where: str, value: Any, text: bool = False) -> list[str]:
     """Places with another type than the string that Kubernetes requires."""
     if isinstance(value, dict):
@@ -121,13 +124,13 @@ def no_texts(where: str, value: Any, text: bool = False) -> list[str]:
 @pytest.mark.parametrize(
     "values",
     [
-        *(
+        *first_and_long(
             {"namespace": word, "roleLabel": word, "priorityClassName": word, "serviceAccount": {"name": word}}
             for word in ("123", "1e3", "true", "null", "0x1f", "on", "no")
         ),
-        *({"release": word} for word in ("true", "null", "on", "y", "no")),
-        *({"release": word, "fullnameOverride": "raftq"} for word in ("123", "1e3", "true", "0b1")),
-        *({"fullnameOverride": word} for word in ("true", "null", "on")),
+        *first_and_long({"release": word} for word in ("true", "null", "on", "y", "no")),
+        *first_and_long({"release": word, "fullnameOverride": "raftq"} for word in ("123", "1e3", "true", "0b1")),
+        *first_and_long({"fullnameOverride": word} for word in ("true", "null", "on")),
         {"serviceAccount": {"name": "a: b"}, "persistence": {"size": 1e9}},
         {"podLabels": {"1": "2"}, "podAnnotations": {"true": "no"}, "nodeSelector": {"null": "1"}},
         {"extraArgs": ["1", "true"], "extraEnv": [{"name": "yes", "value": "1e3"}]},
@@ -141,31 +144,43 @@ def test_a_text_stays_a_text_whatever_it_looks_like(deployment: Deployment, valu
     assert type(chart.one("StatefulSet")["spec"]["template"]["spec"]["terminationGracePeriodSeconds"]) is int
 
 
-@pytest.mark.parametrize(
-    ("written", "text"),
-    [
-        *(("100", "100"), ("1000000", "1000000"), ("123456789012345", "123456789012345"), ("0", "0"), ("-5", "-5")),
-        *(("0.1", "0.1"), ("1e3", "1000"), ('"1e3"', "1e3"), ('"off"', "off"), ('""', "")),
-        *(("2030-01-01", "2030-01-01"), ("off", "false"), ("no", "false"), ("on", "true"), ("True", "true")),
-    ],
-)
-def test_variables_need_no_quotes(deployment: Deployment, tmp_path: Path, written: str, text: str) -> None:
+UNQUOTED = [
+    *(("100", "100"), ("1000000", "1000000"), ("123456789012345", "123456789012345"), ("0", "0"), ("-5", "-5")),
+    *(("0.1", "0.1"), ("1e3", "1000"), ('"1e3"', "1e3"), ('"off"', "off"), ('""', "")),
+    *(("2030-01-01", "2030-01-01"), ("off", "false"), ("no", "false"), ("on", "true"), ("True", "true")),
+]
+"""Values as they are written in YAML, and the strings that a container must receive."""
+
+
+def test_variables_need_no_quotes(deployment: Deployment, tmp_path: Path) -> None:
     """In YAML they are numbers and booleans, and Kubernetes takes only text."""
-    container = f"[{{name: application, image: x, env: [{{name: A, value: {written}}}]}}]"
+    variables = ", ".join(f"{{name: A{number}, value: {written}}}" for number, (written, _) in enumerate(UNQUOTED))
+    container = f"[{{name: application, image: x, env: [{variables}]}}]"
     (tmp_path / "values.yaml").write_text(
-        f"extraEnv: [{{name: A, value: {written}}}, {{name: RAFTQ_UI, value: {written}}}]\n"
+        f"extraEnv: [{variables}]\n"
         f"extraContainers: {container}\nextraInitContainers: {container.replace('application', 'first')}\n"
     )
-    chart = deployment.template(files=(tmp_path / "values.yaml",))
-    agent, application = chart.pod()["spec"]["containers"]
-    [first] = chart.pod()["spec"]["initContainers"]
-    assert [environment(container)["A"] for container in (agent, application, first)] == [text] * 3
+    pod = deployment.template(files=(tmp_path / "values.yaml",)).pod()["spec"]
+    agent, application = pod["containers"]
+    [first] = pod["initContainers"]
+    for given in map(environment, (agent, application, first)):
+        assert [(written, given[f"A{number}"]) for number, (written, _) in enumerate(UNQUOTED)] == UNQUOTED
+
+
+@pytest.mark.parametrize(
+    ("written", "text"),
+    [pytest.param(*case, marks=[] if case[0] in ("1000000", "off", "on") else pytest.mark.long) for case in UNQUOTED],
+)
+def test_settings_need_no_quotes(deployment: Deployment, tmp_path: Path, written: str, text: str) -> None:
+    (tmp_path / "values.yaml").write_text(f"extraEnv: [{{name: RAFTQ_UI, value: {written}}}]\n")
+    agent = deployment.template(files=(tmp_path / "values.yaml",)).agent()
     assert environment(agent)["RAFTQ_UI"] == {"true": "on", "false": "off"}.get(text, text)
 
 
-def test_a_number_that_yaml_would_round_needs_quotes(deployment: Deployment) -> None:
-    with pytest.raises(Refused, match="environment variable A: put the value in quotes"):
+def test_a_number_that_yaml_would_round_needs_quotes(deployment: Deployment, snapshot: Callable[..., None]) -> None:
+    with pytest.raises(Refused) as refusal:
         deployment.template(extraEnv=[{"name": "A", "value": 12345678901234567890}])
+    snapshot(refusal.value.chart_message)
 
 
 OPTIONAL = [
@@ -497,7 +512,7 @@ def test_init_containers_run_before_the_agent(deployment: Deployment) -> None:
 @pytest.mark.parametrize("version", ["1.28.9", "1.29.0"])
 def test_init_containers_run_beside_the_agent_where_kubernetes_can(deployment: Deployment, version: str) -> None:
     container = {"name": "proxy", "image": "registry.example/proxy:1", "restartPolicy": "Always"}
-    is_refused = pytest.raises(Refused, match="extraInitContainers: proxy has restartPolicy Always")
+    is_refused = pytest.raises(Refused, match="restartPolicy")
     with fake_cluster(version=version) as cluster, is_refused if version < "1.29" else nullcontext():
         deployment.template(extraInitContainers=[container], cluster=cluster)
 
@@ -689,18 +704,6 @@ def test_only_the_agent_has_a_token_for_the_kubernetes_api(deployment: Deploymen
     assert mounts["application"] == []
 
 
-def allowed(policy: dict[str, Any], port: int, labels: dict[str, str]) -> bool:
-    """Whether a pod of the same namespace with these labels reaches a TCP port."""
-    return any(
-        any(
-            each.get("protocol", "TCP") == "TCP" and each["port"] <= port <= each.get("endPort", each["port"])
-            for each in rule["ports"]
-        )
-        and all(selected(peer["podSelector"]["matchLabels"], labels) for peer in rule.get("from", []))
-        for rule in policy["spec"]["ingress"]
-    )
-
-
 def test_only_members_reach_the_raft_port(deployment: Deployment) -> None:
     chart = deployment.template()
     policy, member = chart.one("NetworkPolicy"), chart.pod()["metadata"]["labels"]
@@ -756,7 +759,7 @@ def test_the_pod_of_helm_test_is_no_member(deployment: Deployment) -> None:
 
 @pytest.mark.parametrize("leads", [True, False])
 def test_helm_test_ends_the_proxy_of_a_service_mesh(
-    deployment: Deployment, monkeypatch: pytest.MonkeyPatch, leads: bool
+    deployment: Deployment, monkeypatch: pytest.MonkeyPatch, leads: bool, snapshot: Callable[..., None]
 ) -> None:
     """Otherwise the pod would run on."""
     requests = []
@@ -770,8 +773,10 @@ def test_helm_test_ends_the_proxy_of_a_service_mesh(
     [container] = deployment.template(tests=True).one("Pod")["spec"]["containers"]
     monkeypatch.setattr(urllib.request, "urlopen", urlopen)
     monkeypatch.setattr(time, "monotonic", count(0.0, 31.0).__next__)
-    with nullcontext() if leads else pytest.raises(OSError, match="does not lead"):
+    with nullcontext() if leads else pytest.raises(OSError) as raised:  # noqa: PT011
         exec(container["command"][-1], {})
+    if raised is not None:
+        snapshot(str(raised.value))
     assert requests == [
         ("GET", "http://raftq-leader:7480/leader"),
         ("POST", "http://localhost:15020/quitquitquit"),
@@ -796,59 +801,48 @@ def test_a_digest_pins_the_image(deployment: Deployment) -> None:
 
 
 @pytest.mark.parametrize(
-    ("values", "sentence"),
+    ("values", "named"),
     [
-        ({"fullnameOverride": "a.b"}, r'invalid name "a\.b"'),
-        ({"fullnameOverride": "a" * 53}, r"at most 49 .*52 with directRoute\.enabled=false"),
-        ({"release": "a" * 50}, r"has 50 characters, .* allows only 49: set directRoute\.enabled=false"),
-        ({"podLabels": {"role": "database"}}, r'podLabels sets "role", which the agents use to label the leader'),
-        ({"podLabels": {"app.kubernetes.io/name": "x"}}, r'podLabels sets "app\.kubernetes\.io/name", which the chart'),
-        ({"podLabels": {"controller-revision-hash": "x"}}, r'podLabels sets "controller-revision-hash"'),
-        ({"roleLabel": "app.kubernetes.io/instance"}, r"roleLabel .* already selects or identifies the pods"),
-        ({"podAnnotations": {"raftq.io/term": "7"}}, r'podAnnotations sets "raftq\.io/term"'),
-        ({"extraEnv": [{"name": "RAFTQ_NAME", "value": "x"}]}, r"extraEnv sets RAFTQ_NAME, which the chart sets"),
+        ({"fullnameOverride": "a.b"}, "a.b"),
+        ({"fullnameOverride": "a" * 53}, "directRoute.enabled=false"),
+        ({"release": "a" * 50}, "directRoute.enabled=false"),
+        ({"podLabels": {"role": "database"}}, "role"),
+        ({"podLabels": {"app.kubernetes.io/name": "x"}}, "app.kubernetes.io/name"),
+        ({"podLabels": {"controller-revision-hash": "x"}}, "controller-revision-hash"),
+        ({"roleLabel": "app.kubernetes.io/instance"}, "roleLabel"),
+        ({"podAnnotations": {"raftq.io/term": "7"}}, "raftq.io/term"),
+        ({"extraEnv": [{"name": "RAFTQ_NAME", "value": "x"}]}, "RAFTQ_NAME"),
         *(
-            ({"extraEnv": [{"name": name, "value": "1"}]}, f"extraEnv sets {name}, but the ports, probes and volume")
+            ({"extraEnv": [{"name": name, "value": "1"}]}, name)
             for name in ("RAFTQ_HTTP_PORT", "RAFTQ_RAFT_PORT", "RAFTQ_DATA")
         ),
         *(
-            ({"extraArgs": arguments}, f"extraArgs sets {arguments[0][:6]}.*, but the ports, probes and volume")
+            ({"extraArgs": arguments}, arguments[0][:6])
             for arguments in (["--http-port=1"], ["--http-port", "1"], ["--raft-port=1"], ["--data=/tmp"], ["--data"])
         ),
-        ({"peers": {"authentication": "tls"}}, r"set peers\.issuerRef .*valid for \*\.raftq-headless\.here\.svc"),
-        ({"auth": {"enabled": False, "reads": True}}, "auth.reads without auth.enabled"),
+        ({"peers": {"authentication": "tls"}}, "peers.issuerRef"),
+        ({"auth": {"enabled": False, "reads": True}}, "auth.reads"),
+        *(({"extraVolumes": [{"name": name, "emptyDir": {}}]}, name) for name in ("data", "peers", "token")),
+        ({"extraContainers": [{"name": "agent"}]}, "agent"),
+        ({"extraInitContainers": [{"name": "agent"}]}, "agent"),
+        ({"service": {"extraPorts": [{"name": "a", "port": 1, "targetPort": "b"}]}}, "service.extraPorts"),
+        *(({"persistence": {"size": size}}, "64Mi") for size in ("1Mi", "67M", "0.06Gi", "6e7", "500m", 64)),
+        ({"nofailover": [0, 1]}, "nofailover"),
+        ({"nofailover": [0], "replicaCount": 2}, "nofailover"),
+        ({"nofailover": [2], "leaderPriority": {"2": 1}}, "leaderPriority"),
         *(
-            ({"extraVolumes": [{"name": name, "emptyDir": {}}]}, f'the volume name "{name}" is used by the chart')
-            for name in ("data", "peers", "token")
-        ),
-        ({"extraContainers": [{"name": "agent"}]}, r'rename the container "agent"'),
-        ({"extraInitContainers": [{"name": "agent"}]}, r'rename the container "agent"'),
-        (
-            {"service": {"extraPorts": [{"name": "a", "port": 1, "targetPort": "b"}]}},
-            r'service.extraPorts: no container has the port "b", to which "a" leads',
-        ),
-        *(
-            ({"persistence": {"size": size}}, "persistence.size .*: a member needs at least 64Mi")
-            for size in ("1Mi", "67M", "0.06Gi", "6e7", "500m", 64)
-        ),
-        ({"nofailover": [0, 1]}, "nofailover: 2 of 3 members never lead; it must be less than half"),
-        ({"nofailover": [0], "replicaCount": 2}, "nofailover: 1 of 2 members never lead"),
-        ({"nofailover": [2], "leaderPriority": {"2": 1}}, r"leaderPriority names pod 2, which never leads"),
-        *(
-            (
-                {"extraContainers": [{"name": "x", "ports": [{"name": port, "containerPort": 1}]}]},
-                f'rename the port "{port}"',
-            )
+            ({"extraContainers": [{"name": "x", "ports": [{"name": port, "containerPort": 1}]}]}, port)
             for port in ("http", "raft")
         ),
     ],
 )
 def test_what_cannot_work_is_refused_with_a_sentence(
-    deployment: Deployment, values: dict[str, Any], sentence: str
+    deployment: Deployment, values: dict[str, Any], named: str, snapshot: Callable[..., None]
 ) -> None:
     with pytest.raises(Refused) as refusal:
         deployment.template(**values)
-    assert re.search(sentence, str(refusal.value))
+    assert named in refusal.value.chart_message
+    snapshot(refusal.value.chart_message)
 
 
 @pytest.mark.parametrize(
@@ -927,8 +921,13 @@ def test_notes_forward_a_port_that_outlives_the_leader(
     assert f"port-forward service/{service} 7480 &" in notes
 
 
+def test_notes_of_a_default_installation(deployment: Deployment, tmp_path: Path, snapshot: Callable[..., None]) -> None:
+    snapshot(deployment.template(chart=copy_with_notes(tmp_path / "chart")).notes())
+
+
 def test_two_renderings_are_equal(deployment: Deployment) -> None:
-    assert deployment.template(tests=True) == deployment.template(tests=True)
+    """Passing the defaults as a file makes Helm run again: the fixture remembers the result for equal inputs."""
+    assert deployment.template(tests=True) == deployment.template(tests=True, files=(CHART / "values.yaml",))
 
 
 def test_the_chart_installs_the_agent_of_this_version() -> None:

@@ -1,6 +1,7 @@
 """Several copies of the chart in one release: a parent chart with an alias for each."""
 
 import shutil
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -40,7 +41,10 @@ def test_each_copy_selects_its_own_pods(deployment: Deployment, parent: Path) ->
             assert selected == (set() if each["metadata"]["name"].endswith("-direct") else {copy})
 
 
-def test_copies_with_the_same_name_are_refused(deployment: Deployment, parent: Path) -> None:
+def test_copies_with_the_same_name_are_refused(
+    deployment: Deployment, parent: Path, snapshot: Callable[..., None]
+) -> None:
     same = {"fullnameOverride": "same"}
-    with pytest.raises(Refused, match='name "same": two copies of this chart in this release have the same name'):
+    with pytest.raises(Refused) as refusal:
         deployment.template(chart=parent, jobs=same, queue=same)
+    snapshot(refusal.value.chart_message)

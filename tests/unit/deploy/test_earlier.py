@@ -1,5 +1,6 @@
 """Upgrades from the charts of released mains, with their values: what the chart keeps, and what it says about it."""
 
+import re
 import shutil
 from collections.abc import Callable
 from pathlib import Path
@@ -19,6 +20,11 @@ VALUES = Path(__file__).parent / "released"
 KEPT = ("Secret", "ConfigMap")
 WITH_TODAYS_VALUES = RELEASED[1:]
 """Mains whose charts have no value that is called otherwise today."""
+
+
+def releases(mains: tuple[str, ...] = RELEASED) -> list[object]:
+    """Return test parameters. The oldest and the latest release are always tested, and the others with --long."""
+    return [pytest.param(main, marks=[] if main in (RELEASED[0], RELEASED[-1]) else pytest.mark.long) for main in mains]
 
 
 def installed(deployment: Deployment, main: str, **values: Any) -> Objects:
@@ -56,7 +62,7 @@ def environment(chart: Objects) -> dict[str, Any]:
     return {each["name"]: each.get("value") for each in chart.agent()["env"]}
 
 
-@pytest.mark.parametrize("main", RELEASED)
+@pytest.mark.parametrize("main", releases())
 @pytest.mark.parametrize("file", ["values", "everything-values", "beside-an-application-values"])
 def test_values_files_of_released_charts_are_accepted(deployment: Deployment, main: str, file: str) -> None:
     path = VALUES / main / f"{file}.yaml"
@@ -66,7 +72,7 @@ def test_values_files_of_released_charts_are_accepted(deployment: Deployment, ma
     assert chart.agent()["image"].startswith(given["image"]["repository"])
 
 
-@pytest.mark.parametrize("main", RELEASED)
+@pytest.mark.parametrize("main", releases())
 def test_reused_values_and_the_values_file_render_the_same(
     deployment: Deployment, reusing: Callable[..., Path], main: str
 ) -> None:
@@ -74,7 +80,7 @@ def test_reused_values_and_the_values_file_render_the_same(
     assert deployment.template(chart=reusing(main)) == by_file
 
 
-@pytest.mark.parametrize("main", WITH_TODAYS_VALUES)
+@pytest.mark.parametrize("main", releases(WITH_TODAYS_VALUES))
 def test_earlier_defaults_render_as_those_of_today(
     deployment: Deployment, reusing: Callable[..., Path], main: str
 ) -> None:
@@ -98,7 +104,7 @@ def test_new_values_can_be_added_to_reused_ones(
     assert deployment.template(chart=reusing("8fbebe1"), **values) == by_file
 
 
-@pytest.mark.parametrize("main", RELEASED)
+@pytest.mark.parametrize("main", releases())
 @pytest.mark.parametrize(
     "values",
     [{}, {"fullnameOverride": "election"}, {"persistence": {"storageClass": "-", "annotations": {"a": "b"}}}],
@@ -115,7 +121,7 @@ def test_upgrade_changes_nothing_that_cannot_be_changed(
         assert new["spec"][field] == old["spec"][field]
 
 
-@pytest.mark.parametrize("main", RELEASED)
+@pytest.mark.parametrize("main", releases())
 @pytest.mark.parametrize("name", ["raftq", "election"])
 def test_services_route_to_old_and_new_pods(deployment: Deployment, main: str, name: str) -> None:
     before = installed(deployment, main, fullnameOverride=name)
@@ -127,7 +133,7 @@ def test_services_route_to_old_and_new_pods(deployment: Deployment, main: str, n
             assert after.one("Service", service)["spec"]["selector"].items() <= labels.items()
 
 
-@pytest.mark.parametrize("main", RELEASED)
+@pytest.mark.parametrize("main", releases())
 def test_upgrades_delete_neither_secrets_nor_records(deployment: Deployment, main: str) -> None:
     """Helm deletes what is no longer rendered, and removes data that it once rendered."""
     before = installed(deployment, main)
@@ -194,7 +200,7 @@ def test_nothing_earlier_is_left_without_its_values_and_its_record(deployment: D
     assert environment(after)["RAFTQ_PEER_SECRET_FILE"] == "/etc/raftq/peers/secret"
 
 
-@pytest.mark.parametrize("main", WITH_TODAYS_VALUES)
+@pytest.mark.parametrize("main", releases(WITH_TODAYS_VALUES))
 def test_clients_that_needed_a_token_still_do(deployment: Deployment, main: str) -> None:
     assert environment(upgraded(deployment, installed(deployment, main)))["RAFTQ_AUTH_WRITES"] == "on"
 
@@ -218,12 +224,12 @@ def test_network_policy_does_not_open_what_others_close(deployment: Deployment) 
     assert policy in upgraded(deployment, installed(deployment, "530d61d")).names()
 
 
-def test_application_keeps_its_access_to_the_kubernetes_api(deployment: Deployment) -> None:
+@pytest.mark.parametrize("main", releases())
+def test_application_keeps_its_access_to_the_kubernetes_api(deployment: Deployment, main: str) -> None:
     values = {"extraContainers": [{"name": "application", "image": "application"}]}
-    for main in RELEASED:
-        before = installed(deployment, main, **values)
-        field = "automountServiceAccountToken"
-        assert upgraded(deployment, before, **values).pod()["spec"][field] == before.pod()["spec"][field]
+    before = installed(deployment, main, **values)
+    field = "automountServiceAccountToken"
+    assert upgraded(deployment, before, **values).pod()["spec"][field] == before.pod()["spec"][field]
 
 
 def test_names_that_8fbebe1_left_to_its_users_stay_theirs(deployment: Deployment) -> None:
@@ -252,7 +258,8 @@ def test_notes_name_the_new_values(deployment: Deployment, reusing: Callable[...
     before = installed(deployment, "8fbebe1")
     values = {"token": {"secretName": "mine", "reads": True}, "service": {"annotations": {"a": "b"}}}
     text = upgraded(deployment, before, chart=reusing("8fbebe1"), **values).notes()
-    assert "terminationGracePeriodSeconds 45 is too short for an orderly stop, so the pods have 56" in text
+    [grace] = [line for line in text.splitlines() if "terminationGracePeriodSeconds" in line]
+    assert {"45", "56"} <= set(re.findall(r"\d+", grace))
     for value in (
         "auth.secretName=mine",
         "auth.reads=true",
@@ -263,13 +270,12 @@ def test_notes_name_the_new_values(deployment: Deployment, reusing: Callable[...
     assert "kubectl --namespace here delete configmap raftq-birth" in text
 
 
-@pytest.mark.parametrize("main", WITH_TODAYS_VALUES)
+@pytest.mark.parametrize("main", releases(WITH_TODAYS_VALUES))
 def test_notes_are_silent_without_earlier_values(
     deployment: Deployment, reusing: Callable[..., Path], main: str
 ) -> None:
     text = upgraded(deployment, installed(deployment, main), chart=reusing(main)).notes()
-    assert "WARNING" not in text
-    assert "earlier" not in text
+    assert text == deployment.template(chart=reusing()).notes()
 
 
 def test_earlier_names_of_settings_count_for_the_grace_period(deployment: Deployment) -> None:

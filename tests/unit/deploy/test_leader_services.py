@@ -1,5 +1,6 @@
 """Leader Services in the chart: rights of the agents, namespace by namespace, and what the notes say."""
 
+from collections.abc import Callable
 from pathlib import Path
 
 from tests.support.deploy.rendered_chart import Deployment, Objects, copy_with_notes
@@ -44,7 +45,9 @@ def test_agents_get_a_role_in_each_namespace_and_nothing_else(deployment: Deploy
             assert each["subjects"] == [{"kind": "ServiceAccount", "name": "raftq", "namespace": "here"}]
 
 
-def test_notes_show_how_to_write_one_and_the_rights_to_grant(deployment: Deployment, tmp_path: Path) -> None:
+def test_notes_show_how_to_write_one_and_the_rights_to_grant(
+    deployment: Deployment, tmp_path: Path, snapshot: Callable[..., None]
+) -> None:
     """By default in the release's own namespace. `--set 'leaderServices.namespaces={}'` gives an empty name."""
     chart = deployment.template(
         chart=copy_with_notes(tmp_path / "chart"),
@@ -55,4 +58,5 @@ def test_notes_show_how_to_write_one_and_the_rights_to_grant(deployment: Deploym
     assert not [kind for kind, _ in chart.names() if kind.startswith("Role")]
     notes = chart.notes()
     assert "kubectl --namespace here label service orders-leader raftq.io/leader-of=orders" in notes
-    assert "For leader Services, grant it these rights in here:\n  get, list, watch services, leases and" in notes
+    assert "leaderservices.raftq.io" in notes, "it lists the permissions to grant"
+    snapshot(notes)

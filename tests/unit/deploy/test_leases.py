@@ -1,5 +1,7 @@
 """Released Leases in the chart: the setting of the agents, and rights that name each Lease."""
 
+import re
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -47,40 +49,40 @@ def test_no_lease_is_released_by_default(deployment: Deployment) -> None:
     assert rights(chart) == {}
 
 
-def test_notes_name_the_rights_to_grant(deployment: Deployment, tmp_path: Path) -> None:
+def test_notes_name_the_rights_to_grant(deployment: Deployment, tmp_path: Path, snapshot: Callable[..., None]) -> None:
     chart = deployment.template(
         chart=copy_with_notes(tmp_path / "chart"), releaseLeases=["shop/a"], rbac={"create": False}
     )
     assert rights(chart) == {}
-    assert "get, list, watch, patch the Lease a in shop" in chart.notes()
+    [line] = [line for line in chart.notes().splitlines() if "shop" in line]
+    snapshot(line)
 
 
 @pytest.mark.parametrize(
-    ("entry", "sentence"),
+    ("entry", "named"),
     [
-        ("orders-operator", '"orders-operator" is not NAMESPACE/LEASE in lower case, such as orders/orders-operator'),
-        ("Shop/a", '"Shop/a" is not NAMESPACE/LEASE'),
-        ("shop/a,shop/b", "is not NAMESPACE/LEASE"),
-        ({"pods": "jobs"}, '"" is not NAMESPACE/LEASE'),
-        (
-            {"lease": "shop/a", "namespace": "jobs"},
-            'an entry has the field "namespace"; there are only lease, pods and',
-        ),
-        ({"lease": "shop/a", "container": "a b"}, 'container of shop/a is "a b"; it must be the name of one container'),
-        ({"lease": "shop/a", "pods": ["jobs"]}, "it must be the name of one namespace"),
-        ("kube-node-lease/worker-1", "is the heartbeat of a node"),
-        ({"lease": "shop/b", "container": "x"}, "shop/b is listed twice, with different pods or containers"),
+        ("orders-operator", "orders-operator"),
+        ("Shop/a", "Shop/a"),
+        ("shop/a,shop/b", "shop/a,shop/b"),
+        ({"pods": "jobs"}, "NAMESPACE/LEASE"),
+        ({"lease": "shop/a", "namespace": "jobs"}, "namespace"),
+        ({"lease": "shop/a", "container": "a b"}, "a b"),
+        ({"lease": "shop/a", "pods": ["jobs"]}, "pods"),
+        ("kube-node-lease/worker-1", "kube-node-lease/worker-1"),
+        ({"lease": "shop/b", "container": "x"}, "shop/b"),
     ],
     ids=str,
 )
-def test_mistakes_are_explained(deployment: Deployment, entry: Any, sentence: str) -> None:
+def test_mistakes_are_explained(deployment: Deployment, entry: Any, named: str, snapshot: Callable[..., None]) -> None:
     with pytest.raises(Refused) as refusal:
         deployment.template(releaseLeases=["shop/b", entry])
-    assert sentence in str(refusal.value)
+    assert named in refusal.value.chart_message
+    snapshot(refusal.value.chart_message)
 
 
 def test_chart_accepts_as_many_leases_as_the_agents(deployment: Deployment) -> None:
     leases = [f"shop/a{number}" for number in range(MAX_LEASES)]
     deployment.template(releaseLeases=leases)
-    with pytest.raises(Refused, match=f"at most {MAX_LEASES}: give the others to a second release"):
+    with pytest.raises(Refused) as refusal:
         deployment.template(releaseLeases=[*leases, "shop/b"])
+    assert {"releaseLeases", str(MAX_LEASES)} <= set(re.findall(r"\w+", refusal.value.chart_message))

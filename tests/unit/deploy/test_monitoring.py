@@ -16,10 +16,9 @@ from deploy.monitoring import without_operator
 from raftq_k8s.api.metrics import METRICS
 from tests.support import processes
 from tests.support.deploy.prometheus_targets import scraped
-from tests.support.deploy.rendered_chart import CHART, Deployment, Object, Refused
+from tests.support.deploy.rendered_chart import CHART, Deployment, Object, Refused, allowed
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import PROMETHEUS
-from tests.unit.deploy.test_chart import allowed
 
 ALERTS = sorted((CHART / "alerts").glob("*.yaml"))
 ALL_ON = {"podMonitor": {"enabled": True}, "prometheusRule": {"enabled": True}, "grafanaDashboard": {"create": True}}
@@ -101,8 +100,9 @@ def test_single_alerts_can_be_left_out(deployment: Deployment) -> None:
 
 
 def test_unknown_alert_cannot_be_left_out(deployment: Deployment) -> None:
-    with pytest.raises(Refused, match=r'excludeRules: there is no alert "NoLeader", only .*RaftqNoLeader'):
+    with pytest.raises(Refused) as refusal:
         rules(deployment, excludeRules=["NoLeader"])
+    assert {"excludeRules", "NoLeader", "RaftqNoLeader"} <= set(re.findall(r"\w+", refusal.value.chart_message))
 
 
 def test_alerts_get_the_given_labels_and_links(deployment: Deployment) -> None:

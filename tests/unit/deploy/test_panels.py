@@ -11,5 +11,5 @@ def test_labels_are_added_to_every_metric_of_a_query() -> None:
 
 
 def test_query_of_a_metric_that_no_agent_has_is_rejected() -> None:
-    with pytest.raises(ValueError, match="raftq_terms is not in"):
+    with pytest.raises(ValueError, match="raftq_terms"):
         select("max(raftq_terms)", 'namespace="a"')

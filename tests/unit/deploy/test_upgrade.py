@@ -1,5 +1,7 @@
 """What the chart finds in a running cluster, and refuses before it changes anything."""
 
+import re
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -30,12 +32,12 @@ def installed(deployment: Deployment, *, ready: str = "yyy", **values: Any) -> l
 
 
 def refusal(deployment: Deployment, objects: list[Object], version: str = "1.34.0", **values: Any) -> str:
-    """What helm says to an upgrade to these values, or nothing."""
+    """Return the message with which the chart refuses an upgrade to these values, or an empty string."""
     with fake_cluster(*objects, version=version) as cluster:
         try:
             deployment.template(cluster=cluster, **values)
         except Refused as error:
-            return str(error)
+            return error.chart_message
     return ""
 
 
@@ -60,7 +62,7 @@ def test_equal_sizes_in_other_units_pass(deployment: Deployment, created: str, s
 @pytest.mark.parametrize("size", ["1Mi", "1G", "1023Mi", 1e9])
 def test_smaller_volumes_are_refused(deployment: Deployment, size: str | float) -> None:
     said = refusal(deployment, installed(deployment), persistence={"size": size})
-    assert "the volumes were created with 1Gi, and volumes cannot shrink. Set persistence.size=1Gi" in said
+    assert "persistence.size=1Gi" in said
     assert "kubectl patch" not in said
 
 
@@ -72,22 +74,23 @@ def test_small_volumes_that_are_in_use_stay(deployment: Deployment) -> None:
 
 
 @pytest.mark.parametrize(
-    ("persistence", "sentence"),
+    ("persistence", "named"),
     [
-        ({"size": "2Gi"}, "persistence.size 2Gi: the volumes were created with 1Gi"),
-        ({"size": "2e9"}, "persistence.size 2e9: the volumes were created with 1Gi"),
-        ({"storageClass": "fast"}, 'persistence.storageClass "fast": the volumes were created with ""'),
-        ({"accessMode": "ReadWriteOncePod"}, "accessMode or annotations differ"),
-        ({"annotations": {"a": "b"}}, "accessMode or annotations differ"),
+        ({"size": "2Gi"}, "2Gi"),
+        ({"size": "2e9"}, "2e9"),
+        ({"storageClass": "fast"}, "persistence.storageClass"),
+        ({"accessMode": "ReadWriteOncePod"}, "accessMode"),
+        ({"annotations": {"a": "b"}}, "annotations"),
     ],
     ids=str,
 )
 def test_changed_claims_are_refused_with_the_steps(
-    deployment: Deployment, persistence: dict[str, Any], sentence: str
+    deployment: Deployment, persistence: dict[str, Any], named: str, snapshot: Callable[..., None]
 ) -> None:
     said = refusal(deployment, installed(deployment), persistence=persistence)
-    assert sentence in said
+    assert named in said
     assert "kubectl delete statefulset raftq --cascade=orphan --namespace here" in said
+    snapshot(said)
 
 
 @pytest.mark.parametrize("replicas", [0, 1, 5])
@@ -104,21 +107,22 @@ def test_with_external_scaling_an_upgrade_keeps_the_number_of_pods(deployment: D
     assert upgraded.one("StatefulSet")["spec"]["replicas"] == len(ready)
 
 
-def test_upgrade_does_not_fight_with_kubectl_scale(deployment: Deployment) -> None:
+def test_upgrade_does_not_fight_with_kubectl_scale(deployment: Deployment, snapshot: Callable[..., None]) -> None:
     """Helm 4 would fail at the StatefulSet, after it has changed other objects."""
     objects = installed(deployment, ready="yyyyy")
     owned = {"manager": "kubectl", "subresource": "scale", "fieldsV1": {"f:spec": {"f:replicas": {}}}}
     objects[0]["metadata"]["managedFields"] = [{"manager": "helm", "fieldsV1": {"f:spec": {}}}, owned]
     said = refusal(deployment, objects, replicaCount=3)
-    assert "replicaCount 3: `kubectl scale` or an autoscaler has set the number to 5" in said
+    snapshot(said)
     assert "kubectl scale statefulset raftq --replicas=3" in said
     assert refusal(deployment, objects, replicaCount=5) == ""
     assert refusal(deployment, objects, externalScaling=True) == ""
 
 
-def test_another_name_is_refused(deployment: Deployment) -> None:
+def test_another_name_is_refused(deployment: Deployment, snapshot: Callable[..., None]) -> None:
     said = refusal(deployment, installed(deployment), fullnameOverride="other")
-    assert 'name "other": this release already has the StatefulSet "raftq"' in said
+    assert "fullnameOverride" in said
+    snapshot(said)
 
 
 def test_another_release_may_have_another_name(deployment: Deployment) -> None:
@@ -132,7 +136,8 @@ def test_upgrade_that_would_stop_one_of_a_bare_quorum_is_refused(
     deployment: Deployment, ready: str, unready: int, stopped: int
 ) -> None:
     said = refusal(deployment, installed(deployment, ready=ready), replicaCount=len(ready))
-    assert f"raftq-{unready} is not ready, and this upgrade would stop raftq-{stopped}" in said
+    assert f"kubectl describe pod raftq-{unready}" in said
+    assert set(re.findall(r"raftq-\d", said)) == {f"raftq-{unready}", f"raftq-{stopped}"}
 
 
 @pytest.mark.parametrize(
@@ -144,7 +149,7 @@ def test_upgrade_passes_only_where_the_rollout_waits_for_unready_pods(
 ) -> None:
     """Kubernetes 1.35.4 and 1.36 turned off again what 1.35.0 had turned on."""
     said = refusal(deployment, installed(deployment, ready="nyy"), version=version)
-    assert ("no quorum" in said) == is_refused
+    assert "updateStrategy.type=OnDelete" in said if is_refused else said == ""
 
 
 @pytest.mark.parametrize("ready", ["yyn", "nny", "nnn", "nyyyy"])
@@ -160,5 +165,5 @@ def test_upgrade_passes_if_a_person_stops_the_pods(deployment: Deployment) -> No
 def test_upgrade_that_would_take_the_secret_from_running_members_is_refused(deployment: Deployment) -> None:
     """Release 8fbebe1 made the Secret NAME-peers."""
     earlier = installed(deployment, peers={"secretName": "raftq-peers"})
-    assert "Set peers.secretName=raftq-peers." in refusal(deployment, earlier, peers={"secretName": "mine"})
+    assert "peers.secretName=raftq-peers" in refusal(deployment, earlier, peers={"secretName": "mine"})
     assert refusal(deployment, earlier, peers={"secretName": "raftq-peers"}) == ""

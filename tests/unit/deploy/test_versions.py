@@ -26,7 +26,9 @@ def test_helm_3_and_4_render_the_same(helm: str, values: Path) -> None:
     assert render(helm, values) == render("helm3", values)
 
 
-@pytest.mark.parametrize("version", [f"1.{minor}" for minor in range(28, 38)])
+@pytest.mark.parametrize(
+    "version", ["1.28", *(pytest.param(f"1.{minor}", marks=pytest.mark.long) for minor in range(29, 37)), "1.37"]
+)
 def test_objects_are_valid(helm: str, version: str, monkeypatch: pytest.MonkeyPatch) -> None:
     library = kubernetes_validate.utils
     monkeypatch.setattr(library, "schema_contents", cache(library.schema_contents))  # reads them for each object

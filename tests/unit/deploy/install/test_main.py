@@ -134,7 +134,7 @@ def test_chart_gets_the_unique_tag_and_keeps_earlier_values(machine, capsys):
     assert " --install --reset-then-reuse-values --create-namespace --set profile=steady " in upgrade
     assert upgrade.endswith(f"image.repository=localhost/raftq,image.tag={VERSION}-{IMAGE_ID},image.digest=")
     printed = capsys.readouterr().out
-    assert f"kind-dev ({SERVER})" in printed.splitlines()[0]
+    assert all(named in printed.splitlines()[0] for named in ("kind-dev", SERVER))
     assert "raftq-0 leader" in printed
     assert "kubectl --namespace shop delete pod --selector app.kubernetes.io/instance=raftq,role=leader" in printed
 
@@ -174,11 +174,13 @@ def test_other_builders_are_used_if_docker_does_not_work(machine, builder, save)
 
 @pytest.mark.parametrize("context", ["production", "kind-dev"])
 @pytest.mark.parametrize("typed", [None, "", "\n", "n\n", "yesterday\n"])
-def test_registry_and_cluster_are_not_touched_without_confirmation(machine, context, typed):
+def test_registry_and_cluster_are_not_touched_without_confirmation(machine, context, typed, snapshot):
     machine.use_context(context)
     machine.type(typed)
-    with pytest.raises(Refused, match="YES=1" if typed is None else "cancelled"):
+    with pytest.raises(Refused, match="YES=1" if typed is None else None) as refused:
         make_deploy(IMAGE=REMOTE, YES="no")
+    if typed is not None:
+        snapshot(str(refused.value))
     machine.assert_nothing_was_changed()
 
 
@@ -191,38 +193,41 @@ def test_other_cluster_is_deployed_to_after_confirmation(machine, typed, yes):
 
 
 @pytest.mark.parametrize(
-    ("arrange", "remedy"),
+    ("arrange", "named"),
     [
-        (lambda machine: machine.remove("kubectl"), "^kubectl .* install"),
-        (lambda machine: machine.remove("helm"), "^helm .* install"),
-        (lambda machine: machine.remove("kind"), "^kind .* install"),
-        (lambda machine: machine.remove("docker"), "install docker, podman or buildah"),
-        (lambda machine: machine.install("helm", {"version*": "echo v3.13.3+gc8b9489"}), r"v3\.13 .* 3\.14"),
+        (lambda machine: machine.remove("kubectl"), "kubectl"),
+        (lambda machine: machine.remove("helm"), "helm"),
+        (lambda machine: machine.remove("kind"), "kind"),
+        (lambda machine: machine.remove("docker"), "buildah"),
+        (lambda machine: machine.install("helm", {"version*": "echo v3.13.3+gc8b9489"}), "3.14"),
         (lambda machine: machine.use_context(""), "kind create cluster"),
-        (lambda machine: machine.use_context("production"), "production .* IMAGE="),
-        (lambda machine: machine.use_context("kind-gone"), "gone .* IMAGE="),
-        (lambda machine: machine.use_context("k3d-gone"), "gone .* IMAGE="),
-        (lambda machine: machine.use_context("kind-dev", "https://api.example.org"), "api.example.org.* IMAGE="),
-        (lambda machine: machine.install("kubectl", {"config*": "echo bad yaml >&2; exit 1"}), "bad yaml.*KUBECONFIG"),
+        (lambda machine: machine.use_context("production"), "production"),
+        (lambda machine: machine.use_context("kind-gone"), "gone"),
+        (lambda machine: machine.use_context("k3d-gone"), "gone"),
+        (lambda machine: machine.use_context("kind-dev", "https://api.example.org"), "api.example.org"),
+        (lambda machine: machine.install("kubectl", {"config*": "echo bad yaml >&2; exit 1"}), "KUBECONFIG"),
         (
             lambda machine: machine.install("kubectl", {"*--raw*": "echo noise >&2; echo refused >&2; exit 1"}),
-            r"kind-dev .*\(refused\).* use-context",
+            "use-context",
         ),
     ],
 )
-def test_missing_prerequisite_gets_one_sentence_before_anything_is_built(machine, arrange, remedy):
+def test_missing_prerequisite_gets_one_sentence_before_anything_is_built(machine, arrange, named, snapshot):
     arrange(machine)
-    with pytest.raises(Refused, match=remedy) as refused:
+    with pytest.raises(Refused) as refused:
         make_deploy(YES="1")
+    assert named in str(refused.value)
     assert "\n" not in str(refused.value)
+    snapshot(str(refused.value), {VERSION: "VERSION"})
     machine.assert_nothing_was_changed()
 
 
 @pytest.mark.parametrize("step", ["build", "push"])
-def test_chart_is_not_applied_if_the_image_fails(machine, step):
+def test_chart_is_not_applied_if_the_image_fails(machine, step, snapshot):
     machine.install("docker", {f"{step}*": "exit 1"})
-    with pytest.raises(Refused, match="docker failed"):
+    with pytest.raises(Refused, match="docker") as refused:
         make_deploy(IMAGE=REMOTE, YES="1")
+    snapshot(str(refused.value))
     assert machine.calls("helm upgrade") == []
 
 

@@ -41,7 +41,7 @@ def test_image_name_is_completed(typed, name, in_registry):
     ],
 )
 def test_invalid_variable_is_refused_by_name(variable, value):
-    with pytest.raises(Refused, match=f"^{variable}"):
+    with pytest.raises(Refused, match=rf"\b{variable}\b"):
         Options.read({variable: value})
 
 

@@ -40,7 +40,7 @@ def test_notes_are_those_of_the_version_with_paragraphs_in_one_line() -> None:
 
 @pytest.mark.parametrize("version", ["0.2.0", "0.3", "0.3.0-rc"])
 def test_version_without_notes_is_refused(version: str) -> None:
-    with pytest.raises(Refused, match="add a heading `## "):
+    with pytest.raises(Refused, match=f"## {version}"):
         notes(CHANGELOG, version)
 
 

@@ -64,8 +64,9 @@ def test_first_builder_that_works_is_used(install: Install, scripts: dict[str, s
 
 def test_missing_builder_is_named(install: Install) -> None:
     install(docker=BROKEN)
-    with pytest.raises(Refused, match="docker with buildx, podman or buildah"):
+    with pytest.raises(Refused, match="buildx") as refused:
         find_builder(needs_buildx=True)
+    assert all(builder in str(refused.value) for builder in ("docker", "podman", "buildah"))
 
 
 def test_docker_pushes_and_tells_the_digest(install: Install) -> None:
@@ -89,10 +90,11 @@ def test_others_push_a_list_of_images_and_remove_it_here(install: Install) -> No
     assert remove == f"manifest rm {images}"
 
 
-def test_failed_build_is_refused(install: Install) -> None:
+def test_failed_build_is_refused(install: Install, snapshot: Callable[..., None]) -> None:
     install(buildah='#!/bin/sh\n[ "$1" = info ]\n')
-    with pytest.raises(Refused, match="buildah failed"):
+    with pytest.raises(Refused, match="buildah") as refused:
         published_image(SOURCE, REGISTRY, ["linux/amd64"], "")
+    snapshot(str(refused.value))
 
 
 SEVERAL = "Name: builder\nDriver: {driver}\n\nNodes:\nName: builder0\nPlatforms: linux/amd64*, linux/amd64/v2, {more}\n"

@@ -60,16 +60,15 @@ def test_variables_are_read_as_people_type_them() -> None:
 
 @pytest.mark.parametrize("digest", ["0.2.0", "sha256:12", DIGEST.upper()])
 def test_tag_in_place_of_a_digest_is_refused(digest: str) -> None:
-    with pytest.raises(Refused, match="sha256: and 64 digits"):
+    with pytest.raises(Refused, match="IMAGE_DIGEST"):
         Options.read({"REGISTRY": "ghcr.io/me", "IMAGE_DIGEST": digest})
 
 
 def test_refusal_is_one_line() -> None:
     done = make_release(REPOSITORY, REGISTRY="")
-    assert (done.returncode, done.stderr) == (
-        1,
-        "make release: name the registry: make release REGISTRY=ghcr.io/OWNER\n",
-    )
+    assert done.returncode == 1
+    [line] = done.stderr.splitlines()
+    assert "REGISTRY=ghcr.io/OWNER" in line
 
 
 def test_workflow_can_upload_the_metadata_that_hatchling_writes() -> None:

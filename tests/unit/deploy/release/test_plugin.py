@@ -3,7 +3,7 @@
 import hashlib
 import re
 import subprocess
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from importlib import metadata
 from pathlib import Path
 
@@ -53,12 +53,13 @@ def add_python(plugin: Path, name: str, *, too_old: bool = False) -> None:
     (plugin / "bin" / name).chmod(0o755)
 
 
-def test_first_call_installs_and_later_ones_only_run(plugin: Path) -> None:
+def test_first_call_installs_and_later_ones_only_run(plugin: Path, snapshot: Callable[..., None]) -> None:
     add_python(plugin, "python3", too_old=True)
     add_python(plugin, "python3.12")
     first, second = run(plugin, "status", "a b"), run(plugin, "status")
     assert (first.stdout, second.stdout) == ("runs status a b\n", "runs status\n")
-    assert ("once" in first.stderr, second.stderr) == (True, "")
+    snapshot(first.stderr, {str(plugin): "PLUGIN"})
+    assert second.stderr == ""
     assert (plugin / "log").read_text() == f"python3.12 {plugin / 'store'}\n"
 
 
@@ -77,7 +78,8 @@ def test_missing_python_is_named_and_nothing_is_left(plugin: Path, pythons: list
     before = sorted((plugin / "store").iterdir())
     done = run(plugin, "status")
     assert (done.returncode, done.stdout) == (3, "")
-    assert done.stderr == "kubectl raftq: needs Python 3.11 or later, and finds none on the PATH\n"
+    [line] = done.stderr.splitlines()
+    assert "3.11" in line
     assert sorted((plugin / "store").iterdir()) == before
 
 

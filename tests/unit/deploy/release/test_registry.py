@@ -1,3 +1,5 @@
+from collections.abc import Callable
+
 import pytest
 
 from deploy.commands import Refused
@@ -19,20 +21,21 @@ def test_address_is_cleaned(typed: str, address: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("typed", "cure"),
+    ("typed", "named"),
     [
         ("", "make release REGISTRY=ghcr.io/OWNER"),
         ("  ", "make release REGISTRY=ghcr.io/OWNER"),
-        ("owner", "names no host: write for example REGISTRY=ghcr.io/owner"),
-        ("https://ghcr.io/", "names no owner: write for example REGISTRY=ghcr.io/OWNER"),
-        ("ghcr.io/some owner", "REGISTRY=ghcr.io/some owner is no address of a registry"),
-        ("ghcr.io/owner:1.0", "is no address of a registry"),
+        ("owner", "REGISTRY=ghcr.io/owner"),
+        ("https://ghcr.io/", "REGISTRY=ghcr.io/OWNER"),
+        ("ghcr.io/some owner", "ghcr.io/some owner"),
+        ("ghcr.io/owner:1.0", "ghcr.io/owner:1.0"),
     ],
 )
-def test_address_without_host_or_owner_is_refused(typed: str, cure: str) -> None:
+def test_address_without_host_or_owner_is_refused(typed: str, named: str, snapshot: Callable[..., None]) -> None:
     with pytest.raises(Refused) as refused:
         registry_address(typed)
-    assert cure in str(refused.value)
+    assert named in str(refused.value)
+    snapshot(str(refused.value))
 
 
 def test_image_and_chart_have_different_names() -> None:

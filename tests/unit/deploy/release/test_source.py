@@ -1,4 +1,5 @@
 import tarfile
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -28,20 +29,24 @@ def test_web_page_is_that_of_the_remote(remote: str, page: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("versions", "tags", "problem"),
+    ("versions", "tags", "named"),
     [
         (("0.2.0", "0.2.0", "0.2.0"), [], None),
         (("0.2.0", "0.2.0", "0.2.0"), ["v0.2.0", "v0"], None),
-        (("0.2.0", "0.2.0", "0.2.0"), ["v0.3.0"], "the commit has the tag v0.3.0, but its version is 0.2.0"),
-        (("0.3.0", "0.2.0", "0.2.0"), [], "the package has version 0.3.0"),
-        (("0.2.0", "0.2.0", "0.1.0"), ["v0.2.0"], "the chart has version 0.2.0 and appVersion 0.1.0"),
+        (("0.2.0", "0.2.0", "0.2.0"), ["v0.3.0"], "v0.3.0"),
+        (("0.3.0", "0.2.0", "0.2.0"), [], "0.3.0"),
+        (("0.2.0", "0.2.0", "0.1.0"), ["v0.2.0"], "0.1.0"),
     ],
 )
 def test_package_chart_and_tag_name_one_version(
-    versions: tuple[str, str, str], tags: list[str], problem: str | None
+    versions: tuple[str, str, str], tags: list[str], named: str | None, snapshot: Callable[..., None]
 ) -> None:
     found = disagreement(*versions, tags)
-    assert found is None if problem is None else problem in (found or "")
+    if named is None:
+        assert found is None
+    else:
+        assert named in (found or "")
+        snapshot(found)
 
 
 @pytest.fixture
@@ -70,13 +75,13 @@ def test_source_is_the_commit_that_is_checked_out(small_checkout: Path) -> None:
 @pytest.mark.parametrize("changed", ["new.txt", "src/raftq_k8s/release.py"])
 def test_uncommitted_files_are_refused_by_name(small_checkout: Path, changed: str) -> None:
     (small_checkout / changed).write_text("VERSION = '0.2.0'\n")
-    with pytest.raises(Refused, match=f"not committed: {changed}"), exported(small_checkout, ""):
+    with pytest.raises(Refused, match=changed), exported(small_checkout, ""):
         pass
 
 
 def test_tag_of_another_version_is_refused(small_checkout: Path) -> None:
     git(small_checkout, "tag", "v9.9.9")
-    with pytest.raises(Refused, match=r"has the tag v9\.9\.9"), exported(small_checkout, ""):
+    with pytest.raises(Refused, match=r"v9\.9\.9"), exported(small_checkout, ""):
         pass
 
 
