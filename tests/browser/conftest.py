@@ -5,6 +5,7 @@ import shutil
 import pytest
 import pytest_asyncio
 
+from tests.support.agents.browser_cluster import page_of
 from tests.support.agents.labelled_cluster import labelled_cluster
 from tests.support.agents.shared_agents import LONG_TIMEOUTS, forked_agents, own_ports, repaired
 from tests.support.prerequisites import CHROMIUM
@@ -48,3 +49,14 @@ async def page(browser):
     yield page
     await context.close()
     assert [error for error in errors if "Failed to load resource" not in error] == []
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="session")
+async def empty_page(browser, agents):
+    """One page for all tests that only call a function of the UI. It has an agent's origin, and draws nothing."""
+    page = await browser.new_page()
+    url = page_of(agents[0].agents[0])
+    await page.route(url, lambda route: route.fulfill(content_type="text/html", body=""))
+    await page.goto(url)
+    yield page
+    await page.close()

@@ -2,10 +2,12 @@
 
 import asyncio
 import json
+import re
 
 import pytest
 from aiohttp import ClientSession, web
 
+from raftq_k8s.release import VERSION
 from tests.support.agents.browser_cluster import page_of
 from tests.support.agents.labelled_cluster import labelled_cluster
 
@@ -21,11 +23,19 @@ def expect(locator):
 
 
 async def is_live(page):
-    await expect(page.get_by_text("live", exact=True)).to_be_visible()
+    await expect(page.locator(".bar [role=status].good")).to_be_visible()
 
 
 def card(page, agent):
     return page.get_by_role("listitem").filter(has=page.get_by_role("heading", name=agent.name))
+
+
+async def is_away(page, agent):
+    await expect(card(page, agent)).to_have_class(re.compile(r"\baway\b"))
+
+
+async def open_data(page):
+    await page.locator("details.panel > summary").click()
 
 
 async def pretend_cluster(page, agent, **changes):
@@ -53,7 +63,7 @@ async def test_failover_is_seen_while_it_happens(cluster, page):
     await page.goto(page_of(follower))
     await expect(page.get_by_role("heading", level=1)).to_contain_text(leader.name)
     await leader.kill()
-    await expect(card(page, leader)).to_contain_text("away")
+    await is_away(page, leader)
     next_leader = await cluster.leader()
     await expect(page.get_by_role("heading", level=1)).to_contain_text(next_leader.name)
     await expect(page.get_by_role("row").nth(1)).to_contain_text(f"{leader.name} → {next_leader.name}")
@@ -62,14 +72,15 @@ async def test_failover_is_seen_while_it_happens(cluster, page):
 async def test_label_that_contradicts_raft_is_reported(agents, cluster, page):
     _, kube = agents
     await page.goto(page_of(cluster.agents[0]))
-    label = page.locator(".fact", has_text="Leader label")
-    await expect(label).to_contain_text("agrees with Raft")
+    label = page.locator(".summary .fact").nth(3)
+    await expect(label.locator("strong.good")).to_be_visible()
     kube.refuse = lambda request: 500 if request.method == "PATCH" else None
     for agent in cluster.agents:  # a busy machine may elect another leader meanwhile
         kube.touch(agent.name, labels={"role": "follower"})
-    await expect(label).to_contain_text("but Raft elected")
+    await expect(label.locator("strong.bad, strong.warn")).to_be_visible()
+    await expect(label.locator("p")).to_contain_text(re.compile("|".join(agent.name for agent in cluster.agents)))
     kube.refuse = lambda request: None
-    await expect(label).to_contain_text("agrees with Raft")
+    await expect(label.locator("strong.good")).to_be_visible()
 
 
 async def test_program_that_runs_once_is_seen_through_any_agent(cluster, page):
@@ -81,15 +92,15 @@ async def test_program_that_runs_once_is_seen_through_any_agent(cluster, page):
         return json.loads(response.body)
 
     await page.goto(page_of(follower))
-    await expect(page.get_by_role("heading", name="Who leads")).to_be_visible()
-    await expect(page.get_by_role("heading", name="Programs that run once")).to_have_count(0)
+    await expect(page.locator("#roles")).to_be_visible()
+    await expect(page.locator("#programs")).to_have_count(0)
     key = "0123456789abcdef"
     joined = {"token": None}
     while joined["token"] is None:  # a new cluster waits for programs that it may have forgotten
         joined = await ask("join", key=key, pod="jobs-1-a", stops_within_ms=5000, hold_ms=2000)
     await ask("renew", token=joined["token"], key=key)
     row = page.get_by_role("row").filter(has_text="jobs-1-a")
-    await expect(row).to_contain_text("nobody")
+    await expect(row.locator("td").last.locator(".warn")).to_be_visible()  # there is no standby
     await ask("stopped", token=joined["token"], key=key)
     await expect(row).to_have_count(0)
 
@@ -132,13 +143,14 @@ async def test_names_of_workloads_are_text_and_fit_a_phone(cluster, page):
     assert await page.evaluate("document.documentElement.scrollWidth") <= 390
 
 
-async def test_programs_stay_on_the_page_while_there_is_no_leader(cluster, page):
+async def test_programs_stay_on_the_page_while_there_is_no_leader(cluster, page, snapshot):
     await show_workloads(page, elections=[program("jobs", "jobs-1-a")])
     await page.goto(page_of(cluster.agents[0]))
     row = page.get_by_role("row").filter(has_text="jobs-1-a")
     await expect(row).to_be_visible()
     await show_workloads(page, problem="no leader knows them")
-    await expect(page.get_by_text("may have changed: no leader knows them")).to_be_visible()
+    notice = page.locator(".notice", has_text="no leader knows them")
+    snapshot(await notice.inner_text())
     await expect(row).to_be_visible()
 
 
@@ -150,28 +162,30 @@ async def test_data_is_text_and_never_markup(cluster, page):
     )
     assert (await follower.get("/v1/data")).status == 200, "the page shows what its own agent has applied"
     await page.goto(page_of(follower))
-    await page.get_by_role("heading", name="Data").click()
+    await open_data(page)
     await page.get_by_text(markup, exact=True).click()
     await expect(page.locator("pre")).to_have_text(f'{{"html": "{markup}", "long": 12345678901234567890}}')
     assert await page.locator("img").count() == 0
 
 
-async def test_beginning_of_a_long_document_is_shown(cluster, page):
-    await page.goto(page_of(cluster.agents[0]))
+async def test_beginning_of_a_long_document_is_shown(cluster, empty_page):
     complete = '"a{":{"revision":12,"value":"\\"}{"},"b":{"revision":13,"value":[{}]}'
     text = f'{{"revision":21,"keys":{{{complete},"c":{{"revision":9,"value":"}}}}'
-    found = await page.evaluate(
+    found = await empty_page.evaluate(
         "async (text) => (await import(new URL('ui/files/data.js', location))).parseKeys(text)", text
     )
     assert [(each["key"], each["value"]) for each in found["keys"]] == [("a{", '"\\"}{"'), ("b", "[{}]")]
 
 
-async def test_leader_from_before_all_agents_restarted_has_led_for_longer_than_they_know(cluster, page):
+async def test_leader_from_before_all_agents_restarted_has_led_for_longer_than_they_know(cluster, page, snapshot):
     leader, follower = await leader_and_follower(cluster)
     seen = change(1000, None, follower.name, 1, reason="first")
     now = change(1020.163, follower.name, leader.name, 2)
     await pretend_cluster(page, follower, at=1060, term=2, failovers=[seen, now])
-    await expect(page.get_by_role("row").filter(has_text="first leader seen")).to_contain_text("at least 20 s")
+    cells = page.locator("[aria-labelledby=changes] tbody tr").last.locator("td")
+    await expect(cells.nth(3)).to_contain_text("20 s")
+    snapshot(await cells.nth(3).inner_text())  # the duration is a lower bound
+    snapshot(await cells.last.inner_text())
 
 
 @pytest.mark.parametrize(("age_s", "shown"), [(90, "1 min"), (600, "5 min")])
@@ -185,15 +199,16 @@ async def test_numbers_above_the_band_are_explained(cluster, page):
     leader, follower = await leader_and_follower(cluster)
     await pretend_cluster(page, leader, at=1000, failovers=[change(990, follower.name, leader.name, 2)])
     await expect(page.locator("svg text.change")).to_have_text("163 ms")
-    await expect(page.locator(".legend", has_text="follower")).to_contain_text("163 ms without a leader")
+    await expect(page.locator("[aria-labelledby=roles] .legend b")).to_have_text("163 ms")
 
 
-async def test_what_has_no_value_is_left_out(cluster, page):
+async def test_what_has_no_value_is_left_out(cluster, page, snapshot):
     """Nobody wrote, and the agents are not on Kubernetes."""
     await pretend_cluster(page, cluster.agents[0], label=None)
-    await expect(page.get_by_role("heading", name="Round trip of heartbeats")).to_be_visible()
-    for name in ("Writing to disk", "Committing a write", "Leader label"):
-        await expect(page.get_by_role("heading", name=name)).to_have_count(0)
+    plots = page.locator(".plots h3")
+    await expect(plots).to_have_count(1)
+    snapshot(await plots.inner_text())  # only the round trip time has values
+    await expect(page.locator(".summary .fact")).to_have_count(3)  # the fourth would be the leader label
 
 
 async def test_leader_of_an_earlier_day_has_its_date(cluster, page):
@@ -202,9 +217,8 @@ async def test_leader_of_an_earlier_day_has_its_date(cluster, page):
     await expect(page.get_by_role("row").nth(1)).to_contain_text("Jan 1")  # the 12th or 13th, by the time zone
 
 
-async def test_rare_values_are_drawn_as_points(cluster, page):
-    await page.goto(page_of(cluster.agents[0]))
-    found = await page.evaluate(
+async def test_rare_values_are_drawn_as_points(cluster, empty_page):
+    found = await empty_page.evaluate(
         "async (values) => (await import(new URL('ui/files/plots.js', location))).lonely(values)",
         [5, None, 6, 7, None, 8, None],
     )
@@ -221,9 +235,8 @@ async def test_long_time_of_the_leader_is_on_one_line(cluster, page):
     assert await time.evaluate("element => element.clientHeight") == one_line
 
 
-async def test_recording_begins_again_after_the_clock_was_set_back(cluster, page):
-    await page.goto(page_of(cluster.agents[0]))
-    times = await page.evaluate(
+async def test_recording_begins_again_after_the_clock_was_set_back(cluster, empty_page):
+    times = await empty_page.evaluate(
         """async () => {
           const recording = new (await import(new URL("ui/files/plots.js", location))).Recording();
           for (const at of [5000, 5001, 1000, 1001]) recording.add({ at, members: [], commit_ms: null });
@@ -241,7 +254,7 @@ async def test_page_connects_again_after_its_agent_restarted(cluster, page):
     await page.goto(page_of(agent))
     await is_live(page)
     await agent.kill()
-    await expect(page.get_by_role("alert")).to_contain_text("Not connected")
+    await expect(page.locator(".notice.bad").get_by_role("alert")).to_be_visible()
     agent.start()
     await is_live(page)
     await expect(page.get_by_role("alert")).to_have_count(0)
@@ -260,7 +273,7 @@ async def test_page_behind_a_buffering_proxy_polls_and_says_so(cluster, page):
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0).start()
     await page.goto(f"http://127.0.0.1:{runner.addresses[0][1]}/ui")
-    await expect(page.get_by_text("A proxy holds the live stream back")).to_be_visible()
+    await expect(page.locator(".notice", has_text="/ui/events")).to_be_visible()
     await is_live(page)
     await runner.cleanup()
 
@@ -272,15 +285,19 @@ async def test_page_asks_for_the_token_until_it_is_right(browser, page, tmp_path
         _,
     ):
         await asyncio.gather(*(cluster.until(agent.ready, "an agent") for agent in cluster.agents))
+        url = f"http://127.0.0.1:{cluster.agents[0].http_port}/ui/events"
+        async with ClientSession() as http, http.get(url, headers={"Authorization": "Bearer wrong"}) as response:
+            assert response.status == 403
+            rejection = (await response.json(content_type=None))["detail"]
         await page.goto(page_of(cluster.agents[0]))
-        await page.get_by_label("Token").fill("\u201cwrong\u201d")  # no header can contain these quotation marks
+        await page.locator("#token").fill("\u201cwrong\u201d")  # no header can contain these quotation marks
         await page.keyboard.press("Enter")
-        await page.get_by_label("Token").fill("wrong")
+        await page.locator("#token").fill("wrong")
         await page.keyboard.press("Enter")
-        await expect(page.get_by_text("this is not the token")).to_be_visible()
-        await page.get_by_label("Token").fill("sesame")
+        await expect(page.get_by_text(rejection)).to_be_visible()
+        await page.locator("#token").fill("sesame")
         await page.keyboard.press("Enter")
-        await expect(page.get_by_text("version", exact=True)).to_have_count(3)
+        await expect(page.locator(".card .about dd", has_text=VERSION)).to_have_count(3)
         await is_live(page)
 
 
@@ -291,25 +308,25 @@ async def test_page_does_without_storage_where_the_browser_blocks_it(cluster, pa
     )
     await page.goto(page_of(cluster.agents[0]))
     await is_live(page)
-    await page.get_by_label("Theme: auto").click()
-    await expect(page.get_by_label("Theme: dark")).to_be_visible()
+    await page.locator(".bar button").click()
+    await expect(page.locator("html")).to_have_attribute("data-theme", "dark")
 
 
 # ------------------------------------------------------------------------------------------------------- accessibility
 
 
-@pytest.mark.parametrize("theme", ["light", "dark"])
-async def test_axe_finds_nothing_serious(cluster, page, theme):
+async def test_axe_finds_nothing_serious_in_either_theme(cluster, page):
     leader, follower = await leader_and_follower(cluster)
-    await page.emulate_media(color_scheme=theme)
     await page.goto(page_of(follower))
     await is_live(page)
-    await page.get_by_role("heading", name="Data").click()
+    await open_data(page)
     await leader.kill()
-    await expect(card(page, leader)).to_contain_text("away")
-    found = await axe.Axe().run(page)
-    serious = [each for each in found.response["violations"] if each["impact"] in ("serious", "critical")]
-    assert serious == [], found.generate_report()
+    await is_away(page, leader)
+    for theme in "light", "dark":
+        await page.emulate_media(color_scheme=theme)
+        found = await axe.Axe().run(page)
+        serious = [each for each in found.response["violations"] if each["impact"] in ("serious", "critical")]
+        assert serious == [], f"{theme}: {found.generate_report()}"
 
 
 async def test_page_fits_a_phone(cluster, page):

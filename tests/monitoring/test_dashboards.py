@@ -173,7 +173,9 @@ async def test_panel_shows_data(prometheus, name):
 
 
 async def test_timeline_shows_who_led_followed_and_was_away(prometheus):
-    bands = await prometheus.since_start(filled_in(QUERIES["overview: Members over time (A)"]["expr"], prometheus))
+    timelines = [panel["targets"][0] for panel in DASHBOARDS["overview"]["panels"] if panel["type"] == "state-timeline"]
+    [query] = [target["expr"] for target in timelines if target["legendFormat"] == "{{pod}}"]
+    bands = await prometheus.since_start(filled_in(query, prometheus))
     assert len(bands) == 3
     assert {value for band in bands for _, value in band["values"]} == {"0", "1", "2"}
 
