@@ -1,17 +1,14 @@
 """Python programs as forks of one process that has imported what agents and commands need.
 
 Tests start hundreds of them, and each would spend half a second of CPU on the same imports. A fork runs the same
-command line, in a session of its own, as a child of the test's process; only its imports are done already. Commands
-that do not begin with Python and a module or file, or that have other packages, are started as usual.
-
-Run as a program, this file is the process that forks: its argument is the socket from which it takes commands.
+command line, in a session of its own, as a child of the test's process; only its imports are done already. Each
+released version has a fork server of its own. Commands that do not begin with Python are started as usual.
 """
 
 import ctypes
-import gc
+import io
 import json
 import os
-import runpy
 import signal
 import socket
 import subprocess
@@ -25,7 +22,7 @@ from raftq_k8s.run.watchdog import die_with_parent
 from tests.support import processes
 
 _PR_SET_CHILD_SUBREAPER = 36
-_REQUEST_BYTES = 1 << 17
+_SERVER = Path(__file__).with_name("fork_server.py")
 _LIFETIME_S = 24 * 3600.0
 """The forking process serves a whole run of pytest."""
 
@@ -48,7 +45,7 @@ class ForkedProcess:
         while (code := self.poll()) is None:
             if time.monotonic() > deadline:
                 raise subprocess.TimeoutExpired(str(self.pid), timeout)
-            time.sleep(0.002)
+            time.sleep(0.01)
         return code
 
     def send_signal(self, number: int) -> None:
@@ -63,14 +60,25 @@ class ForkedProcess:
 
 
 class ForkingProcess:
-    """The process whose forks become children of this one. It ends with this one."""
+    """Starts processes as forks that become children of this one. The fork servers end with this process."""
 
     def __init__(self) -> None:
-        self._socket, other = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        with other:
-            command = [sys.executable, __file__, str(other.fileno())]
-            die = die_with_parent(os.getpid())
-            self._process = processes.Popen(command, pass_fds=[other.fileno()], preexec_fn=die, timeout=_LIFETIME_S)
+        self._servers: dict[str, tuple[socket.socket, processes.Popen]] = {}
+
+    def _server(self, python_path: str) -> socket.socket:
+        """Return the connection to the fork server with this PYTHONPATH, and start that server if necessary."""
+        if python_path not in self._servers:
+            ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+            with theirs:
+                process = processes.Popen(
+                    [sys.executable, _SERVER, str(theirs.fileno())],
+                    env=os.environ | {"PYTHONPATH": python_path},
+                    pass_fds=[theirs.fileno()],
+                    preexec_fn=die_with_parent(os.getpid()),
+                    timeout=_LIFETIME_S,
+                )
+            self._servers[python_path] = ours, process
+        return self._servers[python_path][0]
 
     def popen(
         self,
@@ -83,18 +91,26 @@ class ForkingProcess:
         **options: Any,
     ) -> "ForkedProcess | processes.Popen":
         """Like `subprocess.Popen`, for the options with which `LocalAgent` and `run_command` call it."""
-        runs_module_or_file = command[0] == sys.executable and (command[1] == "-m" or command[1].endswith(".py"))
-        if not runs_module_or_file or env.get("PYTHONPATH") != os.environ.get("PYTHONPATH"):
+        if command[0] == "env" and command[1].startswith("PYTHONPATH="):
+            env, command = {**env, "PYTHONPATH": command[1].removeprefix("PYTHONPATH=")}, command[2:]
+        python_path = env.get("PYTHONPATH", "")
+        runs_python = command[0] == sys.executable and (command[1] in ("-m", "-c") or command[1].endswith(".py"))
+        is_known_path = python_path == os.environ.get("PYTHONPATH", "") or Path(python_path, "raftq_k8s").is_dir()
+        if not (runs_python and is_known_path):
             options |= {"env": env, "cwd": cwd, "timeout": processes.SHARED_TIMEOUT_S}
             return processes.Popen(command, stdout=stdout, stderr=stderr, **options)
+        server = self._server(python_path)
         folder = str(cwd or Path.cwd())
         request = json.dumps({"command": command, "env": dict(env), "cwd": folder, "parent": os.getpid()})
+        streams = [stdout, stderr]
+        if isinstance(options.get("stdin"), io.IOBase):
+            streams.append(options["stdin"])
         # The fork is an orphan at first, and goes to the nearest process that asks for orphans.
         ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1)
         try:
-            socket.send_fds(self._socket, [request.encode()], [stdout.fileno(), stderr.fileno()])
-            pid = int(self._socket.recv(64))
-            assert self._socket.recv(64) == b"orphaned"
+            socket.send_fds(server, [request.encode()], [stream.fileno() for stream in streams])
+            pid = int(server.recv(64))
+            assert server.recv(64) == b"orphaned"
         finally:
             ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 0)
         forked = ForkedProcess(pid)
@@ -102,63 +118,6 @@ class ForkingProcess:
         return forked
 
     def close(self) -> None:
-        self._socket.close()
-        self._process.wait()
-
-
-def _wait_for_command(requests: socket.socket) -> dict[str, Any]:
-    """Returns in a new process for each command, whose output goes to the files that came with it."""
-    while True:
-        request, files, _, _ = socket.recv_fds(requests, _REQUEST_BYTES, 2)
-        if not request:
-            sys.exit()
-        if between := os.fork():
-            os.waitpid(between, 0)
-            for file in files:
-                os.close(file)
-            requests.send(b"orphaned")
-            continue
-        between = os.getpid()
-        if pid := os.fork():
-            requests.send(str(pid).encode())
-            os._exit(0)
-        while os.getppid() == between:
-            time.sleep(0.0005)
-        requests.close()
-        for number, file in enumerate(files, 1):
-            os.dup2(file, number)
-            os.close(file)
-        asked: dict[str, Any] = json.loads(request)
-        return asked
-
-
-def _become(command: list[str], env: dict[str, str], cwd: str, parent: int) -> None:
-    """Do what Python does with this command line."""
-    die_with_parent(parent)()
-    os.setsid()
-    os.chdir(cwd)
-    os.environ.clear()
-    os.environ.update(env)
-    sys.orig_argv[:] = command
-    if command[1] == "-m":
-        sys.argv[:] = command[2:]
-        sys.path[0] = cwd
-        runpy.run_module(command[2], run_name="__main__", alter_sys=True)
-    else:
-        sys.argv[:] = command[1:]
-        sys.path[0] = str(Path(command[1]).parent)
-        runpy.run_path(command[1], run_name="__main__")
-
-
-if __name__ == "__main__":
-    import uvloop  # noqa: F401
-
-    import raftq_k8s.agent.agent
-    import raftq_k8s.agent.main  # noqa: F401
-    from raftq_k8s.cli.app import load_application
-
-    load_application()  # imports the modules of all commands
-
-    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
-    gc.freeze()
-    _become(**_wait_for_command(socket.socket(fileno=int(sys.argv[1]))))
+        for connection, process in self._servers.values():
+            connection.close()
+            process.wait()

@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from raftq_k8s.cli.local_cluster import LocalCluster
+from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.kube.fake_kube_api import FakeKubeApi
 
 
@@ -13,7 +14,7 @@ from tests.support.kube.fake_kube_api import FakeKubeApi
 async def labelled_cluster(folder: Path, *arguments: str) -> AsyncIterator[tuple[LocalCluster, FakeKubeApi]]:
     """Three agents that label their pods."""
     async with FakeKubeApi() as kube:
-        cluster = LocalCluster(folder, arguments=("--profile", "fast", *arguments))
+        cluster = PatientCluster(folder, arguments=("--profile", "fast", *arguments))
         create_pods(kube, cluster)
         async with cluster:
             yield cluster, kube

@@ -1,6 +1,6 @@
 """Malformed input for a leader under load, and the checks that it has done no harm.
 
-The environment variable RAFTQ_MALFORMED sets the number of connections (default 2000).
+The environment variable RAFTQ_MALFORMED sets the number of connections of the long variant (default 2000).
 """
 
 import asyncio
@@ -8,11 +8,14 @@ import contextlib
 import os
 import time
 
-from raftq_k8s.cli.demo_workload import Ledger, write_continuously
-from raftq_k8s.cli.local_cluster import LocalCluster
-from tests.support.agents.agent_process import ONE_LEADER, status_of
+import pytest
 
-CONNECTIONS = int(os.environ.get("RAFTQ_MALFORMED", "2000"))
+from raftq_k8s.api.readiness import OTHER_CLUSTERS_ADVICE
+from raftq_k8s.cli.demo_workload import Ledger, write_continuously
+from tests.support.agents.agent_process import ONE_LEADER, status_of
+from tests.support.agents.patient_cluster import PatientCluster
+
+CONNECTIONS = [500, pytest.param(int(os.environ.get("RAFTQ_MALFORMED", "2000")), marks=pytest.mark.long)]
 CONCURRENT = 32
 PATIENCE_S = 0.1
 """Time in which an agent that does not wait for more data closes a connection, unless it is busy."""
@@ -26,7 +29,7 @@ async def leader_under_load(folder):
     error.
     """
     ledger = Ledger("during-malformed-input")
-    async with LocalCluster(folder, arguments=ONE_LEADER) as cluster:
+    async with PatientCluster(folder, arguments=ONE_LEADER) as cluster:
         await cluster.all_ready()
         leader = await cluster.leader()
         before = await status_of(leader)
@@ -46,15 +49,13 @@ async def leader_under_load(folder):
     assert ledger.unknown <= 1  # the put that was cancelled with its writer
     assert len(ledger.acknowledged) > 0
     assert memory < 150 << 20
-    errors = [
-        line for line in log.splitlines() if " ERROR " in line and "two clusters serve different data" not in line
-    ]
+    errors = [line for line in log.splitlines() if " ERROR " in line and OTHER_CLUSTERS_ADVICE not in line]
     assert errors == []
 
 
-async def send_malformed(port, conversation):
-    """Open `CONNECTIONS` connections, `CONCURRENT` at a time, and send on each what `conversation` returns for it."""
-    remaining = CONNECTIONS
+async def send_malformed(port, conversation, connections):
+    """Open this many connections, `CONCURRENT` at a time, and send on each what `conversation` returns for it."""
+    remaining = connections
 
     async def worker():
         nonlocal remaining
@@ -64,7 +65,7 @@ async def send_malformed(port, conversation):
 
     began = time.monotonic()
     await asyncio.gather(*(worker() for _ in range(CONCURRENT)))
-    print(f"{CONNECTIONS} connections in {time.monotonic() - began:.1f} s")
+    print(f"{connections} connections in {time.monotonic() - began:.1f} s")
 
 
 async def send(port, chunks):

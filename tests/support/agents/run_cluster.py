@@ -6,12 +6,11 @@ import itertools
 import os
 import signal
 import sys
-import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
 from raftq_k8s.cli.local_cluster import LocalAgent, LocalCluster
+from tests.support.agents.patient_cluster import PatientCluster
 
 STOP_TIMEOUT_S = 4.0
 """Long enough that a delay of a tenth on a busy machine does not matter."""
@@ -35,7 +34,7 @@ with open(journal, "a", buffering=1) as file:
     while time.monotonic() < deadline:
         now = time.clock_gettime(time.CLOCK_BOOTTIME)
         file.write(f"{os.environ['RAFTQ_TERM']} {os.environ['RAFTQ_ROLE']} {process} {now} {leader}\\n")
-        time.sleep(0.005)
+        time.sleep(0.01)
 sys.exit(7)
 """
 
@@ -59,7 +58,7 @@ class Journal:
         self._read_bytes = 0
 
     def executions(self) -> list[Execution]:
-        """Parse only the complete lines that are new: tests poll this, and a program writes 200 lines a second."""
+        """Parse only the complete lines that are new: tests poll this, and a program writes 100 lines a second."""
         with self.path.open("rb") as file:
             file.seek(self._read_bytes)
             new = file.read()
@@ -102,7 +101,7 @@ class Member(LocalAgent):
         return children(self.process.pid)[0]
 
 
-class RunCluster(LocalCluster):
+class RunCluster(PatientCluster):
     def __init__(self, folder: Path, manner: str = "plain", members: int = 3, settings: tuple[str, ...] = ()) -> None:
         super().__init__(folder, members)
         peers = ",".join(f"{agent.name}=127.0.0.1:{agent.raft_port}" for agent in self.agents)
@@ -133,7 +132,8 @@ class RunCluster(LocalCluster):
                 found[:] = [(member, executions[-1]) for member in holders]
             return bool(found)
 
-        await self.until(one_runs, "a singleton that runs", within_s)
+        # Without growing pauses, because a fleeting command would be missed.
+        await LocalCluster.until(self, one_runs, "a singleton that runs", within_s)
         return found[0]
 
 
@@ -143,13 +143,6 @@ def children(pid: int) -> list[int]:
         return [int(child) for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
     except (FileNotFoundError, ProcessLookupError):
         return []
-
-
-async def eventually(condition: Callable[[], bool], what: str, within_s: float) -> None:
-    deadline = time.monotonic() + within_s
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out after {within_s:g} s waiting for {what}"
-        await asyncio.sleep(0.01)
 
 
 @contextlib.contextmanager

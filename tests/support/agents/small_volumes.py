@@ -1,17 +1,18 @@
 """Volumes on small file systems, which a test fills beside their agents."""
 
 import os
+import sys
 from contextlib import suppress
 from pathlib import Path
 
 from raftq_k8s.cli.local_cluster import LocalAgent
 
-_MOUNT = 'mount -t tmpfs -o size="$1" tmpfs "$2" && shift 2 && exec "$@"'
+_PREFIX = (sys.executable, str(Path(__file__).with_name("small_volume_agent.py")))
 
 
 def use_small_volume(agent: LocalAgent, size: str) -> None:
     """To be called before the agent starts. Its volume is lost when it ends."""
-    agent.command_prefix = ["unshare", "-Urm", "sh", "-c", _MOUNT, "sh", size, str(agent.data), *agent.command_prefix]
+    agent.command_prefix = [*_PREFIX, size, str(agent.data), *agent.command_prefix]
 
 
 def volume(agent: LocalAgent) -> Path:

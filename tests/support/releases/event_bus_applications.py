@@ -3,19 +3,16 @@
 import json
 import os
 import sys
-import time
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.request import Request, urlopen
 
 from raftq_k8s.cli import local_cluster
 from tests.support import processes
 from tests.support.releases.released_main import source_of
+from tests.support.waiting import eventually
 
 WITHIN_S = 60
-
-T = TypeVar("T")
 
 
 class EventBusApplications:
@@ -33,12 +30,9 @@ class EventBusApplications:
         printed = log.with_suffix(".out")
         with log.open("wb") as errors, printed.open("wb") as output:
             process = local_cluster.start_process(command, stdout=output, stderr=errors, env=environment)
-        deadline = time.monotonic() + WITHIN_S
-        while not (name := printed.read_text()).endswith("\n"):
-            assert process.poll() is None, log.read_text()
-            assert time.monotonic() < deadline, log.read_text()
-            time.sleep(0.01)
-        name = name.strip()
+        eventually(lambda: printed.read_text().endswith("\n") or process.poll() is not None, "the name of the node")
+        assert process.poll() is None, log.read_text()
+        name = printed.read_text().strip()
         self.processes[name] = process
         return name
 
@@ -84,7 +78,7 @@ class EventBusApplications:
             leader = leaders.pop()
             return leader if not leaders and leader is not None and statuses[leader]["established"] else None
 
-        return self.until(agreed)
+        return eventually(agreed, "a leader that all nodes follow", every_s=0.1)
 
     def lead(self, name: str) -> None:
         """Transfer the leadership to this node if another one has it."""
@@ -92,16 +86,10 @@ class EventBusApplications:
         def leads() -> bool:
             return (leader := self.leader()) == name or self.post(leader, "transfer", name) == name == self.leader()
 
-        self.until(leads)
+        eventually(leads, f"{name} to lead")
 
-    def until(self, condition: Callable[[], T | None]) -> T:
-        deadline = time.monotonic() + WITHIN_S
-        while time.monotonic() < deadline:
-            if found := condition():
-                return found
-            time.sleep(0.05)
-        logs = "\n".join(f"{log.name}:\n{log.read_text()[-3000:]}" for log in sorted(self.folder.glob("*.log")))
-        raise AssertionError(f"the condition did not come true in time: {self.statuses()}\n{logs}")
+    def logs(self) -> str:
+        return "\n".join(f"{log.name}:\n{log.read_text()[-3000:]}" for log in sorted(self.folder.glob("*.log")))
 
     def stop(self) -> None:
         for process in self.processes.values():

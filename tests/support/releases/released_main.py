@@ -73,6 +73,11 @@ def long_timeouts(main: str | None) -> tuple[str, ...]:
     return tuple(word.replace("election-timeout-ms", "election-ms") for word in LONG_TIMEOUTS)
 
 
+def variables_of(main: str | None) -> dict[str, str]:
+    """Return the environment variables that make Python use the package of that release. `None` is the current code."""
+    return {} if main is None else {"PYTHONPATH": str(source_of(main) / "src")}
+
+
 def environment_of(main: str | None) -> dict[str, str]:
     """Environment in which `python -m raftq_k8s.cli.main` is the program of that released main; `None`: today's."""
-    return {**os.environ, **({} if main is None else {"PYTHONPATH": str(source_of(main) / "src")})}
+    return {**os.environ, **variables_of(main)}

@@ -7,8 +7,9 @@ from pathlib import Path
 from raftq_k8s.cli import local_cluster
 from raftq_k8s.run.watchdog import die_with_parent
 from tests.support import processes
-from tests.support.agents.run_cluster import SINGLETON, Execution, Journal, eventually
+from tests.support.agents.run_cluster import SINGLETON, Execution, Journal
 from tests.support.releases.released_main import environment_of
+from tests.support.waiting import until
 
 
 class Wrappers:
@@ -53,7 +54,8 @@ class Wrappers:
         """The program's process with this number, from 0, once it runs. The first one may wait for a lease."""
         limit_s = 25.0 if number else 90.0
         try:
-            await eventually(lambda: len(self.journal.executions()) > number, f"start {number} of the program", limit_s)
+            what = f"start {number} of the program"
+            await until(lambda: len(self.journal.executions()) > number, what, limit_s, every_s=0.05)
         except AssertionError as error:
             error.add_note(self.complaints())
             raise
