@@ -3,8 +3,6 @@
 import asyncio
 import json
 import re
-import sys
-from asyncio.subprocess import PIPE, Process
 from collections.abc import AsyncIterator
 from typing import NamedTuple
 
@@ -12,10 +10,10 @@ import pytest
 import pytest_asyncio
 from aiohttp import ClientSession
 
-from raftq_k8s.cli.local_cluster import HOST, LocalAgent, LocalCluster
-from tests.support import processes
-from tests.support.agents.agent_process import run_command
-from tests.support.releases.released_main import MIXED, WITH_ELECTIONS, environment_of, run_by
+from raftq_k8s.cli.local_cluster import HOST, LocalAgent
+from tests.support.agents.agent_process import run_python, running_command
+from tests.support.agents.patient_cluster import PatientCluster
+from tests.support.releases.released_main import MIXED, WITH_ELECTIONS, run_by, variables_of
 
 WAIT_S = 120.0
 
@@ -92,30 +90,18 @@ class Pair(NamedTuple):
 @pytest_asyncio.fixture(scope="module", loop_scope="module", params=MIXED)
 async def pair(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Pair]:
     program, agent_main = request.param
-    cluster = LocalCluster(tmp_path_factory.mktemp("agent"), 1)
+    cluster = PatientCluster(tmp_path_factory.mktemp("agent"), 1)
     run_by(cluster.agents[0], agent_main)
     async with cluster:
         await cluster.all_ready()
         yield Pair(program, cluster.agents[0], program or agent_main)
 
 
-async def start(main: str | None, *arguments: str) -> Process:
-    """Python with the packages of this main."""
-    return await processes.create_subprocess_exec(
-        sys.executable, *arguments, stdout=PIPE, stderr=PIPE, env=environment_of(main)
-    )
-
-
-async def output(process: Process) -> str:
-    """What it prints, once it has ended well."""
-    try:
-        async with asyncio.timeout(WAIT_S):
-            printed, complaints = await process.communicate()
-    finally:
-        if process.returncode is None:
-            process.kill()
-    assert process.returncode == 0, complaints.decode()
-    return printed.decode()
+async def output_of(main: str | None, *arguments: str) -> str:
+    """Run Python with the package of this release, and return its output. It must succeed."""
+    ended = await run_python(*arguments, **variables_of(main))
+    assert ended.code == 0, ended.errors
+    return ended.output
 
 
 async def test_documented_calls_of_the_python_client(pair: Pair) -> None:
@@ -123,43 +109,38 @@ async def test_documented_calls_of_the_python_client(pair: Pair) -> None:
     if pair.program == "8fbebe1":
         for name, earlier in NAMES_OF_8FBEBE1.items():
             script = script.replace(name, earlier)
-    await output(await start(pair.program, "-c", script, f"http://{HOST}:{pair.agent.http_port}"))
+    await output_of(pair.program, "-c", script, f"http://{HOST}:{pair.agent.http_port}")
 
 
 async def test_calls_since_d7d610c(pair: Pair) -> None:
     if pair.released in WITH_ELECTIONS:
-        await output(await start(pair.program, "-c", CALLS_SINCE_D7D610C, f"http://{HOST}:{pair.agent.http_port}"))
+        await output_of(pair.program, "-c", CALLS_SINCE_D7D610C, f"http://{HOST}:{pair.agent.http_port}")
 
 
 async def printed_by(pair: Pair, *command: str) -> str:
     """What a command of the program prints about the agent."""
     command = (*command, "--server", f"http://{HOST}:{pair.agent.http_port}")
-    if pair.program is not None:
-        return await output(await start(pair.program, "-m", "raftq_k8s.cli.main", *command))
-    ended = await run_command(*command)
-    assert ended.code == 0, ended.errors
-    return ended.output
+    return await output_of(pair.program, "-m", "raftq_k8s.cli.main", *command)
 
 
 async def test_commands_show_the_cluster(pair: Pair) -> None:
-    assert "leader raftq-0" in await printed_by(pair, "status")
+    assert re.search(r"raftq-0 .*leader", await printed_by(pair, "status"))  # the member and its role
     assert "raftq-0" in await printed_by(pair, "members", "list")
     if pair.released in WITH_ELECTIONS:
-        assert re.search("no elections yet|no program runs or waits", await printed_by(pair, "elections"))
+        assert "raftq run --election" in await printed_by(pair, "elections")  # the hint for an empty list
 
 
 async def test_proxy_forwards_to_the_leader(pair: Pair) -> None:
     port = str(pair.agent.http_port)
     options = ("--listen", f"{HOST}:0", "--port", port, "--server", f"http://{HOST}:{port}", "--json")
-    proxy = await start(pair.program, "-m", "raftq_k8s.cli.main", "proxy", *options)
-    assert proxy.stdout is not None
-    try:
-        async with asyncio.timeout(WAIT_S), ClientSession() as http:
-            entry = json.loads(await proxy.stdout.readline())["port"]
-            async with http.get(f"http://{HOST}:{entry}/leader") as response:
-                assert (await response.json())["id"] == "raftq-0"
-        proxy.terminate()
-        await output(proxy)
-    finally:
-        if proxy.returncode is None:
-            proxy.kill()
+    async with (
+        asyncio.timeout(WAIT_S),
+        running_command("proxy", *options, **variables_of(pair.program)) as proxy,
+        ClientSession() as http,
+    ):
+        entry = json.loads(await proxy.output.readline())["port"]
+        async with http.get(f"http://{HOST}:{entry}/leader") as response:
+            assert (await response.json())["id"] == "raftq-0"
+        proxy.process.terminate()
+        ended = await proxy.ended()
+        assert ended.code == 0, ended.errors

@@ -18,6 +18,7 @@ from raftq_k8s.raft.types import Term
 from tests.support.releases.event_bus_applications import EventBusApplications
 from tests.support.releases.event_bus_messages import MESSAGES, B, sender_of
 from tests.support.releases.released_main import RELEASED, in_clusters
+from tests.support.waiting import eventually
 
 FIRST_RELEASE = "8fbebe1"
 
@@ -61,6 +62,7 @@ def applications(tmp_path: Path) -> Iterator[EventBusApplications]:
     started = EventBusApplications(tmp_path)
     yield started
     started.stop()
+    print(started.logs())  # pytest shows them if the test has failed
 
 
 @pytest.mark.parametrize("main", in_clusters())
@@ -77,7 +79,7 @@ def test_conditional_writes_are_forwarded_between_releases(main: str, applicatio
         second = applications.post(follower, "put-if", [key, 3, first["revision"]])
         assert second == {"revision": second["revision"], "existed": True}
     expected = {f"written by {today}": 3, f"written by {released}": 3}
-    applications.until(lambda: all(status["data"] == expected for status in applications.statuses().values()))
+    eventually(lambda: all(status["data"] == expected for status in applications.statuses().values()))
 
 
 @pytest.mark.parametrize("main", in_clusters())
@@ -91,4 +93,4 @@ def test_cluster_is_upgraded_one_application_at_a_time(main: str, applications: 
         applications.leader()
         assert applications.post(name, "put-if", [name, 1, 0])["existed"] is False
         document[name] = 1
-        applications.until(lambda: all(status["data"] == document for status in applications.statuses().values()))
+        eventually(lambda: all(status["data"] == document for status in applications.statuses().values()))

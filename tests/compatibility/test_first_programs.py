@@ -3,19 +3,20 @@
 
 import asyncio
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 
 import pytest
 import pytest_asyncio
 
 from raftq_k8s import Raftq, RaftqOptions, RaftRole
 from raftq_k8s import client as api
-from raftq_k8s.cli.local_cluster import HOST, LocalCluster
+from raftq_k8s.cli.local_cluster import HOST
 from raftq_k8s.node.errors import NotLeader
 from raftq_k8s.raft import consensus, membership
 from raftq_k8s.state import commands, journal
 from raftq_k8s.storage import memory
 from tests.support import processes
+from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.releases.released_main import RELEASED, source_of
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")
@@ -36,7 +37,7 @@ def test_example_with_three_nodes(main: str) -> None:
 
 @pytest_asyncio.fixture
 async def client(tmp_path) -> AsyncIterator[api.Client]:
-    async with LocalCluster(tmp_path, members=1) as cluster:
+    async with PatientCluster(tmp_path, members=1) as cluster:
         await cluster.all_ready()
         async with api.Client([f"http://{HOST}:{cluster.agents[0].http_port}"]) as opened:
             yield opened
@@ -142,7 +143,7 @@ async def test_documented_writes_of_a_node(node: Raftq) -> None:
     assert isinstance(await node.submit(commands.Put("a", b"1"), TIMEOUT_S), commands.NotAnObject)
 
 
-async def test_documented_calls_about_the_members_of_a_node(node: Raftq) -> None:
+async def test_documented_calls_about_the_members_of_a_node(node: Raftq, snapshot: Callable[..., None]) -> None:
     await node.submit(commands.Pause("new disks"), TIMEOUT_S)
     assert node.paused == "new disks"
     await node.submit(commands.Resume(), TIMEOUT_S)
@@ -150,8 +151,9 @@ async def test_documented_calls_about_the_members_of_a_node(node: Raftq) -> None
 
     (member,) = node.members()
     assert (member.name, member.kind, member.heard_ms) == ("a", "voter", None)
-    with pytest.raises(membership.ChangeRefused, match="only voter"):
+    with pytest.raises(membership.ChangeRefused) as refused:
         await node.change(membership.Remove(membership.Member("a", member.incarnation)), TIMEOUT_S)
+    snapshot(str(refused.value))
     with pytest.raises(consensus.TransferRefused):
         await node.transfer(target="b", timeout_s=TIMEOUT_S)
     assert [(each.from_, each.to, each.reason) for each in node.history()] == [(None, "a", "first")]

@@ -12,9 +12,10 @@ import pytest_asyncio
 from aiohttp import ClientSession
 
 from raftq_k8s.api.metrics import METRICS
-from raftq_k8s.cli.local_cluster import HOST, LocalAgent, LocalCluster
+from raftq_k8s.cli.local_cluster import HOST, LocalAgent
 from raftq_k8s.client.http import HttpResponse
-from tests.support.releases.released_main import RELEASED, run_by, source_of
+from tests.support.agents.patient_cluster import PatientCluster
+from tests.support.releases.released_main import RELEASED, in_clusters, run_by, source_of
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("agents-of-two-releases")]
 
@@ -24,7 +25,7 @@ class Agents(NamedTuple):
     todays: LocalAgent
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="module", params=RELEASED)
+@pytest_asyncio.fixture(scope="module", loop_scope="module", params=in_clusters())
 async def agents(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Agents]:
     """An agent of a released main and one of today's, each the leader of its own cluster, with an application."""
     started = []
@@ -32,7 +33,7 @@ async def agents(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPa
         for main in (request.param, None):
             folder = tmp_path_factory.mktemp("agent")
             settings = ("--profile", "fast", "--application-file", str(folder / "leader.json"))
-            cluster = LocalCluster(folder, 1, settings)
+            cluster = PatientCluster(folder, 1, settings)
             run_by(cluster.agents[0], main)
             started.append(await stack.enter_async_context(cluster))
         for cluster in started:

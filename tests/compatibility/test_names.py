@@ -32,6 +32,7 @@ def exists(name: str) -> bool:
     return public_names.python_name_exists(*words) if kind == "py" else name in names_of_today()
 
 
+@cache
 def not_kept() -> dict[str, str]:
     """The reason for each name. A comment is the reason for all lines below it."""
     reasons, reason = {}, ""

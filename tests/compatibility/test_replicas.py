@@ -2,6 +2,7 @@
 
 import random
 import sys
+from functools import cache
 
 import msgspec
 import pytest
@@ -72,6 +73,11 @@ def random_log(rng, length):
     return [*[c.encode(c.OpenSession())] * 3, *(c.encode(command()) for _ in range(length))]
 
 
+@cache
+def shared_log():
+    return random_log(random.Random(7), 4000)
+
+
 def frames(snapshot):
     """Frames of a snapshot with today's tags, without the last one, which has a checksum of all bytes."""
     while snapshot:
@@ -83,7 +89,7 @@ def frames(snapshot):
 
 @pytest.mark.parametrize("main", RELEASED)
 def test_released_main_applies_the_log_like_this_release(main):
-    log = random_log(random.Random(7), 4000)
+    log = shared_log()
     program = [sys.executable, "-c", APPLY, str(LIMIT_BYTES)]
     source = {"PYTHONPATH": str(source_of(main) / "src")}
     theirs = processes.run(program, env=source, input=msgspec.msgpack.encode(log), capture_output=True, check=True)

@@ -10,6 +10,7 @@ import pytest
 
 from raftq_k8s.cli.local_cluster import LocalCluster
 from tests.support import processes
+from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.agents.run_cluster import Execution, children
 from tests.support.releases.released_main import WITH_ELECTIONS, in_clusters, run_by
 from tests.support.releases.wrappers import Wrappers
@@ -56,7 +57,7 @@ async def move(cluster: LocalCluster) -> None:
 async def test_program_moves_between_wrappers_of_two_mains(
     tmp_path: Path, wrappers: dict[str | None, Wrappers], main: str, agent: str
 ) -> None:
-    cluster = LocalCluster(tmp_path, members=1)
+    cluster = PatientCluster(tmp_path, members=1)
     run_by(cluster.agents[0], main if agent == "released" else None)
     async with cluster:
         await cluster.all_ready()
@@ -84,7 +85,7 @@ async def test_program_runs_on_while_its_agents_are_replaced(
     tmp_path: Path, wrappers: dict[str | None, Wrappers], main: str, direction: str
 ) -> None:
     before, after = (main, None) if direction == "upgrade" else (None, main)
-    cluster = LocalCluster(tmp_path)
+    cluster = PatientCluster(tmp_path)
     for agent in cluster.agents:
         run_by(agent, before)
     async with cluster:

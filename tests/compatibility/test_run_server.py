@@ -10,10 +10,12 @@ from pathlib import Path
 import pytest
 
 from raftq_k8s.cli.local_cluster import LocalCluster
-from tests.support.agents.run_cluster import children, eventually
+from tests.support.agents.patient_cluster import PatientCluster
+from tests.support.agents.run_cluster import children
 from tests.support.releases.released_main import MIXED, in_clusters, long_timeouts, run_by
 from tests.support.releases.wrappers import Wrappers
 from tests.support.running_process import alive
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="another process's children are read from /proc")
 
@@ -23,7 +25,7 @@ async def agents_of(main: str | None, folder: Path, members: int) -> AsyncIterat
     """Agents of one main, that leave an application to reports over HTTP."""
     source = "--application-signal" if main == "8fbebe1" else "--application-status-source"
     settings = (source, "put", "--application-stop-timeout-ms", "12000", *long_timeouts(main))
-    cluster = LocalCluster(folder, members, settings)
+    cluster = PatientCluster(folder, members, settings)
     for agent in cluster.agents:
         run_by(agent, main)
     async with cluster:
@@ -62,7 +64,8 @@ async def test_wrappers_of_two_mains_take_turns_at_one_agent(tmp_path: Path, mai
             process = released.start(cluster.agents[0])
             first = await released.execution(0)
             todays.start(cluster.agents[0])
-            await eventually(lambda: "waiting for another" in todays.complaints(), "today's wrapper to wait", 60.0)
+            address = f":{cluster.agents[0].http_port}"  # it names the agent that the other wrapper uses
+            await until(lambda: address in todays.complaints(), "today's wrapper to wait", every_s=0.05)
             assert alive(first.pid)
             process.terminate()
             await todays.execution(1)

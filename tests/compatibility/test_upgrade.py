@@ -10,11 +10,11 @@ import random
 
 import pytest
 
-from raftq_k8s.cli.local_cluster import LocalCluster
 from tests.soak.torture import Torture
 from tests.soak.torture_faults import Disks, FaultInjector
 from tests.soak.torture_history import History
 from tests.support.agents.one_way_network import OneWayNetwork
+from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.releases.released_main import RELEASED, in_clusters, long_timeouts, run_by
 
 pytestmark = pytest.mark.timeout(600)
@@ -27,7 +27,7 @@ class Upgrade:
         secret = folder / "secret"
         secret.write_text("known to all members of this cluster\n")
         arguments = ("--profile", "fast", "--log-level", "info", "--peer-secret-file", str(secret))
-        self.cluster = LocalCluster(folder, arguments=arguments)
+        self.cluster = PatientCluster(folder, arguments=arguments)
         for agent in self.cluster.agents:
             run_by(agent, main)
         rng = random.Random(1)

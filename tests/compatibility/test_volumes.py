@@ -13,7 +13,7 @@ from raftq_k8s.state.machine import SnapshotDamaged
 from raftq_k8s.storage.offline import inspect_volume
 from raftq_k8s.storage.sqlite import SqliteVolume
 from tests.support import processes
-from tests.support.releases.released_main import RELEASED, WITH_ELECTIONS, source_of
+from tests.support.releases.released_main import RELEASED, WITH_ELECTIONS, variables_of
 from tests.support.releases.stored_data import KEYS, MEMBER, STORED, unpack_volume
 
 WITH_SESSION = ("8fbebe1", "530d61d", "dc6910b")
@@ -95,9 +95,8 @@ async def test_released_main_opens_what_this_release_wrote(main, reader, tmp_pat
         await node.submit(commands.PutKey("today", b"2"), 60)
     assert (node.status().snapshot_index > earlier_snapshot) == (main == "8fbebe1")
     await node.destroy()
-    source = {"PYTHONPATH": str(source_of(reader) / "src")}
     program = await processes.create_subprocess_exec(
-        sys.executable, "-c", READ, tmp_path, MEMBER, env=source, stdout=PIPE
+        sys.executable, "-c", READ, tmp_path, MEMBER, env=variables_of(reader), stdout=PIPE
     )
     output, _ = await program.communicate()
     assert json.loads(output) == KEYS | {"today": 2}
@@ -137,5 +136,6 @@ def test_backup_with_one_damaged_byte_is_refused(main, tmp_path):
     damaged = tmp_path / "damaged.raftq"
     for position in range(content.index(b"\n") + 1, len(content)):
         damaged.write_bytes(content[:position] + bytes([content[position] ^ 1]) + content[position + 1 :])
-        with pytest.raises(SnapshotDamaged, match=r"the backup is damaged \(.+\): use another one"):
+        with pytest.raises(SnapshotDamaged) as raised:
             read_backup(damaged)
+        assert isinstance(raised.value.__cause__, SnapshotDamaged), "the damage is in the state, not in the first line"

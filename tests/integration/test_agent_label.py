@@ -17,6 +17,7 @@ from raftq_k8s.agent.process import MemberLogFilter
 from raftq_k8s.cli.local_cluster import free_ports
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from tests.support.kube.fake_kube_api import FakeKubeApi
+from tests.support.waiting import until
 
 POD = "raftq-0"
 CONFIG_MAP = "raftq-bootstrap"
@@ -152,9 +153,11 @@ async def test_label_waits_for_the_application_and_goes_when_it_is_told_to_stop(
             async with http.put("/v1/application", json={"state": state, "term": term}) as response:
                 assert response.status == 200
 
-        async with asyncio.timeout(60):
-            while (found := await application())["state"] != "starting":  # noqa: ASYNC110
-                await asyncio.sleep(0.02)
+        async def is_starting():
+            return (await application())["state"] == "starting"
+
+        await until(is_starting, "the application to be started", every_s=0.05)
+        found = await application()
         assert not api.labelled()
         await report("promoted", found["term"])
         await api.until(lambda: api.labelled() == {POD})

@@ -2,24 +2,26 @@
 
 import asyncio
 import contextlib
+import errno
 import fcntl
 import json
 import os
 import socket
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
 
-from raftq_k8s.cli.local_cluster import ClusterFailed, LocalCluster, free_ports
+from raftq_k8s.cli.local_cluster import ClusterFailed, free_ports
 from raftq_k8s.client.http import NoResponse, RequestNotSent
 from raftq_k8s.release import release
 from raftq_k8s.storage.sqlite import SqliteVolume
 from tests.support import processes
-from tests.support.agents.agent_process import fails_to_start, has, put
+from tests.support.agents.agent_process import JSON_LOG, fails_to_start, has, logged, put, run_command, run_python
+from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.running_process import alive
+from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[2]
 
@@ -31,14 +33,14 @@ async def test_agent_does_not_import_typer_or_rich():
 
 
 async def test_log_begins_with_the_release(tmp_path):
-    async with LocalCluster(tmp_path, members=1) as cluster:
+    async with PatientCluster(tmp_path, members=1) as cluster:
         await cluster.all_ready()
         assert cluster.agents[0].log.read_text().splitlines()[0].endswith(f"raftq {release()}")
 
 
 @pytest.mark.parametrize("step", ["open", "close"])
-async def test_agent_with_hanging_disk_can_be_stopped(tmp_path, step):
-    cluster = LocalCluster(tmp_path)
+async def test_agent_with_hanging_disk_can_be_stopped(tmp_path, step, snapshot):
+    cluster = PatientCluster(tmp_path, arguments=JSON_LOG)
     agent = cluster.agents[0]
     agent.data.mkdir()
     hung = (
@@ -61,13 +63,14 @@ async def test_agent_with_hanging_disk_can_be_stopped(tmp_path, step):
 
         await cluster.until(is_there, "it to be there")
         assert await agent.stop() == 0
-        assert agent.log_tail(50).count("the volume" if step == "close" else "a disk operation") == 1
+        (error,) = logged(agent, "ERROR")
+        snapshot(error)
     finally:
         await agent.kill()
 
 
 async def test_agent_waits_while_another_process_holds_its_volume(tmp_path):
-    cluster = LocalCluster(tmp_path, members=1)
+    cluster = PatientCluster(tmp_path, members=1, arguments=JSON_LOG)
     [agent] = cluster.agents
     agent.data.mkdir()
     held = SqliteVolume(agent.data, agent.name)
@@ -78,21 +81,21 @@ async def test_agent_waits_while_another_process_holds_its_volume(tmp_path):
         async def says_why():
             with contextlib.suppress(RequestNotSent, NoResponse):
                 answer = await agent.get("/startupz")
-                return answer.status == 503 and b"is held by another process" in answer.body
+                return answer.status == 503 and str(agent.data) in json.loads(answer.body)["detail"]
             return False
 
         await cluster.until(says_why, "the reason")
         held.close()
         await cluster.leader()
         assert (await agent.get("/startupz")).status == 200
-        assert agent.log.read_text().count("waiting for the volume") == 1
+        assert sum(str(agent.data) in warning for warning in logged(agent, "WARNING")) == 1
     finally:
         held.close()
         await agent.kill()
 
 
 async def test_agent_waiting_for_its_peers_can_be_stopped(tmp_path):
-    cluster = LocalCluster(tmp_path)
+    cluster = PatientCluster(tmp_path)
     agent = cluster.agents[0]
     agent.data.mkdir()
     agent.start()
@@ -111,23 +114,18 @@ async def test_agent_waiting_for_its_peers_can_be_stopped(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("arguments", "environment", "complaint"),
+    ("arguments", "environment", "named"),
     [
         (["--nope", "1"], {}, "--nope"),
-        ([], {"RAFTQ_NOPE": "1"}, "unknown setting RAFTQ_NOPE"),
-        (["--config", "{config}"], {}, "unknown setting nope"),
-        (["--initial-cluster-size", "0"], {}, "initial_cluster_size 0"),
-        (
-            ["--kubernetes", "on", "--raft-port", "{free}", "--http-port", "{other}"],
-            {},
-            "KUBERNETES_SERVICE_HOST is not",
-        ),
-        (["--initial-cluster-size", "99999999"], {}, "a cluster has 1 to 64 members"),
-        (["--raft-port", "{free}", "--http-port", "{free}", "--http-host", "127.0.0.1"], {}, "also the port for peers"),
-        (["--maximum-election-timeout-ms", "inf"], {}, "is not a number from 1 to 60000"),
+        ([], {"RAFTQ_NOPE": "1"}, "RAFTQ_NOPE"),
+        (["--config", "{config}"], {}, "nope"),
+        (["--initial-cluster-size", "0"], {}, "initial_cluster_size"),
+        (["--kubernetes", "on", "--raft-port", "{free}", "--http-port", "{other}"], {}, "KUBERNETES_SERVICE_HOST"),
+        (["--initial-cluster-size", "99999999"], {}, " 64"),
+        (["--maximum-election-timeout-ms", "inf"], {}, "60000"),
     ],
 )
-async def test_invalid_setting_ends_agent_before_it_writes(tmp_path, arguments, environment, complaint):
+async def test_invalid_setting_ends_agent_before_it_writes(tmp_path, arguments, environment, named):
     (tmp_path / "raftq.toml").write_text("nope = 1\n")
     data = tmp_path / "data"
     data.mkdir()
@@ -135,38 +133,45 @@ async def test_invalid_setting_ends_agent_before_it_writes(tmp_path, arguments, 
     free, other = free_ports(2)
     known = {"config": tmp_path / "raftq.toml", "free": free, "other": other}
     given = [argument.format(**known) for argument in arguments]
-    assert await fails_to_start(complaint, *base, *given, **environment)
+    assert await fails_to_start(named.format(**known), *base, *given, **environment)
     assert list(data.iterdir()) == []
+
+
+async def test_agent_explains_that_both_of_its_ports_are_the_same(tmp_path, snapshot):
+    (port,) = map(str, free_ports(1))
+    base = ["--name", "raftq-0", "--service", "raftq-headless", "--namespace", "there", "--data", tmp_path]
+    done = await run_command("agent", *base, "--raft-port", port, "--http-port", port, "--http-host", "127.0.0.1")
+    assert (done.code, done.output, list(tmp_path.iterdir())) == (2, "", [])
+    snapshot(done.errors, {port: "PORT", os.strerror(errno.EADDRINUSE): "EADDRINUSE"})
 
 
 async def test_trace_of_killed_agent_can_be_replayed(tmp_path):
     trace = tmp_path / "trace"
-    async with LocalCluster(tmp_path, members=1, arguments=("--trace", str(trace))) as cluster:
+    async with PatientCluster(tmp_path, members=1, arguments=("--trace", str(trace))) as cluster:
         agent = await cluster.leader()
         assert (await put(agent, "colour", "red")).status == 201
         await agent.kill()
-    command = [sys.executable, "-m", "simulator", "--replay", str(trace), "--json"]
-    done = await asyncio.to_thread(processes.run, command, cwd=ROOT, capture_output=True, text=True, timeout=60)
-    assert done.returncode == 0, done.stderr
-    report = json.loads(done.stdout)
+    done = await run_python("-m", "simulator", "--replay", trace, "--json", folder=ROOT)
+    assert done.code == 0, done.errors
+    report = json.loads(done.output)
     assert (report["same"], report["ending"]) == (True, "torn")
-    assert "committed up to 2" in done.stderr
+    assert "committed up to 2" in done.errors  # the simulator's notation
 
 
 async def test_agent_fails_when_its_trace_cannot_be_written(tmp_path):
-    agent = LocalCluster(tmp_path, members=1, arguments=("--trace", str(tmp_path / "nowhere" / "trace"))).agents[0]
+    agent = PatientCluster(tmp_path, members=1, arguments=("--trace", str(tmp_path / "nowhere" / "trace"))).agents[0]
     agent.data.mkdir()
-    done = await asyncio.to_thread(processes.run, agent.command, capture_output=True, text=True, timeout=60)
-    assert done.returncode == 2
-    assert done.stderr.splitlines()[-1].startswith("raftq agent: trace: cannot write a trace")
+    done = await run_python(*agent.command[1:])
+    assert done.code == 2
+    assert str(tmp_path / "nowhere" / "trace") in done.errors.splitlines()[-1]
 
 
 async def test_50_cluster_recovers_after_all_addresses_changed(tmp_path):
-    async with LocalCluster(tmp_path) as before:
+    async with PatientCluster(tmp_path) as before:
         await before.all_ready()
         assert (await put(await before.leader(), "keepsake", "kept")).status == 201
         await asyncio.gather(*(agent.kill() for agent in before.agents))
-    async with LocalCluster(tmp_path) as after:
+    async with PatientCluster(tmp_path) as after:
         assert not {agent.raft_port for agent in before.agents} & {agent.raft_port for agent in after.agents}
         await after.leader()
         await after.all_ready()
@@ -193,24 +198,21 @@ async def test_agents_end_when_their_parent_is_killed(tmp_path):
     assert len(children) == 3
     parent.kill()
     await parent.wait()
-    deadline = time.monotonic() + 60
-    while any(map(alive, children)):
-        assert time.monotonic() < deadline, "agents still run"
-        await asyncio.sleep(0.02)
+    await until(lambda: not any(map(alive, children)), "the agents to exit")
 
 
 async def test_failed_agent_is_reported_with_its_last_log_lines(tmp_path):
     with socket.socket() as taken:
-        cluster = LocalCluster(tmp_path)
+        cluster = PatientCluster(tmp_path)
         taken.bind(("127.0.0.1", cluster.agents[1].raft_port))
         taken.listen()
-        with pytest.raises(ClusterFailed, match=r"raftq-1 ended by itself with exit code 2\n.*already in use"):
+        with pytest.raises(ClusterFailed, match=rf"raftq-1\b.* 2\b.*\n.*{os.strerror(errno.EADDRINUSE)}"):
             async with cluster:
                 await cluster.leader()
 
 
 async def test_agent_goes_on_and_stops_in_order_while_nobody_reads_its_log(tmp_path):
-    cluster = LocalCluster(tmp_path, members=1)
+    cluster = PatientCluster(tmp_path, members=1)
     agent = cluster.agents[0]
     agent.data.mkdir()
     os.mkfifo(agent.log)

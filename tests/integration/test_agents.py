@@ -10,10 +10,12 @@ import time
 import pytest
 import pytest_asyncio
 
+from raftq_k8s.agent import shutdown
 from raftq_k8s.cli.demo_workload import Ledger, audit, first_accepting_agent, revision_of, write_continuously
-from raftq_k8s.cli.local_cluster import LocalCluster, free_ports
+from raftq_k8s.cli.local_cluster import free_ports
 from raftq_k8s.node.status import RaftRole
-from tests.support.agents.agent_process import REJOIN_S, fails_to_start, has, put, status_of
+from tests.support.agents.agent_process import JSON_LOG, REJOIN_S, fails_to_start, has, logged, put, status_of
+from tests.support.agents.patient_cluster import PatientCluster
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("agents")]
 
@@ -21,7 +23,9 @@ pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group(
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def three_agents(tmp_path_factory):
     folder = tmp_path_factory.mktemp("agents")
-    async with LocalCluster(folder, arguments=("--profile", "steady", "--body-limit-bytes", "65536")) as cluster:
+    async with PatientCluster(
+        folder, arguments=("--profile", "steady", "--body-limit-bytes", "65536", *JSON_LOG)
+    ) as cluster:
         yield cluster
 
 
@@ -173,32 +177,32 @@ async def test_second_agent_fails_on_used_port_or_missing_folder(cluster, tmp_pa
     alone.mkdir()
     raft, http = free_ports(2)
 
-    async def second_fails(complaint, data, raft_port, http_port):
+    async def second_fails(named, data, raft_port, http_port):
         return await fails_to_start(
-            complaint,
+            named,
             *("--name", "raftq-0", "--peers", f"raftq-0=127.0.0.1:{raft_port}", "--data", str(data)),
             *("--raft-host", "127.0.0.1", "--raft-port", str(raft_port)),
             *("--http-host", "127.0.0.1", "--http-port", str(http_port)),
         )
 
-    assert await second_fails(f"port {leader.raft_port}", alone, leader.raft_port, http)
-    assert await second_fails(f"port {leader.http_port}", alone, raft, leader.http_port)
+    assert await second_fails(str(leader.raft_port), alone, leader.raft_port, http)
+    assert await second_fails(str(leader.http_port), alone, raft, leader.http_port)
     assert list(alone.iterdir()) == []
-    assert await second_fails("missing does not exist", tmp_path / "missing", raft, http)
+    assert await second_fails(str(tmp_path / "missing"), tmp_path / "missing", raft, http)
     assert not (tmp_path / "missing").exists()
 
 
-async def test_sigterm_stops_agent_with_exit_code_0(cluster):
+async def test_sigterm_stops_agent_with_exit_code_0(cluster, snapshot):
     follower, _ = await followers(cluster)
     leader = await cluster.leader()
     assert await follower.stop() == 0
     assert await leader.stop() == 0
-    assert "stopped" in leader.log_tail(1)
+    snapshot(logged(leader, "INFO")[-1])
 
 
 async def test_second_sigterm_ends_agent_without_waiting_for_requests(cluster):
     survivor = await leader_without_quorum(cluster)
-    shutdowns = survivor.log.read_text().count("shutting down")
+    before = len(logged(survivor, "INFO", shutdown.log))
     waiting = asyncio.create_task(Ledger("hurried").put(survivor))
     # Another request on a connection of its own, answered later than the first was read.
     await asyncio.gather(*(survivor.status() for _ in range(3)))
@@ -206,7 +210,7 @@ async def test_second_sigterm_ends_agent_without_waiting_for_requests(cluster):
     survivor.process.terminate()
 
     async def stops():
-        return survivor.log.read_text().count("shutting down") > shutdowns
+        return len(logged(survivor, "INFO", shutdown.log)) > before
 
     await cluster.until(stops, "the first signal to be noticed")
     assert survivor.running

@@ -3,12 +3,16 @@
 import asyncio
 import json
 import time
+from functools import partial
 
-from raftq_k8s.cli.local_cluster import LocalCluster
+from raftq_k8s.agent import shutdown
 from raftq_k8s.client.http import NoResponse, RequestNotSent
-from tests.support.agents.agent_process import status_of
+from tests.support.agents.agent_process import JSON_LOG, logged, status_of
+from tests.support.agents.patient_cluster import PatientCluster
 
-SETTLE = ("--profile", "steady", "--endpoint-settle-ms", "400", "--quorum-wait-ms", "30000")
+SETTLE = ("--profile", "steady", "--endpoint-settle-ms", "400", "--quorum-wait-ms", "30000", *JSON_LOG)
+PAUSE_S = 0.01
+"""After each put of a client. Without it, the clients would use all CPU that there is."""
 
 
 class Clients:
@@ -37,6 +41,7 @@ class Clients:
                         self.failures.append(f"{agent.name}: {answer.status} {answer.body!r}")
                     if answer.headers.get("connection", "").lower() == "close":
                         break
+                    await asyncio.sleep(PAUSE_S)
             except RequestNotSent:
                 pass
             except NoResponse as error:
@@ -68,17 +73,26 @@ async def ended(cluster, agent, within_s=60.0):
     return agent.process.returncode
 
 
+async def was_transferred(cluster, former, term):
+    """Return whether the leader of this term has transferred its leadership, according to its successor."""
+    failovers = json.loads((await (await cluster.leader()).get("/v1/cluster")).body)["failovers"]
+    return any(
+        each["term"] > term and (each["from"], each["reason"]) == (former.name, "transfer") for each in failovers
+    )
+
+
 async def test_no_request_fails_when_the_leader_is_stopped(tmp_path):
-    async with LocalCluster(tmp_path, arguments=SETTLE) as cluster:
+    async with PatientCluster(tmp_path, arguments=SETTLE) as cluster:
         await cluster.all_ready()
         clients = Clients(cluster.agents, 6)
         for _ in range(3):  # each member in turn, or one twice
             await clients.work(cluster, 100)
             leader = await cluster.leader()
+            term = (await status_of(leader)).term
             leader.may_end = True
             leader.process.terminate()
             assert await ended(cluster, leader) == 0
-            assert "transferred leadership to" in leader.log_tail(40)
+            await cluster.until(partial(was_transferred, cluster, leader, term), "the transfer to be recorded")
             leader.start()
             await cluster.all_ready()
         await clients.end()
@@ -87,8 +101,8 @@ async def test_no_request_fails_when_the_leader_is_stopped(tmp_path):
     assert clients.longest_gap_s() < 5.0  # benchmarks measure it exactly
 
 
-async def test_drained_leader_is_not_ready_and_still_answers(tmp_path):
-    async with LocalCluster(tmp_path, arguments=SETTLE) as cluster:
+async def test_drained_leader_is_not_ready_and_still_answers(tmp_path, snapshot):
+    async with PatientCluster(tmp_path, arguments=SETTLE) as cluster:
         await cluster.all_ready()
         leader = await cluster.leader()
         assert (await leader.request("POST", "/v1/drain")).status == 202
@@ -99,7 +113,7 @@ async def test_drained_leader_is_not_ready_and_still_answers(tmp_path):
         await cluster.until(another_leads, "another leader")
         unready = await leader.get("/readyz")
         assert unready.status == 503
-        assert "drained" in json.loads(unready.body)["detail"]
+        snapshot(json.loads(unready.body)["detail"])
         answer = await leader.request("PUT", "/v1/data/colour", b'"green"')
         assert (answer.status, answer.headers["connection"].lower()) == (201, "close")
         assert leader.running
@@ -107,7 +121,7 @@ async def test_drained_leader_is_not_ready_and_still_answers(tmp_path):
 
 
 async def test_shutdown_waits_if_the_others_have_no_quorum(tmp_path):
-    async with LocalCluster(tmp_path, arguments=SETTLE) as cluster:
+    async with PatientCluster(tmp_path, arguments=SETTLE) as cluster:
         await cluster.all_ready()
         leader = await cluster.leader()
         follower, other = (agent for agent in cluster.agents if agent is not leader)
@@ -121,40 +135,38 @@ async def test_shutdown_waits_if_the_others_have_no_quorum(tmp_path):
         follower.process.terminate()
 
         async def waits():
-            return "without this member there would be no quorum" in follower.log_tail()
+            return bool(logged(follower, "WARNING", shutdown.log))
 
         await cluster.until(waits, "the agent to wait for a quorum")
+        assert follower.running
         other.start()
         assert await ended(cluster, follower) == 0
         assert (await cluster.leader()) is leader
 
 
 async def test_all_members_can_be_stopped_at_once(tmp_path):
-    async with LocalCluster(tmp_path) as cluster:
+    async with PatientCluster(tmp_path) as cluster:
         await cluster.all_ready()
         codes = await asyncio.gather(*(agent.stop() for agent in cluster.agents))
         assert codes == [0, 0, 0]
 
 
 async def test_second_signal_skips_the_remaining_steps(tmp_path):
-    slow = ("--profile", "steady", "--endpoint-settle-ms", "60000")
-    async with LocalCluster(tmp_path, arguments=slow) as cluster:
+    slow = ("--profile", "steady", "--endpoint-settle-ms", "60000", *JSON_LOG)
+    async with PatientCluster(tmp_path, arguments=slow) as cluster:
         await cluster.all_ready()
         leader = await cluster.leader()
+        term = (await status_of(leader)).term
         leader.may_end = True
         leader.process.terminate()
-
-        async def transferred():
-            return "transferred leadership to" in leader.log_tail(40)
-
-        await cluster.until(transferred, "the transfer")
+        await cluster.until(partial(was_transferred, cluster, leader, term), "the transfer")
         assert leader.running
         leader.process.terminate()
         assert await ended(cluster, leader) == 0
 
 
 async def test_member_with_nofailover_never_leads(tmp_path):
-    cluster = LocalCluster(tmp_path)
+    cluster = PatientCluster(tmp_path)
     eligible, *others = reversed(cluster.agents)
     for agent in others:
         agent.arguments += ["--nofailover", "on"]

@@ -2,8 +2,8 @@
 
 import json
 
-from raftq_k8s.cli.local_cluster import LocalCluster
 from tests.support.agents.agent_process import status_of
+from tests.support.agents.patient_cluster import PatientCluster
 
 OF_WHOM_THREE_VOTE = (
     *("--profile", "fast", "--initial-cluster-size", "3"),
@@ -12,7 +12,7 @@ OF_WHOM_THREE_VOTE = (
 
 
 async def test_learner_replaces_a_dead_voter_unless_paused(tmp_path):
-    async with LocalCluster(tmp_path, members=4, arguments=OF_WHOM_THREE_VOTE) as cluster:
+    async with PatientCluster(tmp_path, members=4, arguments=OF_WHOM_THREE_VOTE) as cluster:
         leader = await cluster.leader()
 
         async def voters():

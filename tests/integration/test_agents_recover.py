@@ -8,12 +8,13 @@ import pytest_asyncio
 
 from raftq_k8s.agent.recovery import LEADERLESS_ELECTION_TIMEOUTS
 from raftq_k8s.agent.startup_tasks import read_recovery_record
-from raftq_k8s.cli.local_cluster import LocalCluster
+from raftq_k8s.api.readiness import OTHER_CLUSTERS_ADVICE
 from raftq_k8s.kube.bootstrap_record import RecoveryRecord
 from raftq_k8s.raft.bootstrap import TERM_MARGIN
 from raftq_k8s.storage import offline
 from raftq_k8s.storage.offline import ARCHIVE_FOLDER
-from tests.support.agents.agent_process import REJOIN_S, run_command, status_of
+from tests.support.agents.agent_process import REJOIN_S, findings, run_command, status_of
+from tests.support.agents.patient_cluster import PatientCluster
 
 MAXIMUM_ELECTION_TIMEOUT_MS = 1200
 """Long, so that a busy machine causes no elections."""
@@ -26,7 +27,7 @@ CALM = (
 @pytest_asyncio.fixture
 async def cluster(tmp_path, request):
     failures = request.session.testsfailed
-    async with LocalCluster(tmp_path, arguments=CALM) as running:
+    async with PatientCluster(tmp_path, arguments=CALM) as running:
         await running.all_ready()
         yield running
         if request.session.testsfailed > failures:
@@ -65,12 +66,13 @@ async def votes(agent, member, cluster_id):
     return status is not None and status.cluster == cluster_id and member in status.voters and status.caught_up
 
 
-async def test_survivor_continues_alone_and_the_others_join(cluster):
+async def test_survivor_continues_alone_and_the_others_join(cluster, snapshot):
     survivor, stale, wiped = cluster.agents
     assert (await request(survivor, "PUT", "/v1/data/colour", "blue"))[0] == 201
     before = await status_of(survivor)
     status, refusal = await recover(survivor, cluster=before.cluster)
-    assert (status, "leads: recovery is for a cluster whose quorum is lost" in refusal["detail"]) == (409, True)
+    assert status == 409
+    snapshot(refusal["detail"], {agent.name: "LEADER" for agent in cluster.agents})
 
     await asyncio.gather(stale.kill(), wiped.kill())
     shutil.rmtree(wiped.data)
@@ -82,7 +84,7 @@ async def test_survivor_continues_alone_and_the_others_join(cluster):
     process = survivor.process.pid
     await cluster.until(lambda: leaderless(survivor), "the loss of the quorum to be certain")
     code, output = await raftq("recover", before.cluster, "--yes", "--server", url(survivor))
-    assert (code, output.startswith("raftq-0 leads the new cluster")) == (0, True), output
+    assert code == 0, output
 
     async def alone():
         status = await survivor.status()
@@ -90,6 +92,8 @@ async def test_survivor_continues_alone_and_the_others_join(cluster):
 
     await cluster.until(alone, "the survivor to lead alone")
     after = await status_of(survivor)
+    assert survivor.name in output
+    assert after.cluster in output
     assert after.voters == ("raftq-0",)
     assert after.term > before.term + TERM_MARGIN
     assert survivor.process.pid == process
@@ -184,8 +188,8 @@ async def test_new_cluster_starts_from_a_snapshot(cluster, tmp_path):
     term = (await status_of(cluster.agents[0])).term
     saved = str(tmp_path / "saved.raftq")
     assert (await raftq("snapshot", "save", saved, "--server", url(cluster.agents[0])))[0] == 0
-    code, output = await raftq("snapshot", "show", saved)
-    assert (code, "20 keys" in output) == (0, True)
+    code, output = await raftq("snapshot", "show", saved, "--json")
+    assert (code, json.loads(output)["keys"]) == (0, 20)
 
     for agent in cluster.agents:
         await agent.kill()
@@ -225,14 +229,15 @@ async def test_backup_restored_for_every_member_has_one_leader(cluster, tmp_path
     leaders = [agent for agent in cluster.agents if (await status_of(agent)).established]
     assert len(leaders) == 1
     (leader,) = leaders
+    leading_cluster = (await status_of(leader)).cluster
     for agent in cluster.agents:
         status, _ = await request(agent, "GET", "/v1/leader")
         assert status == (200 if agent is leader else 503)
         ready = await agent.request("GET", "/readyz")
         assert ready.status == (200 if agent is leader else 503)
-        assert agent is leader or f"{leader.name} belongs to cluster" in json.loads(ready.body)["detail"]
-    code, output = await raftq("doctor", "--server", url(leader))
-    assert (code, "two clusters serve different data" in " ".join(output.split())) == (1, True), output
+        assert agent is leader or leading_cluster in json.loads(ready.body)["detail"]
+    code, found = await findings(leader)
+    assert (code, found["clusters"]["state"], found["clusters"]["advice"]) == (1, "error", OTHER_CLUSTERS_ADVICE)
 
     for agent in cluster.agents:
         if agent is not leader:

@@ -12,14 +12,18 @@ from typing import NamedTuple
 import pytest
 from aiohttp import web
 
-from raftq_k8s.cli.local_cluster import LocalCluster
+from raftq_k8s.programs import application_controller
+from raftq_k8s.programs.lease import LONGEST_LEASE
+from raftq_k8s.run.agent_address import SET_TOKEN
 from raftq_k8s.run.watchdog import die_with_parent
 from tests.support import processes
-from tests.support.agents.agent_process import run_command, status_of
+from tests.support.agents.agent_process import JSON_LOG, logged, run_command, status_of
 from tests.support.agents.kubelet_container import prefix
-from tests.support.agents.run_cluster import SETTINGS, SINGLETON, Journal, children, eventually, frozen
+from tests.support.agents.patient_cluster import PatientCluster
+from tests.support.agents.run_cluster import SETTINGS, SINGLETON, Journal, children, frozen
 from tests.support.prerequisites import USER_NAMESPACES
 from tests.support.running_process import alive
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="another process's children are read from /proc")
 
@@ -48,9 +52,9 @@ async def hooked(tmp_path):
     hook = tmp_path / "hook.sh"
     hook.write_text(HOOK.format(journal=tmp_path / "journal"))
     settings = ("--profile", "steady", "--application-stop-timeout-ms", "60000", "--application-exec", f"sh {hook}")
-    async with LocalCluster(tmp_path, arguments=settings) as cluster:
+    async with PatientCluster(tmp_path, arguments=settings) as cluster:
         cluster.journal = tmp_path / "journal"
-        await eventually(lambda: bool(leading(cluster.journal)), "an application to become leader", 30.0)
+        await until(lambda: bool(leading(cluster.journal)), "an application to become leader", every_s=0.05)
         yield cluster
         await asyncio.gather(*(agent.kill() for agent in cluster.agents))
 
@@ -69,7 +73,7 @@ async def test_sigterm_stops_the_application_before_another_starts(hooked):
     leader = await hooked.leader()
     assert await leader.stop() == 0
     # Not after the lease, which is much longer.
-    await eventually(lambda: len(leading(hooked.journal)) == 2, "an application on another member to lead", 30.0)
+    await until(lambda: len(leading(hooked.journal)) == 2, "an application on another member to lead", 30.0, 0.05)
     lines = hook_calls(hooked.journal)
     former, later = leading(hooked.journal)
     between = lines[lines.index(former) : lines.index(later)]
@@ -82,7 +86,7 @@ async def test_transfer_stops_the_application_first(hooked):
     target = next(agent for agent in hooked.agents if agent is not leader)
     answer = await request(leader, "POST", "/v1/transfer", {"to": target.name})
     assert answer["leader"] == target.name
-    await eventually(lambda: len(leading(hooked.journal)) == 2, "an application on another member to lead", 30.0)
+    await until(lambda: len(leading(hooked.journal)) == 2, "an application on another member to lead", 30.0, 0.05)
     lines = hook_calls(hooked.journal)
     former, later = leading(hooked.journal)
     assert later.member == target.name
@@ -97,12 +101,12 @@ async def test_restart_of_a_killed_agent_releases_its_lease(hooked):
     await asyncio.sleep(1.0)
     assert len(leading(hooked.journal)) == 1
     leader.start()
-    await eventually(lambda: len(leading(hooked.journal)) == 2, "an application on another member to lead", 30.0)
+    await until(lambda: len(leading(hooked.journal)) == 2, "an application on another member to lead", 30.0, 0.05)
 
 
 async def test_unhealthy_application_causes_a_transfer(tmp_path):
     settings = (*SETTINGS, "--application-status-source", "put", "--application-unhealthy-after-ms", "300")
-    async with LocalCluster(tmp_path, arguments=settings) as cluster:
+    async with PatientCluster(tmp_path, arguments=settings) as cluster:
         leader = await cluster.leader()
         state = await reached(leader, "starting")
         state = await request(leader, "PUT", "/v1/application", {"state": "promoted", "term": state["term"]})
@@ -123,16 +127,18 @@ async def test_restored_cluster_starts_no_application_at_first(tmp_path):
     (tmp_path / "hook.sh").write_text(HOOK.format(journal=journal))
     settings = (*SETTINGS, "--application-exec", f"sh {tmp_path / 'hook.sh'}")
     backup, again = tmp_path / "backup", tmp_path / "again"
-    async with LocalCluster(tmp_path, 1, settings) as cluster:
+    async with PatientCluster(tmp_path, 1, settings) as cluster:
         leader = await cluster.leader()
         backup.write_bytes((await leader.get("/v1/snapshot")).body)
-        await eventually(lambda: bool(leading(journal)), "the application to start", 30.0)
+        await until(lambda: bool(leading(journal)), "the application to start", every_s=0.05)
     restore = ("snapshot", "restore", str(backup), "--data", str(again / "raftq-0"), "--name", "raftq-0")
     assert (await run_command(*restore)).code == 0
-    async with LocalCluster(again, 1, settings) as cluster:
+    async with PatientCluster(again, 1, (*settings, *JSON_LOG)) as cluster:
         leader = await cluster.leader()
-        said = "whose application may still run"
-        await eventually(lambda: said in leader.log.read_text(), "the reason for the wait", 30.0)
+        (reason,) = await until(
+            lambda: logged(leader, "WARNING", application_controller.log), "a warning", every_s=0.05
+        )
+        assert f"{LONGEST_LEASE / 1000:g}" in reason
         assert len(leading(journal)) == 1
 
 
@@ -160,7 +166,7 @@ class RunProcesses:
             process.wait()
 
     async def execution(self, number):
-        await eventually(lambda: len(self.journal.executions()) > number, "a singleton that runs", 30.0)
+        await until(lambda: len(self.journal.executions()) > number, "a singleton that runs", every_s=0.05)
         return self.journal.executions()[number]
 
     def member_of(self, execution):
@@ -170,7 +176,7 @@ class RunProcesses:
 @pytest.fixture
 async def run(tmp_path):
     settings = (*SETTINGS, "--application-status-source", "put")
-    async with LocalCluster(tmp_path, arguments=settings) as cluster:
+    async with PatientCluster(tmp_path, arguments=settings) as cluster:
         run = RunProcesses(cluster, tmp_path)
         run.cluster = cluster
         yield run
@@ -182,7 +188,7 @@ async def test_command_ends_within_its_lease_if_the_agent_is_frozen(run):
     first = await run.execution(0)
     agent = next(agent for agent in run.cluster.agents if agent.name == run.member_of(first))
     with frozen(agent.process.pid):
-        await eventually(lambda: not alive(first.pid), "the end of the singleton", 30.0)
+        await until(lambda: not alive(first.pid), "the end of the singleton", every_s=0.05)
         second = await run.execution(1)
         assert second.term > first.term
     run.journal.assert_one_at_a_time()
@@ -196,8 +202,8 @@ async def test_command_ends_if_the_polling_process_is_killed(run):
     os.kill(children(process.pid)[0], signal.SIGKILL)
     again = run.start(agent)  # while the first watchdog still waits for the command to exit
     try:
-        await eventually(lambda: not alive(first.pid), "the end of the singleton", 30.0)
-        await eventually(lambda: process.poll() is not None, "the end of the watchdog", 30.0)
+        await until(lambda: not alive(first.pid), "the end of the singleton", every_s=0.05)
+        await until(lambda: process.poll() is not None, "the end of the watchdog", every_s=0.05)
         await run.execution(1)
         run.journal.assert_one_at_a_time()
     finally:
@@ -219,13 +225,13 @@ LONG_LEASE = (*SETTINGS[:-1], "600000", "--application-status-source", "put")
 
 async def test_exit_of_the_command_ends_raftq_run_with_its_code(tmp_path):
     """And releases the lease: otherwise the next start would wait for its end."""
-    async with LocalCluster(tmp_path, arguments=LONG_LEASE) as cluster:
+    async with PatientCluster(tmp_path, arguments=LONG_LEASE) as cluster:
         run = RunProcesses(cluster, tmp_path)
         try:
             first = await run.execution(0)
             process = run.processes[run.member_of(first)]
             os.kill(first.pid, signal.SIGKILL)
-            await eventually(lambda: process.poll() is not None, "the end of the watchdog", 30.0)
+            await until(lambda: process.poll() is not None, "the end of the watchdog", every_s=0.05)
             assert process.returncode == 128 + signal.SIGKILL
             await run.execution(1)
             run.journal.assert_one_at_a_time()
@@ -235,7 +241,7 @@ async def test_exit_of_the_command_ends_raftq_run_with_its_code(tmp_path):
 
 async def test_program_that_outlives_its_agent_releases_the_lease(tmp_path):
     """Otherwise the next start would wait for the lease, which is ten minutes long."""
-    async with LocalCluster(tmp_path, arguments=LONG_LEASE) as cluster:
+    async with PatientCluster(tmp_path, arguments=LONG_LEASE) as cluster:
         run = RunProcesses(cluster, tmp_path, "obedient")
         try:
             first = await run.execution(0)
@@ -252,7 +258,7 @@ async def test_program_that_outlives_its_agent_releases_the_lease(tmp_path):
 @USER_NAMESPACES.mark
 async def test_restarted_pod_releases_the_lease_of_its_program(tmp_path):
     """Both containers are killed: the agent remembers nothing, and the program cannot report its end."""
-    async with LocalCluster(tmp_path, members=1, arguments=LONG_LEASE) as cluster:
+    async with PatientCluster(tmp_path, members=1, arguments=LONG_LEASE) as cluster:
         (agent,) = cluster.agents
         run = RunProcesses(cluster, tmp_path, in_containers=True)
         try:
@@ -261,7 +267,7 @@ async def test_restarted_pod_releases_the_lease_of_its_program(tmp_path):
             await agent.kill()
             (first_process,) = children(run.processes[agent.name].pid)
             os.kill(first_process, signal.SIGKILL)
-            await eventually(lambda: run.processes[agent.name].poll() is not None, "the end of the container", 30.0)
+            await until(lambda: run.processes[agent.name].poll() is not None, "the end of the container", every_s=0.05)
             agent.start()
             run.processes[agent.name] = run.start(agent)
             await cluster.leader()
@@ -270,12 +276,12 @@ async def test_restarted_pod_releases_the_lease_of_its_program(tmp_path):
             run.end()
 
 
-async def test_one_program_runs_however_the_agent_is_addressed(run):
+async def test_one_program_runs_however_the_agent_is_addressed(run, snapshot):
     first = await run.execution(0)
     agent = next(agent for agent in run.cluster.agents if agent.name == run.member_of(first))
     other = run.start(agent, "localhost", subprocess.PIPE)
     try:
-        assert b"waiting for another program" in await asyncio.to_thread(other.stderr.readline)
+        snapshot((await asyncio.to_thread(other.stderr.readline)).decode())
         executions = run.journal.executions()  # in later terms, other agents lead
         assert [execution.pid for execution in executions if execution.term == first.term] == [first.pid]
     finally:
@@ -303,11 +309,10 @@ async def test_run_takes_the_token_from_the_environment(tmp_path):
     token, log = tmp_path / "token", tmp_path / "log"
     token.write_text("open-sesame")
     settings = (*SETTINGS, "--application-status-source", "put", "--token-file", str(token))
-    async with LocalCluster(tmp_path, members=1, arguments=settings) as cluster:
+    async with PatientCluster(tmp_path, members=1, arguments=settings) as cluster:
         agent = await cluster.leader()
         with run_beside(agent, log):
-            hint = "(set the token with --token-file FILE, RAFTQ_TOKEN_FILE or RAFTQ_TOKEN)"
-            await eventually(lambda: hint in log.read_text(), "a message that names the options", 20.0)
+            await until(lambda: SET_TOKEN in log.read_text(), "a message that names the options", every_s=0.05)
         with run_beside(agent, log, RAFTQ_TOKEN="open-sesame"):
             await reached(agent, "promoted")
 
@@ -322,7 +327,7 @@ async def test_leadership_follows_the_application_that_answers(tmp_path):
 
         return respond
 
-    cluster = LocalCluster(tmp_path, arguments=("--profile", "fast", "--application-unhealthy-after-ms", "300"))
+    cluster = PatientCluster(tmp_path, arguments=("--profile", "fast", "--application-unhealthy-after-ms", "300"))
     async with contextlib.AsyncExitStack() as stack:
         for agent in cluster.agents:
             answers[agent.name] = 200
@@ -343,17 +348,11 @@ async def test_leadership_follows_the_application_that_answers(tmp_path):
 
 
 async def reached(agent, state):
-    found = {}
+    async def application():
+        found = await request(agent, "GET", "/v1/application?look=1")
+        return found if found["state"] == state else None
 
-    async def there():
-        found.update(await request(agent, "GET", "/v1/application?look=1"))
-        return found["state"] == state
-
-    deadline = asyncio.get_running_loop().time() + 30
-    while not await there():
-        assert asyncio.get_running_loop().time() < deadline, found
-        await asyncio.sleep(0.02)
-    return found
+    return await until(application, f"the application to be {state}", every_s=0.1)
 
 
 async def request(agent, method, path, body=None):

@@ -6,16 +6,18 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from urllib.request import urlopen
 
-from raftq_k8s.cli.local_cluster import LocalCluster, free_ports
+from raftq_k8s.cli.local_cluster import free_ports
 from raftq_k8s.run.watchdog import die_with_parent
-from tests.support import processes
+from tests.support import processes, timeouts
+from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.agents.run_cluster import children
 from tests.support.free_ports import first_of_free_ports
 from tests.support.running_process import alive
+from tests.support.waiting import eventually
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 STOP_TIMEOUT_S = 5.0
@@ -38,15 +40,8 @@ class Program:
     def lines(self) -> list[str]:
         return self._output.read_text().splitlines()
 
-    def until(self, condition: Callable[[list[str]], bool], within_s: float = 60.0) -> list[str]:
-        deadline = time.monotonic() + within_s
-        while not condition(self.lines()):
-            assert time.monotonic() < deadline, self.lines()
-            time.sleep(0.02)
-        return self.lines()
-
-    def says(self, line: str, within_s: float = 60.0) -> None:
-        self.until(lambda lines: any(each.startswith(line) for each in lines), within_s)
+    def says(self, line: str, within_s: float = timeouts.CONDITION_S) -> None:
+        eventually(lambda: any(each.startswith(line) for each in self.lines()), repr(line), within_s)
 
 
 @contextlib.contextmanager
@@ -61,11 +56,12 @@ def running(*programs: Program) -> Iterator[None]:
                 program.process.wait(10)
             program.process.kill()
             program.process.wait()
+            print(*program.lines(), sep="\n")  # pytest shows them if the test has failed
 
 
 async def test_events_and_file_name_the_leader(tmp_path):
     settings = ("--profile", "steady", "--application-stop-timeout-ms", f"{STOP_TIMEOUT_S * 1000:g}")
-    cluster = LocalCluster(tmp_path, arguments=settings)
+    cluster = PatientCluster(tmp_path, arguments=settings)
     files = {agent.name: tmp_path / f"{agent.name}.json" for agent in cluster.agents}
     for agent in cluster.agents:
         agent.arguments += ["--application-file", str(files[agent.name])]
@@ -85,7 +81,7 @@ async def test_events_and_file_name_the_leader(tmp_path):
             os.kill(leader.process.pid, signal.SIGSTOP)
             by_file.says("not leading", within_s=2 * STOP_TIMEOUT_S)  # it may notice late on a busy machine
             os.kill(leader.process.pid, signal.SIGCONT)
-            by_events.until(lambda lines: lines[-1].startswith("following"))
+            eventually(lambda: by_events.lines()[-1].startswith("following"), "the former leader to follow")
 
 
 def test_singleton_runs_on_one_member_and_moves(tmp_path):
@@ -98,11 +94,11 @@ def test_singleton_runs_on_one_member_and_moves(tmp_path):
         return [member for member in members if any(line.startswith("working, in term") for line in member.lines())]
 
     with running(*members):
-        members[0].until(lambda _: len(at_work()) == 1)
+        eventually(lambda: len(at_work()) == 1, "a worker")
         (first,) = at_work()
         worker = children(first.process.pid)[-1]
         first.process.send_signal(signal.SIGINT)  # what Ctrl-C sends
-        members[0].until(lambda _: len(at_work()) == 2)
+        eventually(lambda: len(at_work()) == 2, "a worker on another member")
         assert not alive(worker)
         assert first.process.wait(15) == 0
 
@@ -111,7 +107,7 @@ async def test_hook_starts_a_worker_in_the_background_and_stops_it(tmp_path, mon
     pid_file = tmp_path / "pid"
     monkeypatch.setenv("PID_FILE", str(pid_file))
     hook = f"sh {EXAMPLES / 'hook' / 'hook.sh'}"
-    async with LocalCluster(tmp_path, members=1, arguments=("--application-exec", hook)) as cluster:
+    async with PatientCluster(tmp_path, members=1, arguments=("--application-exec", hook)) as cluster:
         agent = await cluster.leader()
 
         async def serves():
@@ -130,7 +126,7 @@ def test_store_rejects_a_writer_with_an_old_term(tmp_path):
     folder = EXAMPLES / "fenced_writer"
     store = Program(tmp_path, sys.executable, str(folder / "store.py"), str(port))
     with running(store):
-        wait_for(port)
+        eventually(lambda: responds(address), "the store to listen")
         writer = [sys.executable, str(folder / "writer.py"), address]
         former = Program(tmp_path, *writer, RAFTQ_TERM="7")
         with running(former):
@@ -146,12 +142,9 @@ def test_store_rejects_a_writer_with_an_old_term(tmp_path):
                     assert answer.read().endswith(b" of term 8\n")
 
 
-def wait_for(port: int) -> None:
-    deadline = time.monotonic() + 10
-    while True:
-        try:
-            with urlopen(f"http://127.0.0.1:{port}"):
-                return
-        except OSError:
-            assert time.monotonic() < deadline
-            time.sleep(0.02)
+def responds(address: str) -> bool:
+    try:
+        with urlopen(address):
+            return True
+    except OSError:
+        return False

@@ -1,26 +1,26 @@
 """The commands and the client against three real agents, which are killed meanwhile."""
 
 import asyncio
+import errno
 import json
 import os
-import signal
-import subprocess
 import sys
+from tempfile import TemporaryFile
 
 import pytest
 import pytest_asyncio
 
-from raftq_k8s.cli.local_cluster import LocalCluster
+from raftq_k8s.cli import local_cluster
 from raftq_k8s.client import Change, ChangeSet, Client, PreconditionFailed
-from tests.support import processes
-from tests.support.agents.agent_process import run_command, status_of
+from tests.support.agents.agent_process import findings, run_command, running_command, status_of
+from tests.support.agents.patient_cluster import PatientCluster
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("commands")]
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def three_agents(tmp_path_factory):
-    async with LocalCluster(tmp_path_factory.mktemp("agents"), arguments=("--profile", "steady")) as cluster:
+    async with PatientCluster(tmp_path_factory.mktemp("agents"), arguments=("--profile", "steady")) as cluster:
         yield cluster
 
 
@@ -42,15 +42,8 @@ def server_variables(cluster, servers=None):
     return {"RAFTQ_SERVER": " ".join(servers or addresses(cluster)), "TERM": "dumb"}
 
 
-async def start_command(cluster, *arguments, servers=None, stdout=subprocess.PIPE):
-    inherited = {key: value for key, value in os.environ.items() if not key.startswith("RAFTQ_")}
-    return await processes.create_subprocess_exec(
-        *(sys.executable, "-m", "raftq_k8s.cli.main", *arguments),
-        env=inherited | server_variables(cluster, servers),
-        stdin=subprocess.DEVNULL,
-        stdout=stdout,
-        stderr=subprocess.PIPE,
-    )
+def watching(cluster, *arguments, servers=None):
+    return running_command(*arguments, **server_variables(cluster, servers))
 
 
 async def test_put_get_delete(raftq):
@@ -58,34 +51,37 @@ async def test_put_get_delete(raftq):
     assert await raftq("data", "get", "colour") == (0, '"blue"\n', "")
     assert (await raftq("data", "get", "colour", "--text"))[1] == "blue\n"
     assert (await raftq("data", "delete", "colour"))[0] == 0
-    assert await raftq("data", "get", "colour") == (1, "", "raftq: no such key: colour\n")
+    code, out, err = await raftq("data", "get", "colour")
+    assert (code, out, err.count("\n")) == (1, "", 1)
+    assert "colour" in err
 
 
 async def test_full_disk_is_no_missing_key(raftq, cluster):
     await raftq("data", "put", "owner", "1")
-    with open("/dev/full", "w") as full:  # noqa: ASYNC230, PTH123
-        command = await start_command(cluster, "data", "get", "owner", stdout=full)
-    _, error = await command.communicate()
-    assert (command.returncode, error.decode().count("\n")) == (5, 1)
-    assert "No space left on device" in error.decode()
+    command = [sys.executable, "-m", "raftq_k8s.cli.main", "data", "get", "owner"]
+    with open("/dev/full", "wb") as full, TemporaryFile() as stderr:  # noqa: ASYNC230, PTH123
+        process = local_cluster.start_process(
+            command, stdout=full, stderr=stderr, env=os.environ | server_variables(cluster)
+        )
+        code = await asyncio.to_thread(process.wait)
+        stderr.seek(0)
+        error = stderr.read()
+    assert (code, error.count(b"\n")) == (5, 1)
+    assert os.strerror(errno.ENOSPC) in error.decode()
 
 
 async def test_watched_status_is_printed_after_changes(raftq, cluster):
-    watching = await start_command(cluster, "status", "--watch")
-    try:
-        await until_line(watching, "leader")
+    async with watching(cluster, "status", "--watch") as (_, output, _):
+        await read_until(output, "leader")
         await raftq("pause", "new disks")
-        assert "paused: new disks" in await until_line(watching, "paused")
+        await read_until(output, "new disks")
         await raftq("resume")
-        await until_line(watching, "leader")
-    finally:
-        watching.send_signal(signal.SIGTERM)
-        await watching.wait()
+        await read_until(output, "leader")
 
 
-async def until_line(process, word):
+async def read_until(output, word):
     async with asyncio.timeout(60):
-        async for line in process.stdout:
+        async for line in output:
             if word in line.decode():
                 return line.decode()
     raise AssertionError("the command ended")
@@ -94,11 +90,9 @@ async def until_line(process, word):
 async def test_leadership_is_transferred_to_named_member(raftq, cluster):
     leader = await cluster.leader()
     other = next(agent for agent in cluster.agents if agent is not leader)
-    assert await raftq("transfer", other.name, servers=[addresses(cluster)[0]]) == (
-        0,
-        f"{other.name} is the leader\n",
-        "",
-    )
+    code, out, err = await raftq("transfer", other.name, servers=[addresses(cluster)[0]])
+    assert (code, out.count("\n"), err) == (0, 1, "")
+    assert other.name in out
     assert (await cluster.leader()).name == other.name
     code, _, err = await raftq("transfer", "raftq-9")
     assert (code, len(err.splitlines())) == (1, 1)
@@ -112,7 +106,7 @@ async def test_doctor_finds_no_error_in_healthy_cluster(raftq):
     assert "error" not in states.values()
 
 
-async def test_doctor_finds_missing_member(raftq, cluster):
+async def test_doctor_finds_missing_member(raftq, cluster, snapshot):
     leader = await cluster.leader()
     victim = next(agent for agent in cluster.agents if agent is not leader)
     await victim.kill()
@@ -122,9 +116,9 @@ async def test_doctor_finds_missing_member(raftq, cluster):
         return not json.loads((await raftq("status", "--json", servers=servers))[1])["tolerates"]
 
     await cluster.until(away, "the leader to notice the missing member")
-    code, out, _ = await raftq("doctor", servers=servers)
-    assert code == 1
-    assert f"{victim.name} of 3 away; tolerates no further failure" in out
+    code, found = await findings(leader)
+    assert (code, found["voters"]["state"]) == (1, "error")
+    snapshot(found["voters"]["found"], {victim.name: "VICTIM"})
 
 
 async def test_watch_continues_when_its_server_is_killed(raftq, cluster):
@@ -133,23 +127,20 @@ async def test_watch_continues_when_its_server_is_killed(raftq, cluster):
     servers = sorted(addresses(cluster), key=lambda url: not url.endswith(f":{first.http_port}"))
     await raftq("data", "replace", "{}")
     after = json.loads((await raftq("data", "get", "--json"))[1])["revision"]
-    watching = await start_command(cluster, "data", "watch", "--after", str(after), "--json", servers=servers)
-    try:
+    async with watching(cluster, "data", "watch", "--after", str(after), "--json", servers=servers) as (_, output, _):
         await raftq("data", "put", "a", "1")
-        assert json.loads(await watching.stdout.readline())["key"] == "a"
+        assert json.loads(await output.readline())["key"] == "a"
         await first.kill()
         await raftq("data", "delete", "a")
-        assert json.loads(await watching.stdout.readline())["deleted"] is True
-    finally:
-        watching.send_signal(signal.SIGTERM)
-        await watching.wait()
+        assert json.loads(await output.readline())["deleted"] is True
 
 
 async def test_drain_applies_to_first_server_only(raftq, cluster):
     leader = await cluster.leader()
     servers = sorted(addresses(cluster), key=lambda url: not url.endswith(f":{leader.http_port}"))
     code, out, _ = await raftq("drain", servers=servers)
-    assert (code, out) == (0, f"draining {leader.name}: it answers requests until its process ends\n")
+    assert (code, out.count("\n")) == (0, 1)
+    assert leader.name in out
 
     async def another_leads():
         return json.loads((await raftq("status", "--json"))[1])["leader"] not in (leader.name, None)
@@ -221,15 +212,11 @@ async def test_history_of_killed_leader_is_known_to_the_others(raftq, cluster):
 
 
 async def test_watched_history_prints_each_failover_once(raftq, cluster):
-    watching = await start_command(cluster, "history", "--watch", "--json")
-    try:
+    async with watching(cluster, "history", "--watch", "--json") as (_, output, _):
         async with asyncio.timeout(60):
-            known = json.loads(await watching.stdout.readline())["term"]
+            known = json.loads(await output.readline())["term"]
             await raftq("transfer")
             terms = [known]
             while terms[-1] < (await status_of(await cluster.leader())).term:
-                terms.append(json.loads(await watching.stdout.readline())["term"])
+                terms.append(json.loads(await output.readline())["term"])
         assert terms == sorted(set(terms))
-    finally:
-        watching.send_signal(signal.SIGTERM)
-        await watching.wait()

@@ -1,78 +1,48 @@
-"""`raftq demo` as a process."""
+"""`raftq demo` as a process. `test_installation.py` runs it to its end."""
 
 import asyncio
-import json
-import os
+import re
 import signal
-import subprocess
-import sys
-from pathlib import Path
 
-from tests.support import processes
-
-DEMO = [sys.executable, "-m", "raftq_k8s.cli.main", "demo"]
-
-
-async def start(folder, *arguments):
-    """Shells let background jobs ignore SIGINT, and the demo would inherit that from the tests."""
-    return await processes.create_subprocess_exec(
-        *(*DEMO, *arguments),
-        env={**os.environ, "TMPDIR": str(folder)},
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        preexec_fn=lambda: signal.signal(signal.SIGINT, signal.default_int_handler),
-    )
+from tests.support import timeouts
+from tests.support.agents.agent_process import run_command, running_command
+from tests.support.agents.run_cluster import children
+from tests.support.running_process import alive
+from tests.support.waiting import until
 
 
-async def test_demo_loses_nothing_and_leaves_no_files(tmp_path):
-    demo = await start(tmp_path, "--kills", "2", "--json")
-    output, errors = await demo.communicate()
-    assert demo.returncode == 0, errors.decode()
-    report = json.loads(output)
-    assert (report["nodes"], report["kills"], report["lost"], report["duplicates"]) == (3, 2, 0, 0)
-    assert len(report["failover_seconds"]) == 2
-    assert report["acknowledged"] > 0
+async def agents_of(demo):
+    """Return the process ids of the three agents. The demo may have killed one that it has not restarted yet."""
+    return await until(lambda: len(found := children(demo.process.pid)) == 3 and found, "three agents")
+
+
+async def interrupt(demo):
+    demo.process.send_signal(signal.SIGINT)
+    async with asyncio.timeout(timeouts.CONDITION_S):
+        return await demo.ended()
+
+
+async def test_interrupted_demo_stops_its_agents(tmp_path, snapshot):
+    async with running_command("demo", "--kills", "100", TMPDIR=str(tmp_path)) as demo:
+        assert b"raftq-0" in await demo.output.readline(), await demo.errors.read()  # the agents are ready
+        agents = await agents_of(demo)
+        ended = await interrupt(demo)
+        assert not any(map(alive, agents))
+    assert ended.code == 130
+    snapshot(ended.errors)
     assert list(tmp_path.iterdir()) == []
 
 
-async def test_interrupted_demo_stops_its_agents(tmp_path):
-    demo = await start(tmp_path, "--kills", "100")
-    while b"leads" not in await demo.stdout.readline():
-        assert demo.returncode is None
-    async with asyncio.timeout(60):
-        while len(agents := children(demo.pid)) < 3:  # noqa: ASYNC110  # it may have killed one already
-            await asyncio.sleep(0.01)
-        demo.send_signal(signal.SIGINT)
-        _, errors = await demo.communicate()
-    assert demo.returncode == 130
-    assert errors.decode() == "raftq: demo interrupted; all agents are stopped\n"
-    assert not any(map(exists, agents))
+async def test_demo_with_page_goes_on_until_interrupted(tmp_path, snapshot):
+    async with running_command("demo", "--ui", TMPDIR=str(tmp_path)) as demo:
+        page = (await demo.output.readline()).decode()
+        assert re.search(r"http://127.0.0.1:\d+/ui", page), await demo.errors.read()
+        (command,) = re.findall(r"status --server \S+", (await demo.output.readline()).decode())
+        status = await run_command(*command.split(), "--json")
+        assert status.code == 0, status.errors
+        agents = await agents_of(demo)
+        await until(lambda: not all(map(alive, agents)), "the demo to kill a leader", every_s=0.1)
+        ended = await interrupt(demo)
+    assert (ended.code, ended.errors) == (0, "")
+    snapshot(ended.output.splitlines()[-1])
     assert list(tmp_path.iterdir()) == []
-
-
-async def test_demo_with_page_goes_on_until_interrupted(tmp_path):
-    demo = await start(tmp_path, "--ui")
-    async with asyncio.timeout(120):
-        first = await demo.stdout.readline()
-        assert first.startswith(b"live page: http://127.0.0.1:"), await demo.stderr.read()
-        _, _, command = (await demo.stdout.readline()).decode().partition(": ")
-        status = await processes.create_subprocess_exec(
-            *(*DEMO[:-1], *command.split()[1:], "--json"), stdout=subprocess.PIPE, stderr=subprocess.STDOUT
-        )
-        output, _ = await status.communicate()
-        assert status.returncode == 0, output.decode()
-        while b"killed" not in await demo.stdout.readline():
-            assert demo.returncode is None
-        demo.send_signal(signal.SIGINT)
-        output, errors = await demo.communicate()
-    assert (demo.returncode, errors) == (0, b"")
-    assert output.decode().splitlines()[-1] == "all agents are stopped"
-    assert list(tmp_path.iterdir()) == []
-
-
-def children(pid):
-    return [int(child) for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
-
-
-def exists(pid):
-    return Path(f"/proc/{pid}").exists()

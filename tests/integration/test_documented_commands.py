@@ -12,9 +12,11 @@ from threading import Thread
 import pytest
 import pytest_asyncio
 
-from raftq_k8s.cli.local_cluster import HOST, LocalCluster, free_ports
+from raftq_k8s.cli.local_cluster import HOST, free_ports
 from raftq_k8s.client import Client
 from tests.support import processes
+from tests.support.agents.forked_shell_command import forked_raftq
+from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.documented_commands import EXCEPTIONS, blocks, command_blocks
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import CURL, HELM
@@ -81,7 +83,7 @@ EXAMPLES = {
 async def cluster(tmp_path_factory):
     """Three voters, and a learner that may be removed."""
     settings = ("--profile", "steady", "--initial-cluster-size", "3", "--max-voters", "3")
-    async with LocalCluster(tmp_path_factory.mktemp("agents"), 4, settings) as cluster:
+    async with PatientCluster(tmp_path_factory.mktemp("agents"), 4, settings) as cluster:
         await cluster.leader()
         await cluster.all_ready()
         yield cluster
@@ -106,15 +108,16 @@ async def test_commands_of_the_page_work(page, cluster, tmp_path):
     script = re.sub(r"(?<=[ =])/(data|tmp)\b", str(tmp_path / "files"), script)
     (tmp_path / "files").mkdir()
     own = {key: value for key, value in os.environ.items() if not key.startswith(("RAFTQ_", "KUBERNETES_"))}
-    process = await processes.create_subprocess_exec(
-        *("bash", "-c", script),
-        cwd=tmp_path,
-        env=own | {"RAFTQ_SERVER": f"http://{HOST}:{ports[7480]}"},
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-    )
-    output, _ = await process.communicate()
+    async with forked_raftq() as raftq:
+        process = await processes.create_subprocess_exec(
+            *("bash", "-c", raftq + script),
+            cwd=tmp_path,
+            env=own | {"RAFTQ_SERVER": f"http://{HOST}:{ports[7480]}"},
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+        )
+        output, _ = await process.communicate()
     assert process.returncode == 0, f"{script}\n{output.decode()}"
 
 

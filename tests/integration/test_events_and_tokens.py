@@ -1,12 +1,14 @@
 """Watches across failovers, and authorization by token, with real agents."""
 
 import asyncio
+import contextlib
 
 import pytest
 
-from raftq_k8s.cli.local_cluster import LocalCluster
 from raftq_k8s.client import Client
 from raftq_k8s.client.errors import RequestRejected
+from tests.support.agents.patient_cluster import PatientCluster
+from tests.support.waiting import until
 
 WRITES = 150
 
@@ -17,7 +19,7 @@ def client_of(cluster, **options):
 
 async def test_watch_delivers_each_change_once_across_failovers(tmp_path):
     """The watch resumes on another agent, which has an event journal of its own."""
-    async with LocalCluster(tmp_path) as cluster:
+    async with PatientCluster(tmp_path) as cluster:
         await cluster.all_ready()
         received, written = [], {}
 
@@ -39,8 +41,7 @@ async def test_watch_delivers_each_change_once_across_failovers(tmp_path):
                 leader = await cluster.leader()
                 await leader.kill()
                 enough = len(written) + WRITES // 4
-                while len(written) < min(enough, WRITES):  # noqa: ASYNC110
-                    await asyncio.sleep(0.005)
+                await until(lambda enough=enough: len(written) >= min(enough, WRITES), "more writes")
                 leader.start()
                 await cluster.all_ready()
 
@@ -57,7 +58,7 @@ async def test_watch_delivers_each_change_once_across_failovers(tmp_path):
 async def test_changes_need_the_token_and_rotation_needs_no_restart(tmp_path):
     token = tmp_path / "token"
     token.write_text("open-sesame\n")
-    async with LocalCluster(tmp_path, arguments=("--profile", "steady", "--token-file", str(token))) as cluster:
+    async with PatientCluster(tmp_path, arguments=("--profile", "steady", "--token-file", str(token))) as cluster:
         await cluster.all_ready()
         async with client_of(cluster) as reader, client_of(cluster, token="open-sesame") as authorized:
             await authorized.put("a", 1)
@@ -70,11 +71,12 @@ async def test_changes_need_the_token_and_rotation_needs_no_restart(tmp_path):
             assert await authorized.transfer_leadership() != before.id  # a follower forwards the request with its token
             token.write_text("open-barley\n")
             async with client_of(cluster, token="open-barley") as rotated:
-                async with asyncio.timeout(60):
-                    while True:
-                        try:
-                            await rotated.put("a", 3)
-                            break
-                        except RequestRejected:
-                            await asyncio.sleep(0.05)
+
+                async def is_accepted():
+                    with contextlib.suppress(RequestRejected):
+                        await rotated.put("a", 3)
+                        return True
+                    return False
+
+                await until(is_accepted, "the new token to be accepted", every_s=0.05)
             assert (await reader.get("a")).value == 3

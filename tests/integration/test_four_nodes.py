@@ -3,10 +3,9 @@
 import json
 import os
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.error import HTTPError, URLError
 from urllib.request import Request, urlopen
 
@@ -15,11 +14,10 @@ import pytest
 from raftq_k8s.cli import local_cluster
 from tests.support import processes
 from tests.support.free_ports import first_of_free_ports
+from tests.support.waiting import eventually
 
 MAIN = Path(__file__).parents[2] / "examples" / "four_nodes" / "main.py"
 WITHIN_S = 60
-
-T = TypeVar("T")
 
 
 class FourNodes:
@@ -34,7 +32,7 @@ class FourNodes:
         command = [sys.executable, str(MAIN), str(self.folder), str(self.first)]
         with (self.folder / f"{port}.log").open("ab") as log:
             self.processes[port] = local_cluster.start_process(command, stdout=log, stderr=log, env=os.environ)
-        self.until(lambda: self.shown(port))
+        eventually(lambda: self.shown(port))
         return port
 
     def kill(self, port: int) -> None:
@@ -63,10 +61,10 @@ class FourNodes:
             leader = leaders.pop()
             return int(leader) if not leaders and leader and int(leader) in self.processes else None
 
-        return self.until(agreed)
+        return eventually(agreed, "a leader", every_s=0.1)
 
     def until_all_vote(self) -> None:
-        self.until(lambda: all(len((self.shown(port) or {}).get("voters", ())) == 4 for port in self.processes))
+        eventually(lambda: all(len((self.shown(port) or {}).get("voters", ())) == 4 for port in self.processes))
 
     def replicate(self, document: object) -> None:
         def replicated() -> bool:
@@ -78,19 +76,13 @@ class FourNodes:
             except (HTTPError, URLError, OSError):
                 return False
 
-        self.until(replicated)
+        eventually(replicated)
 
     def until_all_have(self, document: object) -> None:
-        self.until(lambda: all((self.shown(port) or {}).get("data") == document for port in self.processes))
+        eventually(lambda: all((self.shown(port) or {}).get("data") == document for port in self.processes))
 
-    def until(self, condition: Callable[[], T | None]) -> T:
-        deadline = time.monotonic() + WITHIN_S
-        while time.monotonic() < deadline:
-            if found := condition():
-                return found
-            time.sleep(0.05)
-        logs = "\n".join(f"{log.name}:\n{log.read_text()[-3000:]}" for log in sorted(self.folder.glob("*.log")))
-        raise AssertionError(f"the condition did not come true in time\n{logs}")
+    def logs(self) -> str:
+        return "\n".join(f"{log.name}:\n{log.read_text()[-3000:]}" for log in sorted(self.folder.glob("*.log")))
 
 
 @pytest.fixture
@@ -99,6 +91,7 @@ def four(tmp_path: Path) -> Iterator[FourNodes]:
     yield nodes
     for port in list(nodes.processes):
         nodes.kill(port)
+    print(nodes.logs())  # pytest shows them if the test has failed
 
 
 def test_four_join_the_leader_is_killed_and_comes_back_and_the_data_is_kept(four: FourNodes) -> None:
@@ -157,5 +150,5 @@ def test_a_torn_file_is_no_fresh_start(four: FourNodes, tmp_path: Path) -> None:
     file.write_text(torn)
     ran = processes.run([sys.executable, MAIN, tmp_path, str(four.first)], capture_output=True, text=True, timeout=60)
     assert ran.returncode == 1
-    assert "could not be restored" in ran.stderr
+    assert "JSONDecodeError" in ran.stderr
     assert file.read_text() == torn

@@ -5,7 +5,9 @@ import json
 import pytest
 import pytest_asyncio
 
+from raftq_k8s.agent import main
 from raftq_k8s.cli.local_cluster import LocalCluster
+from tests.support.agents.agent_process import JSON_LOG, logged
 from tests.support.agents.small_volumes import fill, free_space, use_small_volume
 from tests.support.prerequisites import USER_NAMESPACES
 
@@ -20,7 +22,7 @@ CALM = ("--heartbeat-ms", "100", "--minimum-election-timeout-ms", "800", "--maxi
 async def cluster(tmp_path, request):
     USER_NAMESPACES.require()
     failures = request.session.testsfailed
-    small = LocalCluster(tmp_path, arguments=(*CALM, "--reserve-bytes", str(4 << 20)))
+    small = LocalCluster(tmp_path, arguments=(*CALM, *JSON_LOG, "--reserve-bytes", str(4 << 20)))
     size = getattr(request, "param", "16m")
     for agent in small.agents:
         use_small_volume(agent, size)
@@ -37,6 +39,11 @@ async def put(agent, key, value=VALUE):
 
 async def delete(agent, key):
     return await agent.request("DELETE", f"/v1/data/{key}", timeout_s=15.0)
+
+
+def is_waiting_for_space(agent):
+    """Return whether the main loop has logged an error. An agent does that when it stops taking part."""
+    return bool(logged(agent, "ERROR", main.logger))
 
 
 async def until_full(cluster, agent, writing_to):
@@ -90,7 +97,7 @@ async def test_53_agent_without_reserve_stops_taking_part_until_there_is_space(c
 
     async def gone():
         assert (await put(leader, "filling")).status in (200, 201)
-        return "waiting for disk space" in follower.log.read_text()
+        return is_waiting_for_space(follower)
 
     await cluster.until(gone, "its reserve to be used up")
     assert not await follower.ready()
@@ -123,4 +130,4 @@ async def test_70_snapshot_without_space_ends_no_leader_and_deleting_makes_space
         return (await put(leader, "small", b"1")).status in (200, 201)
 
     await cluster.until(accepted, "the space of the deleted keys to be used")
-    assert "waiting for disk space" not in cluster.logs(1000)
+    assert not any(map(is_waiting_for_space, cluster.agents))

@@ -1,14 +1,16 @@
 """Agents with certificates or a shared secret on the Raft port."""
 
 import asyncio
+import errno
 import json
+import os
 import random
 
 import pytest
 
-from raftq_k8s.cli.local_cluster import LocalCluster
 from tests.support.agents.agent_process import ONE_LEADER, create_certificates, status_of, use_tls
 from tests.support.agents.malformed_input import send
+from tests.support.agents.patient_cluster import PatientCluster
 
 
 async def metric(agent, name):
@@ -30,7 +32,7 @@ async def agree_on(cluster, value):
 async def test_certificates_are_replaced_without_a_restart(tmp_path):
     pki = tmp_path / "pki"
     create_certificates(pki, days=1)
-    cluster = LocalCluster(tmp_path)
+    cluster = PatientCluster(tmp_path)
     use_tls(cluster, pki)
     async with cluster:
         await cluster.all_ready()
@@ -49,7 +51,7 @@ async def test_certificates_are_replaced_without_a_restart(tmp_path):
 async def test_garbage_on_a_tls_port_is_counted_and_ignored(tmp_path):
     pki = tmp_path / "pki"
     create_certificates(pki, days=1)
-    cluster = LocalCluster(tmp_path, arguments=ONE_LEADER)
+    cluster = PatientCluster(tmp_path, arguments=ONE_LEADER)
     use_tls(cluster, pki)
     chance = random.Random(7)
     hello = bytes.fromhex("160301006f0100006b0303")  # start of a TLS handshake
@@ -72,7 +74,7 @@ async def test_garbage_on_a_tls_port_is_counted_and_ignored(tmp_path):
 
 async def test_client_without_the_secret_is_counted_and_rejected(tmp_path):
     (tmp_path / "secret").write_text("0123456789abcdef0123456789abcdef\n")
-    async with LocalCluster(tmp_path, arguments=("--peer-secret-file", str(tmp_path / "secret"))) as cluster:
+    async with PatientCluster(tmp_path, arguments=("--peer-secret-file", str(tmp_path / "secret"))) as cluster:
         await cluster.all_ready()
         await agree_on(cluster, 1)
         leader = await cluster.leader()
@@ -88,26 +90,33 @@ async def test_client_without_the_secret_is_counted_and_rejected(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("arguments", "complaint"),
+    ("arguments", "named"),
     [
         (
             ("--tls-cert", "{pki}/raftq-1/tls.crt", "--tls-key", "{pki}/raftq-1/tls.key"),
-            "is not a certificate of raftq-0",
+            ("raftq-1/tls.crt", " raftq-0"),
         ),
-        (("--tls-cert", "{pki}/raftq-0/tls.crt", "--tls-key", "{pki}/raftq-1/tls.key"), "are not a certificate"),
-        (("--tls-cert", "{pki}/nowhere", "--tls-key", "{pki}/raftq-1/tls.key"), "nowhere cannot be read"),
-        (("--peer-secret-file", "{pki}/nowhere"), "nowhere cannot be read"),
+        (
+            ("--tls-cert", "{pki}/raftq-0/tls.crt", "--tls-key", "{pki}/raftq-1/tls.key"),
+            ("raftq-0/tls.crt", "raftq-1/tls.key"),
+        ),
+        (
+            ("--tls-cert", "{pki}/nowhere", "--tls-key", "{pki}/raftq-1/tls.key"),
+            ("pki/nowhere", os.strerror(errno.ENOENT)),
+        ),
+        (("--peer-secret-file", "{pki}/nowhere"), ("pki/nowhere", os.strerror(errno.ENOENT))),
     ],
 )
-async def test_missing_secret_or_certificate_ends_the_agent_with_one_line(tmp_path, arguments, complaint):
+async def test_missing_secret_or_certificate_ends_the_agent_with_one_line(tmp_path, arguments, named):
     pki = tmp_path / "pki"
     create_certificates(pki, days=1)
     given = [each.format(pki=pki) for each in arguments]
     if "--tls-cert" in given:
         given += ["--tls-ca", str(pki / "ca.crt")]
-    agent = LocalCluster(tmp_path, arguments=given).agents[0]
+    agent = PatientCluster(tmp_path, arguments=given).agents[0]
     agent.data.mkdir()
     agent.start()
     assert await asyncio.to_thread(agent.process.wait, 60) == 2
-    assert complaint in agent.log_tail()
+    message = agent.log.read_text().splitlines()[-1]
+    assert all(value.lower() in message.lower() for value in named), message
     assert list(agent.data.iterdir()) == []

@@ -4,6 +4,7 @@ import random
 import struct
 
 import msgspec
+import pytest
 
 from raftq_k8s.node.transport import ForwardRequest, ForwardResponse, ProposalRejected
 from raftq_k8s.raft.membership import Hello, Identity
@@ -128,10 +129,11 @@ class MalformedFrames:
         return frame(b"\xc1")
 
 
-async def test_invalid_input_on_members_port_is_counted_and_harmless(tmp_path):
+@pytest.mark.parametrize("connections", CONNECTIONS)
+async def test_invalid_input_on_members_port_is_counted_and_harmless(tmp_path, connections):
     async with leader_under_load(tmp_path) as (leader, status):
         malformed = MalformedFrames(leader.name, status.cluster, status.term, SEED)
-        await send_malformed(leader.raft_port, malformed.conversation)
+        await send_malformed(leader.raft_port, malformed.conversation, connections)
         counted = await metrics(leader)
     bad = sum(value for name, value in counted.items() if name.startswith("raftq_invalid_frames_total"))
-    assert bad > CONNECTIONS / 2  # an incomplete frame is not counted
+    assert bad > connections / 2  # an incomplete frame is not counted

@@ -4,6 +4,7 @@
 `laptops` shows.
 """
 
+import json
 import sys
 from asyncio.subprocess import PIPE, STDOUT
 from pathlib import Path
@@ -21,15 +22,15 @@ def pretending(platform):
 
 
 async def test_demo_runs_on_macos():
-    ended = await run_command("demo", "--kills", "1", **pretending("darwin"))
+    ended = await run_command("demo", "--kills", "1", "--json", **pretending("darwin"))
     assert ended.code == 0, ended.errors
-    assert "0 lost" in ended.output
+    assert json.loads(ended.output)["lost"] == 0
 
 
 async def test_program_on_macos_is_refused_in_one_line():
     code, _, errors = await run_command("run", "--election", "jobs", "--", "true", **pretending("darwin"))
     assert (code, errors.count("\n")) == (1, 1)
-    assert "needs Linux" in errors
+    assert "Linux" in errors
 
 
 async def test_commands_for_a_running_cluster_work_on_windows():

@@ -9,15 +9,18 @@ import sys
 
 import pytest
 
-from raftq_k8s.cli.local_cluster import HOST, LocalCluster, free_ports
+from raftq_k8s.cli.local_cluster import HOST, free_ports
 from raftq_k8s.client.http import HttpRequest, HttpTransport, NoResponse, RequestNotSent
 from raftq_k8s.run.watchdog import die_with_parent
 from tests.support import processes
+from tests.support.agents.agent_process import running_command
+from tests.support.agents.patient_cluster import PatientCluster
+from tests.support.waiting import until
 
 
 async def test_proxy_forwards_to_each_new_leader(tmp_path):
     """All agents have the same port, each on its own loopback address."""
-    cluster = LocalCluster(tmp_path)
+    cluster = PatientCluster(tmp_path)
     forwards = []
     port = 0  # the first forward gets a free one, outside the range of the agents' own ports
     for number, agent in enumerate(cluster.agents, start=1):
@@ -27,14 +30,8 @@ async def test_proxy_forwards_to_each_new_leader(tmp_path):
     async with cluster:
         await cluster.all_ready()
         servers = [word for agent in cluster.agents for word in ("--server", f"http://{HOST}:{agent.http_port}")]
-        proxy = await processes.create_subprocess_exec(
-            *(sys.executable, "-m", "raftq_k8s.cli.main", "proxy", "--listen", f"{HOST}:0", "--json"),
-            *("--port", str(port), *servers),
-            stdout=asyncio.subprocess.PIPE,
-            preexec_fn=die_with_parent(os.getpid()),
-        )
-        try:
-            entry = json.loads(await proxy.stdout.readline())["port"]
+        async with running_command("proxy", "--listen", f"{HOST}:0", "--json", "--port", port, *servers) as proxy:
+            entry = json.loads(await proxy.output.readline())["port"]
 
             async def reaches_leader():
                 return await reaches(entry, (await cluster.leader()).name)
@@ -42,14 +39,10 @@ async def test_proxy_forwards_to_each_new_leader(tmp_path):
             await cluster.until(reaches_leader, "the leader through the proxy")
             await (await cluster.leader()).kill()
             await cluster.until(reaches_leader, "its successor through the proxy")
-            proxy.terminate()
-            async with asyncio.timeout(30):
-                assert await proxy.wait() == 0
-        finally:
-            if proxy.returncode is None:
-                proxy.kill()
-            for each in forwards:
-                each.close()
+            proxy.process.terminate()
+            assert (await proxy.ended()).code == 0
+    for each in forwards:
+        each.close()
 
 
 class Agent:
@@ -93,8 +86,7 @@ async def test_proxy_forwards_while_nobody_reads_its_output(unread):
         os.close(full)
         try:
             async with asyncio.timeout(60):
-                while not await is_forwarded(entry):  # noqa: ASYNC110
-                    await asyncio.sleep(0.05)
+                await until(lambda: is_forwarded(entry), "a forwarded request", every_s=0.05)
                 proxy.terminate()
                 assert await proxy.wait() == 0
         finally:

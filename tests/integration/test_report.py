@@ -1,21 +1,26 @@
 """`raftq report` about real agents that hold secrets, one of them away."""
 
+import errno
+import os
+import re
 import tarfile
 
-from raftq_k8s.cli.local_cluster import LocalCluster
+from raftq_k8s.cli.local_cluster import free_ports
 from tests.support.agents.agent_process import run_command
+from tests.support.agents.patient_cluster import PatientCluster
 
 TOKEN, PEERS, HOOK, KEY, VALUE = (f"planted-{kind}-4711" for kind in ("token", "peers", "hook", "key", "value"))
 
 
-async def test_report_has_everything_but_secrets(tmp_path):
+async def test_report_has_everything_but_secrets(tmp_path, snapshot):
     (tmp_path / "token").write_text(TOKEN)
     (tmp_path / "peers").write_text(PEERS)
+    (closed_port,) = free_ports(1)
     settings = [
         *("--profile", "fast", "--token-file", str(tmp_path / "token"), "--peer-secret-file", str(tmp_path / "peers")),
-        *("--application-webhook", f"http://me:{HOOK}@127.0.0.1:9/{HOOK}?key={HOOK}"),
+        *("--application-webhook", f"http://me:{HOOK}@127.0.0.1:{closed_port}/{HOOK}?key={HOOK}"),
     ]
-    async with LocalCluster(tmp_path, arguments=settings) as cluster:
+    async with PatientCluster(tmp_path, arguments=settings) as cluster:
         leader = await cluster.leader()
         await cluster.all_ready()
         authorized = {"Authorization": f"Bearer {TOKEN}"}
@@ -25,15 +30,16 @@ async def test_report_has_everything_but_secrets(tmp_path):
         await away.kill()
         output = await run_report(tmp_path, f"http://127.0.0.1:{leader.http_port}")
 
-    assert "Read it before you publish it" in output
+    snapshot(re.sub(r"[\d.,]+ [KM]?i?B\b", "SIZE", re.sub(r"\S*raftq-report-\S*\.gz", "FILE", output)))
     with tarfile.open(next(tmp_path.glob("raftq-report-*.tar.gz"))) as archive:
         files = {name.partition("/")[2]: archive.extractfile(name).read().decode() for name in archive.getnames()}
     assert [name for name, text in files.items() if "planted" in name + text] == []
-    assert f"  {away.name}: http://127.0.0.1:{away.http_port}: connection refused" in files["README.txt"]
-    assert "3 voters" in files["status.txt"]
+    refused = os.strerror(errno.ECONNREFUSED).lower()
+    assert f"  {away.name}: http://127.0.0.1:{away.http_port}: {refused}" in files["README.txt"]
+    assert all(agent.name in files["status.txt"] for agent in cluster.agents)
     assert "raftq_term" in files[f"members/{leader.name}/metrics.txt"]
     assert '"application_webhook": "(set)"' in files[f"members/{leader.name}/settings.json"]
-    assert f"{leader.name} is elected leader" in files[f"members/{leader.name}/log.txt"]
+    assert re.search(rf"INFO +{leader.name} term \d+ leader ", files[f"members/{leader.name}/log.txt"])
 
 
 async def run_report(folder, server):

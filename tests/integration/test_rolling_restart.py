@@ -2,7 +2,7 @@
 
 import json
 
-from raftq_k8s.cli.local_cluster import LocalCluster
+from tests.support.agents.patient_cluster import PatientCluster
 
 
 async def history(agent):
@@ -11,7 +11,7 @@ async def history(agent):
 
 
 async def test_failovers_outlive_a_rolling_restart(tmp_path):
-    async with LocalCluster(tmp_path) as cluster:
+    async with PatientCluster(tmp_path) as cluster:
         await cluster.all_ready()
         first = await cluster.leader()
         await first.request("POST", "/v1/transfer")

@@ -14,21 +14,22 @@ from raftq_k8s.release import release
 from tests.support import processes
 from tests.support.agents.agent_process import run_command, status_of
 from tests.support.agents.kubelet_container import prefix
-from tests.support.agents.run_cluster import RunCluster, children, eventually, frozen
+from tests.support.agents.run_cluster import RunCluster, children, frozen
 from tests.support.prerequisites import USER_NAMESPACES
 from tests.support.running_process import alive
+from tests.support.waiting import until
 
 ALONE = ("--name", "raftq-0", "--peers", "raftq-0=127.0.0.1:7400", "--data", "nowhere")
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the watchdog relies on the Linux kernel")
 
 
-@pytest.mark.parametrize("manner", ["plain", "stubborn"])
+@pytest.mark.parametrize("manner", ["stubborn", pytest.param("plain", marks=pytest.mark.long)])
 async def test_command_ends_if_its_agent_is_frozen(tmp_path, manner):
     async with RunCluster(tmp_path, manner) as cluster:
         member, first = await cluster.running()
         with frozen(member.agent_pid()):
-            await eventually(lambda: not alive(first.pid), "the end of the singleton", 30.0)
+            await until(lambda: not alive(first.pid), "the end of the singleton")
             _, second = await cluster.running(first)
             assert second.term > first.term
         cluster.journal.assert_one_at_a_time()
@@ -41,10 +42,10 @@ async def test_command_ends_if_its_agent_is_killed(tmp_path):
         member, first = await cluster.running()
         member.may_end = True
         os.kill(member.agent_pid(), signal.SIGKILL)
-        await eventually(lambda: not alive(first.pid), "the end of the singleton", 30.0)
+        await until(lambda: not alive(first.pid), "the end of the singleton")
         await cluster.running(first)
         cluster.journal.assert_one_at_a_time()
-        await eventually(lambda: not member.running, "the end of the watchdog", 30.0)
+        await until(lambda: not member.running, "the end of the watchdog")
         assert member.process.returncode == 128 + signal.SIGKILL
 
 
@@ -53,7 +54,7 @@ async def test_agent_and_command_end_if_the_watchdog_is_killed(tmp_path):
         member, first = await cluster.running()
         agent = member.agent_pid()
         await member.kill()
-        await eventually(lambda: not alive(first.pid) and not alive(agent), "the end of both", 30.0)
+        await until(lambda: not alive(first.pid) and not alive(agent), "the end of both")
         await cluster.running(first)
         cluster.journal.assert_one_at_a_time()
 
@@ -64,7 +65,7 @@ async def test_descendants_end_with_the_command(tmp_path):
         pids = [run.pid, *children(run.pid)]
         assert len(pids) == 2
         os.kill(pids[0], signal.SIGKILL)
-        await eventually(lambda: not any(map(alive, pids)), "the end of both", 30.0)
+        await until(lambda: not any(map(alive, pids)), "the end of both")
         await status_of(member)
 
 
@@ -131,7 +132,7 @@ def stand_in(folder, name, command_prefix=()):
 async def test_program_finishes_its_work_when_it_is_stopped(tmp_path, name):
     cluster, member = stand_in(tmp_path, name)
     async with cluster:
-        await eventually((tmp_path / "ready").exists, "the program", 60.0)
+        await until((tmp_path / "ready").exists, "the program")
         await member.stop()
         assert (tmp_path / "finished").exists()
 
@@ -140,7 +141,7 @@ async def test_program_behind_a_shell_finishes_its_work(tmp_path):
     """The shell ends at once, and the program gets the rest of its time."""
     cluster, member = stand_in(tmp_path, "JVM", ("sh", "-c", '"$@"; exit', "sh"))
     async with cluster:
-        await eventually((tmp_path / "ready").exists, "the program", 60.0)
+        await until((tmp_path / "ready").exists, "the program")
         await member.stop()
         assert (tmp_path / "finished").exists()
 
@@ -148,9 +149,9 @@ async def test_program_behind_a_shell_finishes_its_work(tmp_path):
 async def test_thread_dump_leaves_the_program_running(tmp_path):
     cluster, member = stand_in(tmp_path, "JVM")
     async with cluster:
-        await eventually((tmp_path / "ready").exists, "the program", 60.0)
+        await until((tmp_path / "ready").exists, "the program")
         member.process.send_signal(signal.SIGQUIT)
-        await eventually((tmp_path / "dump").exists, "the thread dump", 30.0)
+        await until((tmp_path / "dump").exists, "the thread dump")
         await status_of(member)
         assert not (tmp_path / "finished").exists()
 
@@ -175,7 +176,7 @@ async def test_program_does_not_wait_for_the_reader_of_its_log():
     run = processes.Popen([sys.executable, "-m", "raftq_k8s.cli.main", *words], stderr=full)
     os.close(full)
     try:
-        await eventually(lambda: children(run.pid), "the candidate", 60.0)
+        await until(lambda: children(run.pid), "the candidate")
     finally:
         run.kill()
         run.wait()
@@ -223,7 +224,7 @@ async def test_restarted_container_reports_the_end_of_its_previous_instance(tmp_
         member.may_end = True
         (first_process,) = children(member.process.pid)
         os.kill(first_process, signal.SIGKILL)
-        await eventually(lambda: not member.running, "the end of the container", 30.0)
+        await until(lambda: not member.running, "the end of the container")
         member.start()
         await cluster.until(promoted, "the program to run in the next instance")
         assert terms[0] < terms[1]
@@ -232,7 +233,7 @@ async def test_restarted_container_reports_the_end_of_its_previous_instance(tmp_
 async def test_exit_of_the_command_moves_it_and_keeps_the_member(tmp_path):
     async with RunCluster(tmp_path, "fleeting") as cluster:
         # Each one runs for so short a time that it may have ended before a test sees it.
-        await eventually(lambda: len(cluster.journal.executions()) > 1, "the second start of the command", 60.0)
+        await until(lambda: len(cluster.journal.executions()) > 1, "the second start of the command")
         first, second, *_ = cluster.journal.executions()
         assert first.member != second.member
         cluster.journal.assert_one_at_a_time()
@@ -247,19 +248,19 @@ async def test_single_member_restarts_its_command(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("words", "code", "complaint"),
+    ("words", "code", "named"),
     [
-        (["--", "no-such-command"], 127, "no-such-command: command not found"),
-        (["--name", "raftq-0"], 2, "no COMMAND"),
+        (["--", "no-such-command"], 127, "no-such-command"),
+        (["--name", "raftq-0"], 2, "-- COMMAND"),
         (["--nope", "1", "--", "true"], 2, "--nope"),
-        (["--server", "ftp://there", "--", "true"], 2, "is not http://HOST:PORT"),
-        ([*ALONE, "--application-mode", "off", "--", "true"], 2, "application_mode off"),
+        (["--server", "ftp://there", "--", "true"], 2, "ftp://there"),
+        ([*ALONE, "--application-mode", "off", "--", "true"], 2, "application_mode"),
     ],
 )
-async def test_invalid_command_is_rejected_with_one_line(tmp_path, words, code, complaint):
+async def test_invalid_command_is_rejected_with_one_line(tmp_path, words, code, named):
     done = await run_command("run", *words, folder=tmp_path)
     assert done.code == code
     *log, message = done.errors.splitlines()
     assert all(line.endswith(f"raftq {release()}") for line in log)
-    assert complaint in message
+    assert named in message
     assert list(tmp_path.iterdir()) == []

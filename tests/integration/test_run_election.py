@@ -4,22 +4,27 @@ import ast
 import asyncio
 import json
 import os
+import re
 import shutil
 import signal
 import sys
+from itertools import count
 
 import pytest
+import pytest_asyncio
 
 from raftq_k8s.boottime import boottime
 from raftq_k8s.cli import local_cluster
-from raftq_k8s.cli.local_cluster import LocalCluster, free_ports
+from raftq_k8s.cli.local_cluster import free_ports
 from raftq_k8s.run.program_health import INTERVAL_S, TRIES
 from raftq_k8s.run.termination_log import named_start
 from tests.support import processes
 from tests.support.agents.kubelet_container import prefix
-from tests.support.agents.run_cluster import SINGLETON, Journal, children, eventually
+from tests.support.agents.patient_cluster import PatientCluster
+from tests.support.agents.run_cluster import SINGLETON, Journal, children
 from tests.support.prerequisites import USER_NAMESPACES, needs_root
 from tests.support.running_process import alive
+from tests.support.waiting import until
 
 LEASE_S = 5.0
 STOP_TIMEOUT_S = 1.0
@@ -33,28 +38,35 @@ threading.Thread(target=server.serve_forever, daemon=True).start()
 """
 """Begins a program that answers its health check, and logs that."""
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the watchdog relies on the Linux kernel")
+pytestmark = [
+    pytest.mark.skipif(sys.platform != "linux", reason="the watchdog relies on the Linux kernel"),
+    pytest.mark.asyncio(loop_scope="module"),
+    pytest.mark.xdist_group("elections"),  # one cluster, because a new one waits before it starts any program
+]
+_election_numbers = count()
 
 
 class Wrappers:
-    """`raftq run --election jobs`, as often as needed."""
+    """Any number of `raftq run` processes, in an election of their own."""
 
     def __init__(self, folder, server):
+        self.name = f"jobs-{next(_election_numbers)}"
         self.journal = Journal(folder / "journal")
         self._folder, self._server = folder, server
         self._program = folder / "singleton.py"
         self._program.write_text(SINGLETON)
         self._started = []
         (self._port,) = free_ports(1)
+        self.health_url = f"http://localhost:{self._port}/"
 
     def start(self, manner="plain", command_prefix=(), lease_s=LEASE_S, health_check=False):
         environment = {key: value for key, value in os.environ.items() if not key.startswith(("RAFTQ_", "KUBERNETES_"))}
-        options = ("--election", "jobs", "--server", self._server, "--lease", f"{lease_s:g}")
+        options = ("--election", self.name, "--server", self._server, "--lease", f"{lease_s:g}")
         options += ("--stop-timeout", f"{STOP_TIMEOUT_S:g}")
         program = (sys.executable, self._program, self.journal.path, manner)
         if health_check:
             self._program.write_text(HEALTHY + SINGLETON)
-            options += ("--health-check", f"http://localhost:{self._port}/")
+            options += ("--health-check", self.health_url)
             program += (self._port,)
         command = [*command_prefix, sys.executable, "-m", "raftq_k8s.cli.main", "run", *options, "--", *program]
         with (self._folder / f"wrapper-{len(self._started)}.log").open("w") as log:
@@ -73,8 +85,13 @@ class Wrappers:
             last = self.journal.executions()[-1:]
             return bool(last) and (after is None or last[0].first > after.last) and alive(last[0].pid)
 
-        await eventually(runs, "a program that runs", within_s)
+        await until(runs, "a program that runs", within_s, every_s=0.05)
         return self.journal.executions()[-1]
+
+    async def election(self, cluster):
+        """Return the leader's description of this election."""
+        response = await (await cluster.leader()).get("/v1/elections")
+        return next(each for each in json.loads(response.body)["elections"] if each["name"] == self.name)
 
     def close(self):
         for process in self._started:
@@ -82,16 +99,15 @@ class Wrappers:
             process.wait()
 
 
-@pytest.fixture
-async def agents(tmp_path):
-    async with LocalCluster(tmp_path) as cluster:
-        await cluster.all_ready()
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def three_agents(tmp_path_factory):
+    async with PatientCluster(tmp_path_factory.mktemp("agents")) as cluster:
         yield cluster
 
 
 @pytest.fixture
-async def wrappers(tmp_path, agents):
-    made = Wrappers(tmp_path, f"http://127.0.0.1:{agents.agents[0].http_port}")
+def wrappers(tmp_path, cluster):
+    made = Wrappers(tmp_path, f"http://127.0.0.1:{cluster.agents[0].http_port}")
     yield made
     made.close()
     made.journal.assert_one_at_a_time()
@@ -111,7 +127,7 @@ async def test_next_program_starts_when_the_last_one_has_stopped(wrappers, manne
 
 async def test_exit_code_is_that_of_the_command(wrappers):
     process = wrappers.start("fleeting")
-    await eventually(lambda: process.poll() is not None, "the end", 60.0)
+    await until(lambda: process.poll() is not None, "the end")
     assert process.returncode == 7
     assert len(wrappers.journal.executions()) == 1
 
@@ -126,22 +142,10 @@ async def test_program_of_a_frozen_wrapper_stops_in_time(wrappers):
     assert not alive(run.pid)
 
 
-async def test_program_goes_on_when_the_leader_is_killed(agents, wrappers):
-    wrappers.start(lease_s=LONG_LEASE_S)
-    run = await wrappers.next_run()
-    for _ in range(2):
-        leader = await agents.leader()
-        await leader.kill()
-        await agents.leader()
-        leader.start()
-        await agents.all_ready()
-    assert (await wrappers.next_run()).pid == run.pid
-
-
 @USER_NAMESPACES.mark
 async def test_restarted_container_ends_the_wait_for_the_lease(tmp_path, wrappers):
     container = wrappers.start(command_prefix=prefix(tmp_path), lease_s=LONG_LEASE_S)
-    await eventually(lambda: bool(wrappers.journal.executions()), "a program", 90.0)
+    await until(lambda: bool(wrappers.journal.executions()), "a program", 90.0, every_s=0.05)
     run = wrappers.journal.executions()[-1]
     (first_process,) = children(container.pid)
     os.kill(first_process, signal.SIGKILL)
@@ -150,25 +154,24 @@ async def test_restarted_container_ends_the_wait_for_the_lease(tmp_path, wrapper
     assert named_start(termination_log.read_text())  # so the kubelet's record would end the wait, too
     wrappers.start(command_prefix=prefix(tmp_path), lease_s=LONG_LEASE_S)
     # Before the lease is over.
-    await eventually(lambda: wrappers.journal.executions()[-1].term > run.term, "the next program", 20.0)
+    await until(lambda: wrappers.journal.executions()[-1].term > run.term, "the next program", 20.0)
 
 
 @USER_NAMESPACES.mark
-async def test_second_instance_of_a_container_waits_for_the_first(tmp_path, agents, wrappers):
+async def test_second_instance_of_a_container_waits_for_the_first(tmp_path, cluster, wrappers):
     """The kubelet may have lost the first one."""
     wrappers.start(command_prefix=prefix(tmp_path), lease_s=LONG_LEASE_S)
-    await eventually(lambda: bool(wrappers.journal.executions()), "a program", 90.0)
+    await until(lambda: bool(wrappers.journal.executions()), "a program", 90.0, every_s=0.05)
     wrappers.start(command_prefix=prefix(tmp_path), lease_s=LONG_LEASE_S)
 
     (run,) = wrappers.journal.executions()
 
     async def waits():
         """An instance that took the first one for ended would have reported that before."""
-        response = await (await agents.leader()).get("/v1/elections")
-        (election,) = json.loads(response.body)["elections"]
+        election = await wrappers.election(cluster)
         return election["token"] == run.term and bool(election["waiting"])
 
-    await agents.until(waits, "the second instance to wait")
+    await cluster.until(waits, "the second instance to wait")
 
 
 async def test_program_that_hangs_is_replaced(wrappers):
@@ -176,37 +179,51 @@ async def test_program_that_hangs_is_replaced(wrappers):
     wrappers.start(health_check=True)
     run = await wrappers.next_run()
     wrappers.start(health_check=True)
-    await eventually(lambda: "GET / HTTP" in wrappers.log(0), "the first health check", 60.0)
+    await until(lambda: "GET / HTTP" in wrappers.log(0), "the first health check")
     os.kill(run.pid, signal.SIGSTOP)
     after = await wrappers.next_run(run, within_s=4 * INTERVAL_S * TRIES)
     assert after.first - run.last > INTERVAL_S * (TRIES - 2)
     assert not alive(run.pid)
-    assert "its health check has failed 10 times in a row" in wrappers.log(0)
+    (reason,) = [line for line in wrappers.log(0).splitlines() if wrappers.health_url in line]
+    assert re.search(rf"\b{TRIES}\b", reason)
 
 
 @pytest.mark.parametrize("is_moved", [True, False])
-async def test_program_that_ignores_sigterm_is_killed_when_its_time_is_over(agents, wrappers, is_moved):
+async def test_program_that_ignores_sigterm_is_killed_when_its_time_is_over(cluster, wrappers, is_moved):
     """Whatever its lease is."""
     first = wrappers.start("stubborn", lease_s=LONG_LEASE_S)
     run = await wrappers.next_run()
     wrappers.start()
-    leader = await agents.leader()
+    leader = await cluster.leader()
 
     async def has_second_candidate():
-        (election,) = json.loads((await leader.get("/v1/elections")).body)["elections"]
-        return bool(election["waiting"])
+        return bool((await wrappers.election(cluster))["waiting"])
 
-    await agents.until(has_second_candidate, "the second candidate")
+    await cluster.until(has_second_candidate, "the second candidate")
     asked_at = boottime() / 1000
     if is_moved:
-        moving = asyncio.create_task(leader.request("POST", "/v1/elections/jobs/move", b"{}", timeout_s=60.0))
+        moving = asyncio.create_task(
+            leader.request("POST", f"/v1/elections/{wrappers.name}/move", b"{}", timeout_s=60.0)
+        )
     else:
         first.terminate()
-    await eventually(lambda: not alive(run.pid), "the end of the program", 30.0)
+    await until(lambda: not alive(run.pid), "the end of the program")
     assert STOP_TIMEOUT_S * 0.8 < wrappers.journal.executions()[0].last - asked_at < LONG_LEASE_S / 2
     await wrappers.next_run(run)
     if is_moved:
         await moving
+
+
+async def test_program_goes_on_when_the_leader_is_killed(cluster, wrappers):
+    wrappers.start(lease_s=LONG_LEASE_S)
+    run = await wrappers.next_run()
+    for _ in range(2):
+        leader = await cluster.leader()
+        await leader.kill()
+        await cluster.leader()
+        leader.start()
+        await cluster.all_ready()
+    assert (await wrappers.next_run()).pid == run.pid
 
 
 @pytest.fixture(scope="module")
@@ -251,16 +268,16 @@ def run_in(image, *words, **variables):
 
 
 @needs_root
-def test_folder_for_other_images_runs_without_python(other_image):
-    done = run_in(other_image, "--election", "jobs", "--", "/nowhere")
+async def test_folder_for_other_images_runs_without_python(other_image):
+    done = await asyncio.to_thread(run_in, other_image, "--election", "jobs", "--", "/nowhere")
     assert done.returncode == 127
-    assert done.stderr.startswith("raftq run: /nowhere: command not found")
+    assert done.stderr.startswith("raftq run: /nowhere")
 
 
 @needs_root
-async def test_program_of_an_image_that_preloads_a_library_gets_its_variables(other_image, agents):
+async def test_program_of_an_image_that_preloads_a_library_gets_its_variables(other_image, cluster):
     """No interpreter of `raftq run` reads them. The loader of each process that does complains once."""
-    server = f"http://127.0.0.1:{agents.agents[0].http_port}"
+    server = f"http://127.0.0.1:{cluster.agents[0].http_port}"
     program = ("/raftq/bin/python3", "-I", "-c", "import os; print(sorted(os.environ.items()))")
     variables = {"LD_PRELOAD": "/nowhere.so", "LD_SDK_KEY": "a", "MALLOC_ARENA_MAX": "1", "PYTHONHOME": "/nowhere"}
     words = ("--election", "preloaded", "--server", server, "--lease", "5", "--", *program)
@@ -272,6 +289,6 @@ async def test_program_of_an_image_that_preloads_a_library_gets_its_variables(ot
 
 
 @needs_root
-def test_library_that_needs_another_c_library_does_not_prevent_the_start(other_image):
-    done = run_in(other_image, "--help", LD_PRELOAD="/iconv.so")
+async def test_library_that_needs_another_c_library_does_not_prevent_the_start(other_image):
+    done = await asyncio.to_thread(run_in, other_image, "--help", LD_PRELOAD="/iconv.so")
     assert (done.returncode, done.stderr) == (0, "")

@@ -4,8 +4,8 @@ import sys
 
 import pytest_asyncio
 
-from raftq_k8s.cli.local_cluster import LocalCluster
-from tests.support.agents.agent_process import put, run_command
+from tests.support.agents.agent_process import JSON_LOG, findings, logged, put
+from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.paths import SUPPORT
 
 SLOW_DISK_AGENT = SUPPORT / "agents" / "slow_disk_agent.py"
@@ -18,7 +18,7 @@ async def cluster(tmp_path, request):
     failures = request.session.testsfailed
     delay = tmp_path / "delay"
     delay.write_text("0")
-    slow = LocalCluster(tmp_path)
+    slow = PatientCluster(tmp_path, arguments=("--profile", "fast", *JSON_LOG))
     for agent in slow.agents:
         agent.command_prefix = [sys.executable, str(SLOW_DISK_AGENT), str(delay)]
     async with slow as running:
@@ -39,9 +39,9 @@ async def test_68_leader_is_replaced_and_slow_disks_are_named(cluster):
         return (await put(follower, "colour", "blue")).status in (200, 201)
 
     async def reported():
-        return f"slow disk: a write to {follower.data} takes" in follower.log.read_text()
+        return any(str(follower.data) in message for message in logged(follower, "INFO"))
 
     await cluster.until(written, "a write to be accepted by the next leader")
     await cluster.until(reported, "the log to name the disk")
-    diagnosis = await run_command("doctor", "--server", f"http://127.0.0.1:{follower.http_port}")
-    assert f"{follower.name} takes" in diagnosis.output
+    _, found = await findings(follower)
+    assert follower.name in found["disks"]["found"]

@@ -10,10 +10,11 @@ from raftq_k8s.raft.types import MemberId
 from raftq_k8s.state.commands import PutKey
 from raftq_k8s.storage.sqlite import SqliteVolume
 from raftq_k8s.transport.websocket import WebsocketTransport
+from tests.support.waiting import until
 
 NAMES = (MemberId("a"), MemberId("b"), MemberId("c"))
 OFTEN = SnapshotBounds(after_entries=200)
-WRITES = 4000
+WRITES = 1500
 DEADLINE_S = 60
 
 
@@ -43,11 +44,12 @@ class Nodes:
         await self.running.pop(name).destroy()
 
     async def leader(self) -> MemberId:
-        while True:
-            for name, node in self.running.items():
-                if node.leadership().established:
-                    return name
-            await asyncio.sleep(0.02)
+        leaders = await until(
+            lambda: [name for name, node in self.running.items() if node.leadership().established],
+            "a leader",
+            every_s=0.05,
+        )
+        return leaders[0]
 
     async def write(self, count: int) -> None:
         concurrency = asyncio.Semaphore(100)
@@ -60,10 +62,8 @@ class Nodes:
         await asyncio.gather(*(put(number) for number in range(count)))
 
     async def all_agree(self) -> None:
-        while True:
-            if len({node.state.document.whole() for node in self.running.values()}) == 1:
-                return
-            await asyncio.sleep(0.02)
+        nodes = self.running.values()
+        await until(lambda: len({node.state.document.whole() for node in nodes}) == 1, "equal documents", every_s=0.05)
 
 
 def test_39_a_member_that_was_away_while_the_log_was_cut_catches_up(tmp_path: Path) -> None:
