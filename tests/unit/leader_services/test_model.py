@@ -335,6 +335,8 @@ NETWORKS = {"open": LONGEST_GAP_S, "mesh": LONGEST_GAP_S, "policy": LONGEST_GAP_
 """Longest time without a working leader by what stands between agents and pods. A firewall that drops every attempt
 leaves only what Kubernetes notices."""
 
+SHORT_SEARCH = range(10)
+
 
 def search(network, seeds):
     for seed in seeds:
@@ -385,13 +387,13 @@ def test_race_notices_a_missing_rule(monkeypatch, rule, broken):
 
 @pytest.mark.parametrize("network", NETWORKS)
 def test_working_pod_leads_soon(network):
-    search(network, range(30))
+    search(network, SHORT_SEARCH)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("network", NETWORKS)
 def test_working_pod_leads_soon_in_many_histories(network):
-    search(network, range(30, 500))
+    search(network, range(SHORT_SEARCH.stop, 500))
 
 
 @pytest.mark.parametrize(
@@ -404,7 +406,7 @@ def test_working_pod_leads_soon_in_many_histories(network):
 def test_model_notices_a_missing_rule(monkeypatch, rule, broken):
     monkeypatch.setattr(*broken)
     with pytest.raises(AssertionError):
-        search("open", range(100))
+        search("open", SHORT_SEARCH)
 
 
 if __name__ == "__main__":

@@ -243,9 +243,14 @@ def lived(seed, restart_rate, steps=1500):
 
 @pytest.mark.slow
 def test_two_applications_never_run_at_once():
-    starts = [lived(seed, restart_rate=0.01) for seed in range(60)]
+    starts = [lived(seed, restart_rate=0.01) for seed in range(20)]
     assert min(starts) > 2  # and yet it runs
     assert sum(lived(seed, restart_rate=0.1) for seed in range(60, 90)) > 30
+
+
+@pytest.mark.long
+def test_two_applications_never_run_at_once_in_many_histories():
+    assert min(lived(seed, restart_rate=0.01) for seed in range(20, 60)) > 2
 
 
 def does_not_wait(lease, raft, original):
@@ -299,14 +304,15 @@ def restarted_leader_continues(world, agent):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("owner", "part", "without"),
+    ("owner", "part", "without", "first_seed"),
     [
-        (Agent, "is_witness", lambda agent: True),  # also outside of a container
-        (World, "restart", restarted_leader_continues),  # in the term whose end it has reported
-        (ApplicationView, "may_lack_start", False),
+        (Agent, "is_witness", lambda agent: True, 0),  # also outside of a container
+        (World, "restart", restarted_leader_continues, 50),  # in the term whose end it has reported
+        (ApplicationView, "may_lack_start", False, 9),
     ],
 )
-def test_histories_reveal_a_missing_part(monkeypatch, owner, part, without):
+def test_histories_reveal_a_missing_part(monkeypatch, owner, part, without, first_seed):
+    """`first_seed` is the first history that showed the fault. The others are tried too, in case the model changes."""
     monkeypatch.setattr(owner, part, without)
     with pytest.raises(TwoAtOnce):
-        sum(lived(seed, restart_rate=0.1) for seed in range(300))
+        sum(lived(seed, restart_rate=0.1) for seed in (*range(first_seed, 300), *range(first_seed)))
