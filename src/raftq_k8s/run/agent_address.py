@@ -12,7 +12,8 @@ RELEASE = {"User-Agent": f"raftq/{VERSION}"}
 SET_TOKEN = "set the token with --token-file FILE, RAFTQ_TOKEN_FILE or RAFTQ_TOKEN"
 _DEFAULT_PORT = 7480
 _PORT_FOR_MEMBERS = b"This port is for members"
-"""So begins what an agent answers to other clients on its port for members."""
+"""How an agent's response to other clients begins on its port for members. Released clients compare these bytes too, so
+they are a fixed marker: `transport/websocket.py` must keep sending them."""
 
 
 def split_addresses(text: str) -> list[str]:

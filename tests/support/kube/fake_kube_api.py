@@ -17,6 +17,9 @@ from typing import Any
 
 from aiohttp import web
 
+from tests.support import timeouts
+from tests.support.waiting import until
+
 TERM, CLUSTER = "raftq.io/term", "raftq.io/cluster"
 APP = {"app": "raftq"}
 OWNER = {"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "raftq", "uid": "owner", "controller": True}
@@ -227,14 +230,13 @@ class FakeKubeApi:
     def thaw(self) -> None:
         self._thawed.set()
 
-    async def until(self, condition: Callable[[], object], seconds: float = 20.0) -> None:
-        """Wait for a condition, at most `seconds`."""
+    async def until(self, condition: Callable[[], object], seconds: float = timeouts.CONDITION_S) -> None:
+        """Wait for a condition. On a timeout, the error shows the pods and the last requests."""
         try:
-            async with asyncio.timeout(seconds):
-                while not condition():  # noqa: ASYNC110 (no event to wait for)
-                    await asyncio.sleep(0.002)
-        except TimeoutError:
-            raise AssertionError(f"condition not met; pods {self.pods}, requests {self.requests[-20:]}") from None
+            await until(condition, within_s=seconds, every_s=0.002)
+        except AssertionError as error:
+            error.add_note(f"pods {self.pods}, requests {self.requests[-20:]}")
+            raise
 
     # The server.
 

@@ -12,6 +12,7 @@ from raftq_k8s.programs.program_claim import Program
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.raft.types import Index
 from raftq_k8s.state.machine import ClusterFlags
+from tests.support.waiting import until
 
 ME = "raftq-0@here"
 SOMEONE = Program()
@@ -169,12 +170,5 @@ class Scene:
     async def report(self, report, program=SOMEONE):
         return await self.controller.programs.report(report, program)
 
-    async def until(self, condition, within_s=30.0):
-        async with asyncio.timeout(within_s):
-            while True:
-                if condition():
-                    return
-                await asyncio.sleep(0.005)
-
     async def promoted(self, term):
-        await self.until(lambda: self.controller.promoted_in() == term)
+        await until(lambda: self.controller.promoted_in() == term)

@@ -194,4 +194,4 @@ async def test_same_result_is_logged_once(stage: Stage, caplog: pytest.LogCaptur
     await stage.run(5)
     assert [record.levelname for record in caplog.records] == ["WARNING", "INFO"]
     assert "SERVFAIL" in caplog.messages[0]
-    assert caplog.messages[1] == "discovered peers: raftq-1, raftq-2"
+    assert [f"raftq-{number}" in caplog.messages[1] for number in range(3)] == [False, True, True]

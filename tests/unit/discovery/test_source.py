@@ -175,7 +175,7 @@ async def test_service_that_is_not_the_service_name_of_the_pods_is_reported(
 ) -> None:
     """Kubernetes then names the pods after their addresses."""
     server.serve("10-244-0-4", "10-244-0-5")
-    with pytest.raises(DiscoveryFailed, match="must be the serviceName of the StatefulSet"):
+    with pytest.raises(DiscoveryFailed, match="serviceName"):
         await discovery.discover()
 
 

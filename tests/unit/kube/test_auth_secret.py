@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from base64 import b64decode
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -15,6 +15,7 @@ from raftq_k8s.kube.label_protocol import PodSet
 from raftq_k8s.storage.schema import DATABASE_FILE
 from raftq_k8s.storage.volume import VolumeUnusable
 from tests.support.kube.fake_kube_api import FakeKubeApi
+from tests.support.kube.logged import logged
 from tests.support.kube.overload import Overload
 
 NAME = "raftq-auth"
@@ -178,23 +179,23 @@ async def test_running_agent_refills_an_emptied_secret(api: FakeKubeApi, member:
         await api.until(lambda: written(api) == {"secret": "s", "token": "new"})
 
 
-@pytest.mark.parametrize(
-    ("status", "advice"), [(404, "does not exist: create it"), (403, "bind the Role of the chart"), (503, "copied")]
-)
+@pytest.mark.parametrize("status", [404, 403, 503])
 async def test_log_says_what_to_do(
-    api: FakeKubeApi, member: Member, status: int, advice: str, caplog: pytest.LogCaptureFixture
+    api: FakeKubeApi, member: Member, status: int, caplog: pytest.LogCaptureFixture, snapshot: Callable[..., None]
 ) -> None:
     api.refuse = lambda request: status
     with caplog.at_level(logging.WARNING):
         task = asyncio.create_task(member.obtain())
-        await api.until(lambda: advice in caplog.text)
+        await api.until(lambda: logged(caplog, "kube.auth_secret"))
         task.cancel()
+    snapshot(logged(caplog, "kube.auth_secret")[0], {api.url: "API"})
 
 
-async def test_missing_volume_is_reported_at_once(member: Member) -> None:
+async def test_missing_volume_is_reported_at_once(member: Member, snapshot: Callable[..., None]) -> None:
     member.data.rmdir()
-    with pytest.raises(VolumeUnusable, match="does not exist: mount it"):
+    with pytest.raises(VolumeUnusable) as raised:
         await member.obtain()
+    snapshot(str(raised.value), {str(member.data): "DATA"})
 
 
 async def test_blank_member_waits_as_a_busy_api_asks(member: Member, overload: Overload) -> None:

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+import math
 from collections.abc import AsyncIterator, Callable
 from typing import Any, cast
 
@@ -15,15 +16,19 @@ from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.label_protocol import PodSet
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import UNSTARTED, NodeStatus
-from raftq_k8s.raft.bootstrap import Bootstrap, BootstrapRule, RecordLookup
+from raftq_k8s.raft.bootstrap import Bootstrap, BootstrapRule, RecordFound, RecordLookup, RecordUnavailable
 from raftq_k8s.raft.membership import BootstrapRecord, Hello, Identity, Member
 from raftq_k8s.raft.types import BootId, ClusterId, Generation, Incarnation, MemberId, Term
+from tests.support.kube.closed_port import closed_port
 from tests.support.kube.fake_kube_api import FakeKubeApi
+from tests.support.kube.logged import logged
 from tests.support.kube.overload import Overload
 
 NAMES = tuple(MemberId(f"raftq-{ordinal}") for ordinal in range(3))
 RULE = BootstrapRule(NAMES, NAMES[0], external_record=True)
 CONFIG_MAP = "raftq-bootstrap"
+REMOVE_CLUSTER = """--patch '{"data":{"cluster":null}}'"""
+LOGGER = "kube.bootstrap_controller"
 LEADERLESS_MS = 5000.0
 FAST = BootstrapTimings(poll=0.002, upkeep=0.002, lookup=0.01, check=60, retry=0.01)
 
@@ -41,6 +46,8 @@ class FakeNode:
         self.leaderless = False
         self.waiting_for: str | None = None
         self.lookups: list[RecordLookup] = []
+        self.polls = 0
+        """How often the controller has asked for the proposal."""
 
     def meet(self, *names: str) -> None:
         for name in names:
@@ -55,6 +62,7 @@ class FakeNode:
 
     @property
     def bootstrap_proposal(self) -> BootstrapRecord | None:
+        self.polls += 1
         return self.bootstrap.proposal
 
     def observe_bootstrap(self, lookup: RecordLookup) -> None:
@@ -104,8 +112,10 @@ class Controlled:
                 await self.task
         await self.client.close()
 
-    def reports(self, text: str) -> Callable[[], bool]:
-        return lambda: text in self.node.bootstrap.waiting_for
+    def reports(self, kind: type[RecordFound | RecordUnavailable], named: str) -> Callable[[], bool]:
+        """Return a condition: the last lookup is of this kind, and the node's status names the given value."""
+        lookups = self.node.lookups
+        return lambda: bool(lookups) and isinstance(lookups[-1], kind) and named in self.node.bootstrap.waiting_for
 
 
 Create = Callable[..., Controlled]
@@ -193,7 +203,8 @@ async def test_record_of_an_earlier_release_prevents_a_second_cluster(api: FakeK
     api.before = change_once(api)
     lowest = create("raftq-0", meets=OTHERS)
     lowest.start()
-    await api.until(lowest.reports("names cluster first, but all volumes are empty"))
+    await api.until(lowest.reports(RecordFound, REMOVE_CLUSTER))
+    assert lowest.node.lookups[-1].record.cluster == "first"
     assert (data(api)["cluster"], data(api)["term"], data(api)["recovered-from"]) == ("first", "7", "older,old")
     assert lowest.node.bootstrap_record is None
 
@@ -214,7 +225,7 @@ async def test_person_decides_that_a_new_cluster_follows_that_of_an_earlier_rele
     create_earlier_record(api)
     lowest = create("raftq-0", meets=OTHERS)
     lowest.start()
-    await api.until(lowest.reports("names cluster first"))
+    await api.until(lowest.reports(RecordFound, REMOVE_CLUSTER))
     del data(api)["cluster"]  # as the message says
     await api.until(lambda: lowest.node.bootstrap_record)
     assert lowest.node.bootstrap_record == record("by-raftq-0", 8)
@@ -337,46 +348,48 @@ async def test_unrelated_changes_of_the_config_map_only_cost_a_retry(api: FakeKu
     assert api.statuses("PATCH") == [409, 409, 200]
 
 
-async def test_config_map_that_changes_all_the_time_delays_the_bootstrap(api: FakeKubeApi, create: Create) -> None:
+async def test_config_map_that_changes_all_the_time_delays_the_bootstrap(
+    api: FakeKubeApi, create: Create, snapshot: Callable[..., None]
+) -> None:
     lowest = create("raftq-0", meets=OTHERS)
     api.refuse = lambda request: 409 if request.method == "PATCH" else None
     lowest.start()
-    await api.until(lowest.reports("is changed by others all the time"))
+    await api.until(lowest.reports(RecordUnavailable, CONFIG_MAP))
+    snapshot(lowest.node.bootstrap.waiting_for)
     api.refuse = lambda request: None
     await api.until(lambda: lowest.node.bootstrap_record)
 
 
-@pytest.mark.parametrize(
-    ("status", "reason"),
-    [
-        (401, "cannot read or write ConfigMap raftq-bootstrap"),
-        (403, "no right to get and patch ConfigMap raftq-bootstrap"),
-        (404, "ConfigMap raftq-bootstrap does not exist"),
-        (422, "cannot read or write ConfigMap raftq-bootstrap"),
-        (500, "cannot read or write ConfigMap raftq-bootstrap"),
-        (503, "cannot read or write ConfigMap raftq-bootstrap"),
-    ],
-)
+@pytest.mark.parametrize("status", [401, 403, 404, 422, 500, 503])
 @pytest.mark.parametrize("method", ["GET", "PATCH"])
 async def test_nothing_is_bootstrapped_without_the_config_map(
-    api: FakeKubeApi, create: Create, status: int, reason: str, method: str, caplog: pytest.LogCaptureFixture
+    api: FakeKubeApi,
+    create: Create,
+    status: int,
+    method: str,
+    caplog: pytest.LogCaptureFixture,
+    snapshot: Callable[..., None],
 ) -> None:
     lowest = create("raftq-0", meets=OTHERS)
     api.refuse = lambda request: status if request.method == method and "configmaps" in request.path else None
     lowest.start()
-    await api.until(lowest.reports(reason))
+    await api.until(lowest.reports(RecordUnavailable, CONFIG_MAP))
+    reason = lowest.node.bootstrap.waiting_for
+    snapshot(reason, {api.url: "API"})
     await api.until(further_reads(api))
     assert lowest.node.bootstrap_record is None
     assert data(api) == {}
-    assert caplog.text.count(reason) == 1, "logged once, not with each retry"
+    assert logged(caplog, LOGGER) == [reason], "logged once, not with each retry"
     api.refuse = lambda request: None
     await api.until(lambda: lowest.node.bootstrap_record)
 
 
 async def test_unreachable_api_never_lets_a_cluster_be_bootstrapped(api: FakeKubeApi, create: Create) -> None:
-    lowest = create("raftq-0", meets=OTHERS, url="http://127.0.0.1:9")
-    lowest.start()
-    await api.until(lambda: len(lowest.node.lookups) > 5)
+    with closed_port() as port:
+        lowest = create("raftq-0", meets=OTHERS, url=f"http://127.0.0.1:{port}")
+        lowest.start()
+        await api.until(lambda: len(lowest.node.lookups) > 5)
+        await lowest.stop()
     assert lowest.node.bootstrap_record is None
 
 
@@ -406,7 +419,8 @@ async def test_after_the_loss_of_all_volumes_a_person_decides(api: FakeKubeApi, 
     api.create_config_map(CONFIG_MAP, cluster="lost", record='{"members":{"raftq-0":"old"},"firstTerm":1}', term="30")
     member = create(name, meets=tuple(other for other in NAMES if other != name))
     member.start()
-    await api.until(member.reports("names cluster lost, but all volumes are empty"))
+    await api.until(member.reports(RecordFound, REMOVE_CLUSTER))
+    assert "lost" in member.node.bootstrap.waiting_for
     await api.until(further_reads(api))
     assert member.node.bootstrap_record is None
     await member.client.patch_config_map(CONFIG_MAP, {"metadata": {}, "data": {"cluster": None}})  # as the message says
@@ -422,7 +436,7 @@ async def test_invalid_data_in_the_config_map_blocks_the_bootstrap(api: FakeKube
     api.create_config_map(CONFIG_MAP, cluster="mine", record="garbage")
     lowest = create("raftq-0", meets=OTHERS)
     lowest.start()
-    await api.until(lowest.reports("has data that no agent wrote"))
+    await api.until(lowest.reports(RecordUnavailable, """--patch '{"data":null}'"""))
     await api.until(further_reads(api))
     assert lowest.node.bootstrap_record is None
     await lowest.client.patch_config_map(CONFIG_MAP, {"metadata": {}, "data": None})
@@ -430,15 +444,19 @@ async def test_invalid_data_in_the_config_map_blocks_the_bootstrap(api: FakeKube
 
 
 async def test_proposal_is_looked_up_at_once_and_only_once(api: FakeKubeApi, create: Create) -> None:
+    """The next regular lookup is never due, so only the new proposal can cause one."""
     api.create_config_map(CONFIG_MAP, cluster="lost", record='{"members":{"raftq-0":"old"},"firstTerm":1}')
-    lowest = create("raftq-0", meets=("raftq-1",), timings=BootstrapTimings(poll=0.002, upkeep=0.002, lookup=60.0))
+    lowest = create("raftq-0", meets=("raftq-1",), timings=BootstrapTimings(poll=0.002, lookup=math.inf))
+    node = lowest.node
     lowest.start()
-    await api.until(lambda: len(lowest.node.lookups) == 1)
-    lowest.node.meet("raftq-2")
-    await api.until(lambda: len(lowest.node.lookups) == 2)
-    for _ in range(20):
-        await asyncio.sleep(0.002)
-    assert len(lowest.node.lookups) == 2
+    await api.until(lambda: node.lookups)
+    node.lookups.clear()
+    node.meet("raftq-2")
+    await api.until(lambda: node.lookups)
+    node.lookups.clear()
+    polls = node.polls
+    await api.until(lambda: node.polls > polls + 5)
+    assert node.lookups == []
 
 
 # ------------------------------------------------------------------------------------------------- members of a cluster
@@ -488,7 +506,9 @@ async def test_failed_update_is_retried_and_logged_once(
     await api.until(lambda: len(api.requests) >= 4)
     api.refuse = lambda request: None
     await api.until(lambda: data(api).get("cluster") == "mine")
-    assert caplog.text.count("cannot update ConfigMap") == 1
+    (warning,) = logged(caplog, LOGGER)
+    assert CONFIG_MAP in warning
+    assert str(status) in warning
 
 
 async def test_deposed_leader_does_not_send_an_earlier_decision(api: FakeKubeApi, create: Create) -> None:
@@ -522,7 +542,9 @@ async def test_another_recorded_cluster_is_reported_once_and_kept(
     leader(create, timings=BootstrapTimings(poll=0.002, upkeep=0.002, check=0.01)).start()
     await api.until(further_reads(api, 4))
     assert data(api)["cluster"] == "other"
-    assert caplog.text.count("names cluster other, but this is the leader of cluster mine") == 1
+    (warning,) = logged(caplog, LOGGER)
+    for named in ("other", "mine", REMOVE_CLUSTER):
+        assert named in warning
 
 
 async def test_recovered_cluster_is_recorded_and_leaderless_members_of_the_old_one_join_it(

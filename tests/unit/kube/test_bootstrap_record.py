@@ -1,3 +1,4 @@
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -148,14 +149,15 @@ def test_first_term_is_above_terms_that_only_the_proposer_has_seen() -> None:
     assert (write.record.first_term, write.term) == (20, 20)
 
 
-def test_blank_node_is_told_about_the_recorded_cluster() -> None:
+def test_blank_node_is_told_about_the_recorded_cluster(snapshot: Callable[..., None]) -> None:
     for proposal in (None, record(NEW)):
         step = decide_bootstrap(recorded(MINE), BlankNode(proposal))
         assert isinstance(step, InformNode)
         assert isinstance(step.lookup, RecordFound)
         assert step.lookup.record == record()
-        for word in ("raftq-bootstrap", "cluster mine", "backup", """--patch '{"data":{"cluster":null}}'"""):
+        for word in ("raftq-bootstrap", "mine", """--patch '{"data":{"cluster":null}}'"""):
             assert word in step.lookup.advice
+    snapshot(step.lookup.advice)
 
 
 # -------------------------------------------------------------------------------------------------- a node is a member
@@ -199,11 +201,10 @@ def test_implausible_term_is_not_written() -> None:
     assert decide_upkeep(recorded(MINE, 4), far) == UpToDate()
 
 
-def test_leader_reports_another_recorded_cluster_and_keeps_it() -> None:
+def test_leader_reports_another_recorded_cluster_and_keeps_it(snapshot: Callable[..., None]) -> None:
     step = decide_upkeep(recorded(NEW), LEADER)
     assert isinstance(step, ReportProblem)
-    assert "names cluster new" in step.sentence
-    assert "leader of cluster mine" in step.sentence
+    snapshot(step.sentence)
     assert decide_upkeep(recorded(NEW), FOLLOWER) == UpToDate()
 
 

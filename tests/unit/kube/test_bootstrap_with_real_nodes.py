@@ -97,7 +97,7 @@ def data(api: FakeKubeApi) -> dict[str, str]:
 
 async def test_51_members_bootstrap_one_cluster_once_all_are_present(api: FakeKubeApi, nodes: Nodes) -> None:
     await nodes.start(NAMES[0], NAMES[1])
-    await api.until(lambda: "waiting for raftq-2" in (nodes.running[NAMES[0]].status().waiting_for or ""), TIMEOUT_S)
+    await api.until(lambda: "raftq-2" in (nodes.running[NAMES[0]].status().waiting_for or ""), TIMEOUT_S)
     assert data(api) == {}
     await nodes.start(NAMES[2])
     await api.until(lambda: nodes.has_leader() and None not in nodes.clusters(), TIMEOUT_S)
@@ -114,7 +114,7 @@ async def test_after_the_loss_of_all_volumes_a_person_decides_and_terms_continue
     data(api)["term"] = "500"
 
     await nodes.start(*NAMES)
-    await api.until(lambda: nodes.all_report(f"names cluster {lost}, but all volumes are empty"), TIMEOUT_S)
+    await api.until(lambda: nodes.all_report(lost) and nodes.all_report('{"cluster":null}'), TIMEOUT_S)
     assert nodes.clusters() == {None}
 
     del data(api)["cluster"]

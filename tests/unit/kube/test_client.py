@@ -1,4 +1,5 @@
 import asyncio
+import re
 import socket
 import time
 from contextlib import suppress
@@ -16,12 +17,14 @@ from raftq_k8s.kube.client import (
     KubeForbidden,
     KubeInvalid,
     KubeNotFound,
+    KubeTimeout,
     KubeUnauthorized,
     KubeUnreachable,
     NotInCluster,
     create_api_socket,
 )
 from raftq_k8s.kube.label_controller import LabelTimings
+from tests.support.kube.closed_port import closed_port
 from tests.support.kube.fake_kube_api import FakeKubeApi
 
 
@@ -135,10 +138,10 @@ async def test_requests_are_counted_by_method_and_code(api, client):
 
 async def test_read_that_timed_out_is_repeated_once_with_more_time(api, impatient_client):
     api.freeze()
-    with pytest.raises(KubeUnreachable, match="no response in time"):
+    with pytest.raises(KubeTimeout):
         await impatient_client.get_pod("raftq-0")
     assert impatient_client.requests == {("GET", "none"): 2}
-    with pytest.raises(KubeUnreachable, match="no response in time"):
+    with pytest.raises(KubeTimeout):
         await impatient_client.get_pod("raftq-0")
     assert impatient_client.requests == {("GET", "none"): 3}
 
@@ -155,7 +158,7 @@ async def test_slow_api_gets_the_time_that_it_needs(api, impatient_client):
 
 async def test_write_that_timed_out_is_not_repeated(api, impatient_client):
     api.freeze()
-    with pytest.raises(KubeUnreachable, match="no response in time"):
+    with pytest.raises(KubeTimeout):
         await impatient_client.patch_pod("raftq-0", {"metadata": {}})
     assert impatient_client.requests == {("PATCH", "none"): 1}
 
@@ -169,16 +172,17 @@ async def test_error_has_the_delay_that_the_api_asks_for(api, client):
 
 
 async def test_unreachable_api(api):
-    closed = KubeClient(KubeClientConfig("http://127.0.0.1:1", "test"))
-    with pytest.raises(KubeUnreachable):
-        await closed.get_pod("raftq-0")
+    with closed_port() as port:
+        closed = KubeClient(KubeClientConfig(f"http://127.0.0.1:{port}", "test"))
+        with pytest.raises(KubeUnreachable):
+            await closed.get_pod("raftq-0")
     await closed.close()
 
 
 async def test_response_that_is_not_a_pod_is_an_error(api, client):
     start = client.last_success
     api.pods["raftq-0"] = {"hello": "from a captive portal"}
-    with pytest.raises(KubeUnreachable, match="invalid response"):
+    with pytest.raises(KubeUnreachable, match="`metadata`"):
         await client.get_pod("raftq-0")
     assert client.last_success == start
 
@@ -201,7 +205,7 @@ async def test_invalid_token_file_is_not_sent(api, tmp_path: Path, content):
     token.write_bytes(content)
     client = KubeClient(KubeClientConfig(api.url, "test", token))
     for _ in range(2):  # what was read once is not taken for good the next time
-        with pytest.raises(KubeUnauthorized, match="no service account token"):
+        with pytest.raises(KubeUnauthorized, match=re.escape(str(token))):
             await client.get_pod("raftq-0")
     assert api.tokens == []
     token.write_text("good\n")
@@ -215,7 +219,7 @@ async def test_missing_ca_certificates_are_an_error(tmp_path: Path, content):
     authority = tmp_path / "ca.crt"
     if content is not None:
         authority.write_bytes(content)
-    with pytest.raises(NotInCluster, match=r"no CA certificates .*ca\.crt cannot be read"):
+    with pytest.raises(NotInCluster, match=re.escape(str(authority))):
         KubeClient(KubeClientConfig("https://127.0.0.1:1", "test", authority=authority))
 
 
@@ -236,7 +240,7 @@ async def test_token_is_reloaded_when_replaced_or_rejected(api, tmp_path: Path):
     await client.get_pod("raftq-0")
     assert len(api.tokens) == 4
     token.unlink()
-    with pytest.raises(KubeUnauthorized, match="no service account token"):
+    with pytest.raises(KubeUnauthorized, match=re.escape(str(token))):
         await client.get_pod("raftq-0")
     await client.close()
 
@@ -249,10 +253,10 @@ def test_credentials_are_read_from_the_service_account(tmp_path: Path):
 
     with pytest.raises(NotInCluster, match="KUBERNETES_SERVICE_HOST"):
         KubeClientConfig.in_cluster(tmp_path, {})
-    with pytest.raises(NotInCluster, match="namespace"):
+    with pytest.raises(NotInCluster, match="nowhere/namespace"):
         KubeClientConfig.in_cluster(tmp_path / "nowhere", environment)
     (tmp_path / "namespace").write_bytes(b"\xff")
-    with pytest.raises(NotInCluster, match="cannot read the credentials"):
+    with pytest.raises(NotInCluster, match="0xff"):
         KubeClientConfig.in_cluster(tmp_path, environment)
 
 

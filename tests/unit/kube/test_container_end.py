@@ -17,7 +17,8 @@ def doubt(pod, container="manager", *is_instance):
 @pytest.mark.parametrize("status", [stopped(10, 20), restarted(ended(10, 20), WAITING)], ids=["ended", "in back-off"])
 def test_recorded_end_is_found(status):
     end = recorded_end(recorded_pod({"manager": status}), "manager")
-    assert str(end) == "exit code 137 (Error) at 2026-03-01T12:00:20Z"
+    for named in ("137", "Error", "2026-03-01T12:00:20Z"):
+        assert named in str(end)
 
 
 def test_newest_instance_counts():

@@ -17,6 +17,7 @@ from raftq_k8s.kube.direct_route import (
 )
 from raftq_k8s.kube.label_protocol import LeaderAnnotations
 from tests.support.kube.fake_leadership import FakeApplication, FakeNode
+from tests.support.kube.logged import logged
 
 SERVICE = "raftq-leader-direct"
 IPV4, IPV6 = f"{SERVICE}-ipv4", f"{SERVICE}-ipv6"
@@ -267,7 +268,8 @@ async def test_missing_right_is_logged_once_and_the_write_repeated_later(api, me
     await member.lead(5)
     await api.until(lambda: api.statuses("PATCH").count(403) > 3)
     assert member.controller.pending
-    assert sum("the route by label remains" in record.message for record in caplog.records) == 1
+    (warning,) = logged(caplog, "kube.direct_route")
+    assert "403" in warning
     api.refuse = lambda request: None
     await api.until(lambda: addresses(api) == ["10.0.0.0"])
 

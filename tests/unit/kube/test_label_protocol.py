@@ -212,18 +212,18 @@ def test_labelled_pod_of_another_owner_is_reported_and_not_written():
     )
 
 
-def test_process_of_a_replaced_pod_sends_no_writes():
+def test_process_of_a_replaced_pod_sends_no_writes(snapshot):
     replaced = seen(pod(0, "leader", 7, uid="uid-0b"), pod(1), pod(2))
     decision = decide_label_writes(replaced, OWN, LEADS)
     assert decision.writes == ()
-    assert "was replaced" in decision.blocked_by
+    snapshot(decision.blocked_by)
     assert decide_label_writes(replaced, OWN, NotLeading()) == LabelDecision()
 
 
-def test_missing_or_foreign_own_pod_is_not_labelled():
-    assert "pod raftq-0 does not exist" in decide_label_writes(seen(fenced(1), fenced(2)), OWN, LEADS).blocked_by
-    assert "another owner" in decide_label_writes(seen(pod(0, ours=False), pod(1), pod(2)), OWN, LEADS).blocked_by
-    assert "is not known yet" in decide_label_writes({}, None, LEADS).blocked_by
+def test_missing_or_foreign_own_pod_is_not_labelled(snapshot):
+    snapshot(decide_label_writes(seen(fenced(1), fenced(2)), OWN, LEADS).blocked_by)
+    snapshot(decide_label_writes(seen(pod(0, ours=False), pod(1), pod(2)), OWN, LEADS).blocked_by)
+    snapshot(decide_label_writes({}, None, LEADS).blocked_by)
     assert decide_label_writes({}, None, NotLeading()) == LabelDecision()
 
 

@@ -9,6 +9,7 @@ import pytest
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig, ObjectMeta, PodOrdinals, StatefulSet, StatefulSetSpec
 from raftq_k8s.kube.member_controller import MemberController, MemberTimings, is_scaled_away
 from raftq_k8s.node.status import UNSTARTED, MemberStatus
+from tests.support.kube.logged import logged
 
 FAST = MemberTimings(check=0.02, retry=0.01, complete=0.5)
 PATIENT = msgspec.structs.replace(FAST, complete=60.0)
@@ -149,7 +150,8 @@ async def test_failing_api_is_reported_once_and_removes_nobody(api, node, caplog
     api.refuse = lambda request: status
     async with running(api, node):
         await api.until(lambda: len(api.requests) > 3)
-        assert sum("missing members" in record.message for record in caplog.records) == 1
+        (warning,) = logged(caplog, "kube.member_controller")
+        assert str(status) in warning
         assert not node.removed
         api.refuse = lambda request: None
         await api.until(lambda: node.removed)
@@ -208,15 +210,15 @@ async def test_pod_of_a_deleted_release_stays_a_member(api, node):
     assert not node.is_leaving
 
 
-async def test_shutdown_does_not_wait_for_a_quorum_or_the_api(api, node, caplog):
+async def test_shutdown_does_not_wait_for_a_quorum_or_the_api(api, node, caplog, snapshot):
     api.scale(3)
     node.connected = {*node.names}
     async with controller_of(api, node, "raftq-4") as controller, asyncio.timeout(10):
         await controller.complete_scaling()
-        assert "there is no quorum" in caplog.text
+        snapshot(logged(caplog, "kube.member_controller")[-1])
         api.freeze()
         await controller.complete_scaling()
-        assert "the Kubernetes API is busy" in caplog.text
+        snapshot(logged(caplog, "kube.member_controller")[-1])
 
 
 async def test_process_without_a_cluster_has_nothing_to_leave(api, node):

@@ -11,6 +11,7 @@ from raftq_k8s.kube.client import KubeClientConfig
 from raftq_k8s.kube.object_watch import ObjectWatch, WatchedKind
 from tests.support.kube.cluster_authority import ClusterAuthority
 from tests.support.kube.fake_kube_api import FakeKubeApi
+from tests.support.kube.logged import logged
 
 
 @pytest.fixture(autouse=True, scope="module")
@@ -93,7 +94,10 @@ async def test_missing_right_or_outage_is_reported_once_and_ends(api, shown, cap
     await api.until(lambda: caplog.records)
     refused = api.statuses("GET").count(status)
     await api.until(lambda: api.statuses("GET").count(status) > refused + 3)
-    assert [record.message[:28] for record in caplog.records] == ["pods of test are not watched"]
+    (warning,) = caplog.messages
+    assert logged(caplog, "kube.object_watch") == [warning]
+    assert "pods" in warning
+    assert "test" in warning
     api.refuse = lambda request: None
     await api.until(lambda: shown)
 
@@ -124,7 +128,7 @@ async def test_rejected_token_is_reported_until_it_is_replaced(api, tmp_path, ca
     token.write_text("expired")
     api.refuse = lambda request: 401 if request.headers["Authorization"] == "Bearer expired" else None
     async with watching(KubeClientConfig(api.url, "test", token)) as shown:
-        await api.until(lambda: "pods of test are not watched" in caplog.text)
+        await api.until(lambda: logged(caplog, "kube.object_watch"))
         token.write_text("new")
         await api.until(lambda: shown)
     assert set(api.tokens) == {"Bearer expired", "Bearer new"}

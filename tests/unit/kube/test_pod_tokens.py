@@ -53,21 +53,29 @@ async def test_token_names_the_pod(tokens):
 @pytest.mark.parametrize(
     ("token", "reason"),
     [
-        (signed(aud=["https://kubernetes.default.svc"]), "serviceAccountToken.audience raftq"),
+        (signed(aud=["https://kubernetes.default.svc"]), r"serviceAccountToken\.audience\W+raftq"),
         (signed(aud=None), "aud"),
-        (signed(exp=time.time() - 60), "expired.*expirationSeconds 86400"),
+        (signed(exp=time.time() - 60), r"expirationSeconds\W+86400"),
         (signed(exp=None), "exp"),
         (signed(OTHER), "ignature"),
-        (signed(OTHER, "other"), "key is not known"),
-        (signed(**{"kubernetes.io": {"namespace": "shop"}}), "belongs to no pod"),
         (signed(**{"kubernetes.io": None}), "Expected `object`"),
         (jwt.encode({"aud": "raftq", "exp": time.time() + 86_400}, "x" * 32, "HS256", {"kid": "rsa"}), "alg"),
         ("no.valid.token", "Invalid"),
     ],
+    ids=["audience", "no audience", "expired", "no expiry", "signature", "no claims", "algorithm", "malformed"],
 )
 async def test_other_tokens_are_refused_with_the_reason(tokens, token, reason):
     with pytest.raises(InvalidPodToken, match=reason):
         await tokens.verify(token)
+
+
+@pytest.mark.parametrize(
+    "token", [signed(OTHER, "other"), signed(**{"kubernetes.io": {"namespace": "shop"}})], ids=["unknown key", "no pod"]
+)
+async def test_token_of_another_cluster_or_without_a_pod_is_refused(tokens, token, snapshot):
+    with pytest.raises(InvalidPodToken) as raised:
+        await tokens.verify(token)
+    snapshot(str(raised.value))
 
 
 async def test_known_keys_remain_while_the_api_is_away(tokens):

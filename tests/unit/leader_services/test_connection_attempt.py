@@ -31,13 +31,14 @@ async def test_closed_port_refuses(listener):
 
 async def test_answer_counts_if_this_process_was_paused_until_the_timeout(listener, monkeypatch):
     loop = asyncio.get_running_loop()
-    add_writer = loop.add_writer
+    call_later = loop.call_later
 
-    def add_and_pause(*arguments):
-        add_writer(*arguments)
+    def start_timer_and_pause(*arguments):
+        timer = call_later(*arguments)
         time.sleep(0.1)
+        return timer
 
-    monkeypatch.setattr(loop, "add_writer", lambda *arguments: loop.call_soon(add_and_pause, *arguments))
+    monkeypatch.setattr(loop, "call_later", start_timer_and_pause)
     assert await attempt("127.0.0.1", listener.getsockname()[1], 0.05) is Attempt.ANSWERED
 
 

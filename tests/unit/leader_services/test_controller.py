@@ -6,9 +6,10 @@ import pytest
 
 from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
-from raftq_k8s.leader_services import controller, leftover_routes
+from raftq_k8s.leader_services import controller, leftover_routes, port_probe
 from raftq_k8s.leader_services.controller import LeaderServices
 from raftq_k8s.leader_services.pace import Pace
+from raftq_k8s.leader_services.port_evidence import CLOSED_PORT, Attempt
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.fake_leadership import FakeNode
 from tests.support.kube.workload import pod, service, slice_of
@@ -38,6 +39,11 @@ async def api():
 
 @pytest.fixture
 async def services(api, monkeypatch):
+    async def attempt(address, port, timeout_s):
+        """The pods have invented addresses, which may belong to real hosts."""
+        return Attempt.REFUSED if port == CLOSED_PORT else Attempt.ANSWERED
+
+    monkeypatch.setattr(port_probe, "attempt", attempt)
     monkeypatch.setattr(controller, "ObjectWatch", SilentWatch)
     monkeypatch.setattr("raftq_k8s.leader_services.namespace_view.RELIST_S", 0.02)
     SilentWatch.started = 0

@@ -35,15 +35,17 @@ def test_created_definition_is_valid_and_has_the_ports_of_the_source():
 
 
 @pytest.mark.parametrize(
-    ("source", "message"),
+    "source",
     [
-        ({"metadata": {"name": "a"}, "spec": {}}, "selects no pods"),
-        ({"metadata": {"name": "a", "labels": {"raftq.io/leader-of": "b"}}, "spec": {}}, "is a leader Service itself"),
+        {"metadata": {"name": "a"}, "spec": {}},
+        {"metadata": {"name": "a", "labels": {"raftq.io/leader-of": "b"}}, "spec": {}},
     ],
+    ids=["no selector", "leader Service"],
 )
-def test_definition_is_not_created_for_a_service_without_candidates(source, message):
-    with pytest.raises(InvalidService, match=message):
+def test_definition_is_not_created_for_a_service_without_candidates(source, snapshot):
+    with pytest.raises(InvalidService) as raised:
         leader_service_for(source)
+    snapshot(str(raised.value))
 
 
 def test_other_services_are_no_leader_services():
@@ -67,19 +69,20 @@ def test_leader_may_be_followed(text, expected):
 
 @pytest.mark.parametrize("text", ["lease/", "lease", "http:/primary", "http:99999/", "https:1/", "election/"])
 def test_unknown_leader_is_rejected(text):
-    with pytest.raises(InvalidService, match="neither lease/NAME, election/NAME nor http:PORT/PATH"):
+    with pytest.raises(InvalidService, match=r"lease/NAME.*election/NAME.*http:PORT/PATH"):
         leader_service(follow=text)
 
 
-def test_empty_label_is_named():
+def test_empty_label_is_named(snapshot):
     unnamed = service("orders-leader", leader_of="orders")
     unnamed.metadata.labels["raftq.io/leader-of"] = ""
-    with pytest.raises(InvalidService, match="leader-of is empty: name the Service"):
+    with pytest.raises(InvalidService) as raised:
         LeaderService.of(unnamed)
+    snapshot(str(raised.value))
 
 
 def test_name_must_be_one_that_agents_may_write():
-    with pytest.raises(InvalidService, match="Create it again as orders-first-leader"):
+    with pytest.raises(InvalidService, match="orders-first-leader"):
         leader_service("orders-first")
 
 
@@ -88,28 +91,32 @@ def test_selector_is_needed():
         leader_service(selector=None)
 
 
-def test_leader_service_that_leads_to_a_name_is_rejected():
-    with pytest.raises(InvalidService, match="use ClusterIP"):
+def test_leader_service_that_leads_to_a_name_is_rejected(snapshot):
+    with pytest.raises(InvalidService) as raised:
         leader_service(type="ExternalName")
+    snapshot(str(raised.value))
 
 
 @pytest.mark.parametrize(
-    ("source", "message"),
+    "source",
     [
-        (None, "there is no Service orders"),
-        (service("orders", selector=None), "selects no pods"),
-        (service("orders", type="ExternalName"), "selects no pods"),
-        (service("orders", leader_of="other"), "is a leader Service itself"),
+        None,
+        service("orders", selector=None),
+        service("orders", type="ExternalName"),
+        service("orders", leader_of="other"),
     ],
+    ids=["missing", "no selector", "ExternalName", "leader Service"],
 )
-def test_source_without_candidates_is_named(source, message):
-    with pytest.raises(InvalidService, match=message):
+def test_source_without_candidates_is_named(source, snapshot):
+    with pytest.raises(InvalidService) as raised:
         check_source(leader_service(), source, has_own_pods=False)
+    snapshot(str(raised.value))
 
 
-def test_selector_that_matches_pods_is_named():
-    with pytest.raises(InvalidService, match="selector matches pods"):
+def test_selector_that_matches_pods_is_named(snapshot):
+    with pytest.raises(InvalidService) as raised:
         check_source(leader_service(), service("orders"), has_own_pods=True)
+    snapshot(str(raised.value))
 
 
 def test_ports_have_the_names_of_the_leader_service_and_the_numbers_of_the_pod():
@@ -118,34 +125,38 @@ def test_ports_have_the_names_of_the_leader_service_and_the_numbers_of_the_pod()
     assert route_ports(leader_service(ports=("metrics",)), pod("a", ports=(web, metrics))) == (metrics,)
 
 
-def test_ports_with_other_names_are_named():
+def test_ports_with_other_names_are_named(snapshot):
     candidate = pod("a", ports=(EndpointPort("web", 8080), EndpointPort("metrics", 9090)))
-    with pytest.raises(InvalidService, match="orders has no port http, only web, metrics"):
+    with pytest.raises(InvalidService) as raised:
         route_ports(leader_service(ports=("http",)), candidate)
+    snapshot(str(raised.value))
 
 
-def test_port_with_another_protocol_is_named_with_it():
+def test_port_with_another_protocol_is_named_with_it(snapshot):
     udp = msgspec.structs.replace(leader_service(), ports=(ServicePort("http", "UDP"),))
-    with pytest.raises(InvalidService, match="orders has no port http/UDP, only http:"):
+    with pytest.raises(InvalidService) as raised:
         route_ports(udp, pod("a"))
+    snapshot(str(raised.value))
 
 
 @pytest.mark.parametrize(
-    ("fields", "expected"),
+    ("fields", "is_advised"),
     [
-        ({}, None),
-        ({"ports": (ServicePort("http", port=80, target_port=8080),)}, None),
-        ({"ports": (ServicePort("http", port=80, target_port="web"),)}, None),
-        ({"ports": (ServicePort("http", port=80, target_port=80),)}, "listen on 8080, but targetPort is 80"),
-        ({"ip_families": ("IPv4", "IPv6")}, "its IPv6 address refuses clients"),
-        ({"internal_traffic_policy": "Local"}, "set internalTrafficPolicy to Cluster"),
+        ({}, False),
+        ({"ports": (ServicePort("http", port=80, target_port=8080),)}, False),
+        ({"ports": (ServicePort("http", port=80, target_port="web"),)}, False),
+        ({"ports": (ServicePort("http", port=80, target_port=80),)}, True),
+        ({"ip_families": ("IPv4", "IPv6")}, True),
+        ({"internal_traffic_policy": "Local"}, True),
     ],
 )
-def test_advice_names_clients_that_do_not_reach_the_service(fields, expected):
+def test_advice_names_clients_that_do_not_reach_the_service(fields, is_advised, snapshot):
     described = service("orders-leader", leader_of="orders")
     described = msgspec.structs.replace(described, spec=msgspec.structs.replace(described.spec, **fields))
     advice = advise(LeaderService.of(described), described, {"a": pod("a")})
-    assert advice is None if expected is None else expected in advice
+    assert (advice is not None) == is_advised
+    if is_advised:
+        snapshot(advice)
 
 
 def test_candidates_keep_only_the_ports_that_are_routed():

@@ -4,6 +4,7 @@ from aiohttp.test_utils import TestServer
 
 from raftq_k8s.leader_services.definition import FollowHttp
 from raftq_k8s.leader_services.followed_pod import answering, holder
+from tests.support.kube.closed_port import closed_port
 from tests.support.kube.workload import pod
 
 LISTED = {each.pod.uid: each for each in (pod("orders-0"), pod("orders-1"))}
@@ -33,4 +34,5 @@ async def test_only_status_200_elects(status, found):
 async def test_pod_without_an_answer_is_not_elected():
     here = pod("a")
     here.addresses["IPv4"] = "127.0.0.1"
-    assert await answering(FollowHttp(1, "/"), {"uid-a": here}) == set()
+    with closed_port() as port:
+        assert await answering(FollowHttp(port, "/"), {"uid-a": here}) == set()

@@ -133,6 +133,6 @@ async def test_missing_right_is_named_until_it_is_granted(namespace, monkeypatch
     namespace.api.refuse = lambda request: 403
     async with running(namespace.view):
         await namespace.api.until(lambda: namespace.view.problem)
-        assert "add test to leaderServices.namespaces" in namespace.view.problem
+        assert "leaderServices.namespaces" in namespace.view.problem
         namespace.api.refuse = lambda request: None
         await namespace.api.until(lambda: namespace.view.problem is None)

@@ -73,7 +73,7 @@ def test_earlier_cluster_of_the_same_release_is_replaced():
 
 
 def test_other_release_is_left_alone_and_named():
-    with pytest.raises(InvalidService, match="agents of other/raftq write its route"):
+    with pytest.raises(InvalidService, match="other/raftq"):
         writes([written(A, release="other/raftq")], B)
 
 

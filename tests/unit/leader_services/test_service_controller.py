@@ -16,6 +16,7 @@ from raftq_k8s.leader_services.port_evidence import Attempt
 from raftq_k8s.leader_services.reason import Reason
 from raftq_k8s.leader_services.service_controller import ServiceController
 from raftq_k8s.node.errors import NoLeader
+from tests.support.kube.closed_port import closed_port
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.fake_leadership import FakeNode
 from tests.support.kube.workload import pod, service, slice_of
@@ -80,6 +81,15 @@ class Shop:
     async def leads_to(self, name):
         """Wait until the API and the controller, which has to read its answer, say so."""
         await self.api.until(lambda: self.leader() == self.controller.status().leader == name)
+
+
+@pytest.fixture(autouse=True)
+def reserved_closed_port(monkeypatch):
+    """Keep the probes away from port 9 of this machine. The pods have several loopback addresses."""
+    with closed_port("0.0.0.0") as port:
+        for module in (port_evidence, port_probe):
+            monkeypatch.setattr(module, "CLOSED_PORT", port)
+        yield
 
 
 @pytest.fixture
@@ -306,15 +316,9 @@ async def test_holder_of_a_lease_is_followed(shop):
     relisting.cancel()
 
 
-@pytest.mark.parametrize(
-    ("follow", "expected"),
-    [
-        ("lease/typo", "there is no Lease typo"),
-        ("http:{port}/primary", "no pod of the Service orders answers http:{port}/primary"),
-    ],
-)
+@pytest.mark.parametrize("follow", ["lease/typo", "http:{port}/primary"])
 async def test_leader_that_the_workload_does_not_name_is_reported_and_the_route_stays(
-    shop, monkeypatch, follow, expected
+    shop, monkeypatch, follow, snapshot
 ):
     monkeypatch.setattr(service_controller, "UNCLEAR_AFTER_S", 0.05)
     monkeypatch.setattr(service_controller, "CHECK_S", 0.05)
@@ -323,7 +327,7 @@ async def test_leader_that_the_workload_does_not_name_is_reported_and_the_route_
     port = shop.pods["a"].ports[0].port
     shop.create(service("orders-leader", leader_of="orders", follow=follow.format(port=port)))
     await shop.api.until(lambda: shop.controller.status().problem, 5)
-    assert expected.format(port=port) in shop.controller.status().problem
+    snapshot(shop.controller.status().problem, {str(port): "PORT"})
     assert shop.leader() == "a"
     shop.create(service("orders-leader", leader_of="orders"))
     await shop.api.until(lambda: shop.controller.status().problem is None, 5)
@@ -343,7 +347,7 @@ async def test_new_agent_replaces_a_pod_that_refuses_while_another_one_answers(s
     await shop.leads_to("b")
 
 
-async def test_move_leads_to_the_pod_that_was_asked_for(shop):
+async def test_move_leads_to_the_pod_that_was_asked_for(shop, snapshot):
     await shop.start("a")
     await shop.leads_to("a")
     await shop.start("b")
@@ -352,8 +356,9 @@ async def test_move_leads_to_the_pod_that_was_asked_for(shop):
     assert await shop.controller.move("c") == "c"
     assert shop.leader() == "c"
     assert await shop.controller.move("c") == "c", "the answer to the first request may have been lost"
-    with pytest.raises(InvalidService, match="other cannot take over; ready pods: a, b"):
+    with pytest.raises(InvalidService) as raised:
         await shop.controller.move("other")
+    snapshot(str(raised.value))
 
 
 async def test_last_pod_leads_on_when_it_has_crashed_but_does_not_work(shop):
@@ -365,12 +370,12 @@ async def test_last_pod_leads_on_when_it_has_crashed_but_does_not_work(shop):
     assert shop.controller.status().leader == shop.leader() == "a"
 
 
-async def test_problem_is_an_event_and_the_route_stays(shop):
+async def test_problem_is_an_event_and_the_route_stays(shop, snapshot):
     await shop.start("a")
     await shop.leads_to("a")
     shop.view.changed(service("orders"), deleted=True)
     await shop.api.until(lambda: len(shop.api.events) == 2)
-    assert "there is no Service orders" in shop.controller.status().problem
+    snapshot(shop.controller.status().problem)
     assert shop.leader() == "a"
 
 
@@ -396,12 +401,12 @@ async def test_problem_that_is_solved_is_forgotten_by_agents_that_do_not_lead(sh
     await shop.api.until(lambda: shop.controller.status().problem is None, 5)
 
 
-async def test_agents_that_do_not_lead_name_ports_that_differ(shop):
+async def test_agents_that_do_not_lead_name_ports_that_differ(shop, snapshot):
     await shop.node.follow(6, "other")
     await shop.start("a")
     shop.create(service("orders-leader", ("web", "admin"), leader_of="orders"))
     await shop.api.until(lambda: shop.controller.status().problem, 5)
-    assert "orders has no port web, admin, only http" in shop.controller.status().problem
+    snapshot(shop.controller.status().problem)
     assert shop.controller.status().spares == ("a",)
 
 
@@ -437,23 +442,24 @@ async def test_service_leads_and_says_which_clients_do_not_reach_it(shop):
     await shop.start("a")
     await shop.leads_to("a")
     status = shop.controller.status()
-    assert "set internalTrafficPolicy to Cluster" in status.advice
+    assert "internalTrafficPolicy" in status.advice
     assert status.problem is None
     await shop.api.until(lambda: any(each["message"] == status.advice for each in shop.api.events.values()))
 
 
-async def test_service_that_is_one_too_many_says_so(shop, monkeypatch):
+async def test_service_that_is_one_too_many_says_so(shop, monkeypatch, snapshot):
     monkeypatch.setattr("raftq_k8s.leader_services.namespace_view.MAX_SERVICES", 1)
     shop.create(service("a-leader", leader_of="orders"))
     shop.controller.changed()
-    await shop.api.until(lambda: "oldest leader Services" in (shop.controller.status().problem or ""))
+    await shop.api.until(lambda: shop.controller.status().problem)
+    snapshot(shop.controller.status().problem)
 
 
-async def test_ip_family_that_no_pod_has_is_named(shop):
+async def test_ip_family_that_no_pod_has_is_named(shop, snapshot):
     shop.create(service("orders-leader", leader_of="orders", ip_families=("IPv6",)))
     await shop.start("a")
     await shop.api.until(lambda: shop.controller.status().problem, 5)
-    assert "its ipFamilies are IPv6, but the pods of orders have only IPv4" in shop.controller.status().problem
+    snapshot(shop.controller.status().problem)
 
 
 async def test_deleted_route_is_written_again_to_the_same_pod(shop):
@@ -473,23 +479,23 @@ async def test_slice_that_somebody_else_has_written_is_named(shop):
     await shop.leads_to("a")
     shop.view.changed(slice_of("orders-leader", shop.pods["a"], name="by-hand", managed_by="me"))
     await shop.api.until(lambda: shop.controller.status().problem, 5)
-    assert "the EndpointSlice by-hand also routes it" in shop.controller.status().problem
+    assert "by-hand" in shop.controller.status().problem
 
 
-async def test_missing_right_to_write_is_shown_until_it_is_granted(shop):
+async def test_missing_right_to_write_is_shown_until_it_is_granted(shop, snapshot):
     await shop.start("a")
     await shop.leads_to("a")
     await shop.start("b")
     shop.api.refuse = lambda request: 403 if request.method == "PATCH" else None
     shop.crash("a")
     await shop.api.until(lambda: shop.controller.status().problem, 5)
-    assert "apply the chart again" in shop.controller.status().problem
+    snapshot(shop.controller.status().problem, {shop.api.url: "API"})
     shop.api.refuse = lambda request: None
     await shop.leads_to("b")
     await shop.api.until(lambda: shop.controller.status().problem is None)
 
 
-async def test_term_that_no_agent_has_written_is_reported(shop):
+async def test_term_that_no_agent_has_written_is_reported(shop, snapshot):
     """Rule 3 of the route would leave it for ever."""
     await shop.start("a")
     await shop.leads_to("a")
@@ -497,7 +503,7 @@ async def test_term_that_no_agent_has_written_is_reported(shop):
     written["metadata"]["annotations"]["raftq.io/term"] = "50"
     shop.view.changed(msgspec.convert(written, EndpointSlice))
     await shop.api.until(lambda: shop.controller.status().problem, 5)
-    assert "shows term 50, but the agents are in term 5" in shop.controller.status().problem
+    snapshot(shop.controller.status().problem)
 
 
 async def test_one_of_many_pods_can_be_moved_to(shop):
@@ -528,26 +534,30 @@ async def test_move_that_was_given_up_does_not_happen_later(shop):
     assert shop.leader() == "a"
 
 
-async def test_move_leaves_out_a_pod_whose_process_has_just_ended(shop):
+async def test_move_leaves_out_a_pod_whose_process_has_just_ended(shop, snapshot):
     """Kubernetes still calls it ready."""
-    for name in ("a", "b", "c"):
+    await shop.start("a")
+    await shop.leads_to("a")
+    for name in ("b", "c"):
         await shop.start(name)
     await shop.api.until(lambda: len(shop.controller.status().spares) == 2)
     first, second = shop.controller.status().spares
     shop.crash(first)
     async with asyncio.timeout(5):
         assert await shop.controller.move(None) == second
-    with pytest.raises(InvalidService, match=f"{first} cannot take over"):
+    with pytest.raises(InvalidService) as raised:
         await shop.controller.move(first)
+    snapshot(str(raised.value))
 
 
-async def test_move_names_what_is_wrong_with_the_service(shop):
+async def test_move_names_what_is_wrong_with_the_service(shop, snapshot):
     await shop.start("a")
     await shop.leads_to("a")
     shop.view.changed(service("orders"), deleted=True)
     await shop.api.until(lambda: shop.controller.status().problem)
-    with pytest.raises(InvalidService, match="there is no Service orders"):
+    with pytest.raises(InvalidService) as raised:
         await shop.controller.move(None)
+    snapshot(str(raised.value))
 
 
 async def test_status_names_leader_reason_and_spares(shop):

@@ -25,18 +25,19 @@ def test_no_lease_is_named_by_default():
 
 
 @pytest.mark.parametrize(
-    ("text", "message"),
+    "text",
     [
-        ("orders-operator", "'orders-operator' is not NAMESPACE/LEASE"),
-        ("Orders/operator", "'Orders/operator' is not NAMESPACE/LEASE"),
-        ("orders/a/b", "is not NAMESPACE/LEASE"),
-        ("orders/operator containers=a", "with pods=NAMESPACE or container=NAME"),
-        ("orders/operator container=", "with pods=NAMESPACE or container=NAME"),
-        ("kube-node-lease/worker-1", "is the heartbeat of a node"),
-        ("a/b,a/b container=c", "a/b is listed twice"),
-        pytest.param(",".join(f"a/b{n}" for n in range(51)), "51 Leases are listed, at most 50", id="too many"),
+        "orders-operator",
+        "Orders/operator",
+        "orders/a/b",
+        "orders/operator containers=a",
+        "orders/operator container=",
+        "kube-node-lease/worker-1",
+        "a/b,a/b container=c",
+        pytest.param(",".join(f"a/b{n}" for n in range(51)), id="too many"),
     ],
 )
-def test_mistakes_are_explained(text, message):
-    with pytest.raises(ValueError, match=message):
+def test_mistakes_are_explained(text, snapshot):
+    with pytest.raises(ValueError) as raised:  # noqa: PT011 (the snapshot checks the message)
         parse_leases(text)
+    snapshot(str(raised.value))

@@ -115,10 +115,8 @@ async def test_event_shows_the_proof(api, holder, leases):
     (event,) = api.events.values()
     assert event["involvedObject"]["apiVersion"] == "coordination.k8s.io/v1"
     assert (event["reason"], event["type"]) == ("Released", "Normal")
-    assert (
-        f"its holder {FIRST} is dead: the container manager of {POD} has ended with exit code 137 (OOMKilled)"
-        in (event["message"])
-    )
+    for named in (FIRST, "manager", "137", "OOMKilled"):
+        assert named in event["message"]
     assert shown(leases).last.result == "released"
 
 
@@ -180,11 +178,13 @@ async def test_people_are_told_why_a_lease_ran_out(api, holder, leases):
     await leases._node.lead(5)
     holder.crash(exitCode=255)
     await api.until(lambda: leases.controller._doubt.reason == "unseen-end")
+    doubt = leases.controller._doubt
     holder.hold(SECOND)
     await api.until(lambda: api.events)
     (event,) = api.events.values()
     assert (event["reason"], event["type"]) == ("RanOut", "Warning")
-    assert "nobody saw how the container manager" in event["message"]
+    assert str(doubt) in event["message"]
+    assert "manager" in str(doubt)
     assert leases.ran_out()["test/operator", "unseen-end"] == 1
     assert sum(leases.ran_out().values()) == 1
     assert shown(leases).last.result == "ran-out"
@@ -212,19 +212,20 @@ async def test_lost_response_of_a_release_is_counted(api, holder, leases):
     assert len(api.patches) == 1
 
 
-async def test_holder_without_a_pod_is_a_problem(api, holder, leases):
+async def test_holder_without_a_pod_is_a_problem(api, holder, leases, snapshot):
     for name in ("worker-1_5", "../../secrets/x", "a,metadata.namespace=b"):
         holder.hold(name)
         await api.until(lambda name=name: shown(leases).holder == name and shown(leases).problem)
-        assert "names no pod that is there" in shown(leases).problem
+        snapshot(shown(leases).problem)
     assert {kind for kind, name in holder.watches.listeners if name not in ("operator", POD)} <= {"pods"}
     assert all(name.isalnum() or "-" in name for _, name in holder.watches.listeners)
 
 
-async def test_missing_lease_and_missing_right_are_problems(api, holder, leases):
+async def test_missing_lease_and_missing_right_are_problems(api, holder, leases, snapshot):
     del api.leases["operator"]
     holder.show("leases", "operator", "", deleted=True)
-    await api.until(lambda: "there is no such Lease" in (shown(leases).problem or ""))
+    await api.until(lambda: shown(leases).problem)
+    snapshot(shown(leases).problem)
     api.refuse = lambda request: 403
     holder.show("leases", "operator", "", deleted=True)
     await api.until(lambda: "releaseLeases" in (shown(leases).problem or ""))

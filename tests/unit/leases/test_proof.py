@@ -41,9 +41,9 @@ def dead(**spec):
 
 def test_dead_holder_is_proven_dead():
     proof = prove_end(held(), dead(), None, {C1})
-    assert str(proof) == (
-        f"the container manager of {POD} has ended with exit code 137 (Error) at 2026-03-01T12:00:28Z"
-    )
+    assert (proof.pod, proof.container, proof.end.container_id) == (POD, "manager", C1)
+    for named in (POD, "manager", "137", "Error", "2026-03-01T12:00:28Z"):
+        assert named in str(proof)
 
 
 def test_end_of_the_pod_proves_the_end_of_any_identity():

@@ -10,14 +10,17 @@ from raftq_k8s.node.errors import NoLeader, OutcomeUnknown
 from raftq_k8s.node.status import MemberStatus
 from raftq_k8s.programs import application_controller as controller
 from raftq_k8s.programs.hooks import ApplicationReport
+from raftq_k8s.programs.lease import LONGEST_LEASE
 from raftq_k8s.state.commands import ApplicationStarting, ApplicationStopped
 from raftq_k8s.state.machine import ApplicationHolder
+from tests.support.kube.logged import logged
 from tests.support.programs.application_scene import ME, Scene
+from tests.support.waiting import until
 
 
 async def test_application_is_told_to_stop_once_before_raft_starts():
     async with Scene() as scene:
-        await scene.until(lambda: scene.controller.state().state == "stopped")
+        await until(lambda: scene.controller.state().state == "stopped")
         assert scene.calls("stop", "ended") == [("stop", 0), ("ended",)]
 
 
@@ -29,7 +32,7 @@ async def test_leader_acquires_the_lease_then_starts_and_renews():
             (3, ME, 10_000)
         ]
         assert scene.calls("start") == [("start", 3)]
-        await scene.until(lambda: len(scene.calls("renew")) > 1)
+        await until(lambda: len(scene.calls("renew")) > 1)
         state = scene.controller.state()
         assert (state.wanted, state.state, state.term, state.holder) == ("running", "promoted", 3, "raftq-0")
         assert 8000 < state.lease_left_ms < 9000
@@ -41,20 +44,20 @@ async def test_deposed_leader_stops_the_application_and_releases_the_lease():
         scene.node.lead(3)
         await scene.promoted(3)
         scene.node.follow("raftq-1", 4)
-        await scene.until(lambda: scene.node.application is None)
+        await until(lambda: scene.node.application is None)
         assert scene.controller.promoted_in() is None
         assert scene.calls("start", "stop", "ended")[2:] == [("start", 3), ("stop", 4), ("ended",)]
-        await scene.until(lambda: scene.calls("tell") == [("tell", "raftq-1", 4)])
+        await until(lambda: scene.calls("tell") == [("tell", "raftq-1", 4)])
 
 
 async def test_stop_interrupts_a_slow_start():
     async with Scene() as scene:
         scene.hook.slow.add("start")
         scene.node.lead(3)
-        await scene.until(lambda: scene.calls("start"))
+        await until(lambda: scene.calls("start"))
         assert scene.controller.state().state == "starting"
         scene.node.follow("raftq-1", 4)
-        await scene.until(lambda: scene.node.application is None)
+        await until(lambda: scene.node.application is None)
         assert scene.controller.hook_calls["recording", "killed"] == 1
         assert scene.controller.promoted_in() is None
 
@@ -85,7 +88,7 @@ async def test_leader_stops_the_application_when_its_quorum_has_expired():
         scene.node.lead(3)
         await scene.promoted(3)
         scene.node.has_quorum = False
-        await scene.until(lambda: scene.node.application is None)
+        await until(lambda: scene.node.application is None)
 
 
 def test_time_is_read_before_the_state_that_it_dates():
@@ -116,10 +119,10 @@ async def test_leader_that_was_deposed_while_it_interrupted_a_hook_starts_nothin
 
         scene.hook.announce_leader = announce_leader
         scene.node.follow("raftq-1", 3)
-        await scene.until(lambda: scene.controller._notify_task)
+        await until(lambda: scene.controller._notify_task)
         await asyncio.sleep(0)
         scene.node.lead(4)
-        await scene.until(lambda: interrupted and scene.node.application is None)
+        await until(lambda: interrupted and scene.node.application is None)
         assert scene.calls("start") == []
 
 
@@ -134,7 +137,7 @@ async def test_lease_is_acquired_again_if_the_term_changed_before_the_start():
 
         scene.hook.announce_leader = announce_leader
         scene.node.follow("raftq-1", 3)
-        await scene.until(lambda: scene.controller._notify_task)
+        await until(lambda: scene.controller._notify_task)
         await asyncio.sleep(0)
         scene.node.lead(4)
         await scene.promoted(6)
@@ -143,15 +146,15 @@ async def test_lease_is_acquired_again_if_the_term_changed_before_the_start():
 
 async def test_slow_stop_is_killed_and_repeated():
     async with Scene(stop_timeout=300.0) as scene:
-        await scene.until(lambda: scene.controller.state().state == "stopped")
+        await until(lambda: scene.controller.state().state == "stopped")
         scene.node.lead(3)
         await scene.promoted(3)
         scene.hook.slow.add("stop")
         scene.node.follow("raftq-1", 4)
-        await scene.until(lambda: scene.controller.hook_calls["recording", "killed"] >= 1)
+        await until(lambda: scene.controller.hook_calls["recording", "killed"] >= 1)
         assert scene.node.application == ApplicationHolder(3, ME, 300)
         scene.hook.slow.clear()
-        await scene.until(lambda: scene.node.application is None)
+        await until(lambda: scene.node.application is None)
 
 
 async def test_failed_commits_are_repeated():
@@ -166,7 +169,7 @@ async def test_failed_start_is_stopped_and_causes_a_transfer():
     async with Scene() as scene:
         scene.hook.failing.add("start")
         scene.node.lead(3)
-        await scene.until(lambda: scene.node.transfers)
+        await until(lambda: scene.node.transfers)
         assert scene.node.application is None
         assert scene.controller.hook_calls["recording", "failed"] == 1
 
@@ -180,10 +183,10 @@ async def test_leadership_is_transferred_to_each_member_in_turn(takes_over):
         scene.node.takes_over = takes_over
         scene.hook.failing.add("start")
         scene.node.lead(3)
-        await scene.until(lambda: scene.node.transfers)
+        await until(lambda: scene.node.transfers)
         if takes_over:
             scene.node.lead(5)
-        await scene.until(lambda: len(scene.node.transfers) == 2)
+        await until(lambda: len(scene.node.transfers) == 2)
         assert scene.node.transfers == ["raftq-1", "raftq-2"]
 
 
@@ -199,7 +202,7 @@ async def test_paused_cluster_transfers_nothing():
         scene.node.paused = "disks"
         scene.hook.failing.add("start")
         scene.node.lead(3)
-        await scene.until(lambda: len(scene.calls("start")) == 2)  # here again, after a while
+        await until(lambda: len(scene.calls("start")) == 2)  # here again, after a while
         assert scene.node.transfers == []
 
 
@@ -220,7 +223,7 @@ async def test_unhealthy_application_leads_to_a_transfer():
         await scene.promoted(3)
         state = await scene.report(ApplicationReport(healthy=False))
         assert not state.healthy
-        await scene.until(lambda: scene.node.transfers == [None])
+        await until(lambda: scene.node.transfers == [None])
 
 
 async def test_shutdown_waits_until_the_lease_is_released():
@@ -292,7 +295,7 @@ async def test_restarted_controller_stops_the_running_application():
         scene._task.cancel()
         await asyncio.gather(scene._task, return_exceptions=True)
         scene._task = asyncio.create_task(scene.controller.run())
-        await scene.until(lambda: ("stop", 3) in scene.log)
+        await until(lambda: ("stop", 3) in scene.log)
 
 
 async def test_application_is_stopped_when_the_node_fails():
@@ -301,9 +304,9 @@ async def test_application_is_stopped_when_the_node_fails():
         await scene.promoted(3)
         scene.hook.failing.add("ended")
         scene.node.fail()
-        await scene.until(lambda: scene.calls("stop")[1:])
+        await until(lambda: scene.calls("stop")[1:])
         scene.hook.failing.clear()
-        await scene.until(lambda: scene.controller.state().state == "stopped")
+        await until(lambda: scene.controller.state().state == "stopped")
         assert len(scene.calls("stop")) == 3  # it was told again
         await asyncio.sleep(0.15)
         assert not scene._task.done()
@@ -328,7 +331,7 @@ async def test_abandon_repeats_an_interrupted_stop():
         await scene.promoted(3)
         scene.hook.slow.add("stop")
         scene.node.follow("raftq-1", 4)
-        await scene.until(lambda: ("stop", 4) in scene.log)
+        await until(lambda: ("stop", 4) in scene.log)
     scene.hook.slow.clear()
     await scene.controller.abandon()
     assert [term for _, term in scene.calls("stop")] == [0, 4, 3]
@@ -345,14 +348,14 @@ async def test_cancelled_suspension_resumes_the_application():
                 raise AssertionError("it has not stopped yet")
 
         caller = asyncio.create_task(transfer())
-        await scene.until(lambda: scene.calls("ended")[1:])
+        await until(lambda: scene.calls("ended")[1:])
         caller.cancel()
         await asyncio.gather(caller, return_exceptions=True)
         scene.hook.slow.clear()
         scene.node.follow("raftq-1", 4)
-        await scene.until(lambda: scene.controller.state().state == "stopping")
+        await until(lambda: scene.controller.state().state == "stopping")
         scene.node.lead(5)
-        await scene.until(lambda: scene.controller.promoted_in() == 5, 12.0)
+        await until(lambda: scene.controller.promoted_in() == 5, within_s=12.0)
 
 
 async def test_application_stays_suspended_until_the_last_transfer_ends():
@@ -371,7 +374,9 @@ async def test_cluster_that_continues_another_one_starts_nothing_at_first(caplog
     async with Scene() as scene:
         scene.node.bootstrap_record = SimpleNamespace(first_term=1003)
         scene.node.lead(1003)
-        await scene.until(lambda: "whose application may still run" in caplog.text)
+        await until(lambda: logged(caplog, "programs.application_controller"))
+        (warning,) = logged(caplog, "programs.application_controller")
+        assert f"{LONGEST_LEASE / 1000:g}" in warning
         assert scene.node.submitted == []
         scene.node.hold(ApplicationStarting(1003, "raftq-1@there", 0))  # another leader has waited
         scene.node.lead(1005)

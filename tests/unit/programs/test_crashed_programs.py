@@ -10,6 +10,7 @@ from raftq_k8s.programs import crashed_programs
 from raftq_k8s.programs.crashed_programs import CrashedPrograms
 from raftq_k8s.programs.election_controller import NotServing
 from raftq_k8s.state.commands import ElectionStarting
+from tests.support.kube.logged import logged
 from tests.support.kube.recorded_pod import POD, UID, WAITING, ended, recorded_pod, restarted, running
 
 DIGEST = sha256(b"key-0").digest()
@@ -125,7 +126,7 @@ async def test_namespace_whose_pods_may_not_be_read_is_left_alone(run, caplog):
     with caplog.at_level(logging.INFO, logger="raftq_k8s"):
         await run(programs, 130.0)
     assert sorted(kube.reads) == 3 * ["mail"] + 3 * ["shop"]
-    assert caplog.text.count("may not read the pods of shop") == 1
+    assert sum("shop" in each for each in logged(caplog, "programs.crashed_programs", logging.INFO)) == 1
 
 
 async def test_program_without_a_container_of_its_own_is_left_alone(run):

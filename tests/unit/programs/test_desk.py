@@ -24,70 +24,9 @@ from raftq_k8s.programs.desk import (
     Waiting,
     next_candidate,
 )
-from raftq_k8s.programs.lease import LONGEST_LEASE, RaftView
-from raftq_k8s.raft.types import Index, Term
-from raftq_k8s.state.elections import ElectionsSnapshot, ElectionTable
-
-REFUSAL = 1000.0
-LEASE = 10_000
-FOREVER = 10**12
-ORDERS, MAIL = "shop/orders", "shop/mail"
-ANNA = Candidate(b"anna", "uid-a/main", "orders-1-a", LEASE)
-BERT = Candidate(b"bert", "uid-b/main", "orders-1-b", LEASE)
-CARL = Candidate(b"carl", "uid-c/main", "orders-1-c", LEASE)
-
-
-class Member:
-    """The desk of one member, and what it has applied."""
-
-    def __init__(self, table=None):
-        self.desk = Desk(REFUSAL)
-        self.table = table or ElectionTable(ElectionsSnapshot(7, 1))
-        self.raft = RaftView(now=0.0, term=Term(1), leads=False, quorum_until=0.0)
-
-    def lead(self, term, now=0.0, first_term=1):
-        known = Term(first_term), Term(self.table.latest_term)
-        self.raft = RaftView(now, Term(term), True, now + REFUSAL, *known)
-        self.desk.look(self.raft)
-        return self
-
-    def at(self, now):
-        self.raft = msgspec.structs.replace(self.raft, now=now, quorum_until=now + REFUSAL)
-        return self
-
-    def join(self, candidate, election=ORDERS):
-        return self.desk.join(self.raft, self.table, election, candidate, 0.0)
-
-    def propose(self, election=ORDERS, time_of_day=0):
-        return self.desk.next_start(self.raft, self.table, election, time_of_day)
-
-    def commit(self, proposal):
-        self.table.apply(Index(1), proposal.command)
-        self.raft = msgspec.structs.replace(self.raft, latest_start=Term(self.table.latest_term))
-        self.desk.settled(proposal.command.election, proposal)
-
-    def start(self, candidate=ANNA, election=ORDERS):
-        """It is invited, and has not renewed its token yet."""
-        assert self.join(candidate, election) is None
-        start = self.propose(election)
-        self.commit(start)
-        invited = self.desk.answers(self.raft, self.table, election)
-        assert invited == {candidate.key_digest: Invitation(start.command.token)}
-        return start.command.token
-
-    def renew(self, token, key=b"anna"):
-        return self.desk.renew(self.raft, self.table, ORDERS, token, key)
-
-    def run(self, candidate=ANNA):
-        token = self.start(candidate)
-        assert isinstance(self.renew(token, candidate.key_digest), Renewed)
-        return token
-
-    def may_start_at(self):
-        return self.desk.may_start_at(self.raft, self.table, ORDERS)
-
-    def end(self, token, key=None, container=""):
-        return self.desk.end(self.raft, self.table, ORDERS, token, key_digest=key, container=container)
+from raftq_k8s.programs.lease import LONGEST_LEASE
+from raftq_k8s.state.elections import ElectionTable
+from tests.support.programs.desk_member import ANNA, BERT, CARL, FOREVER, LEASE, MAIL, ORDERS, REFUSAL, Member
 
 
 @pytest.fixture
@@ -372,7 +311,7 @@ def test_wrapper_is_told_once_at_once_that_its_program_is_moved(leader):
     assert leader.desk.has_moved(leader.table, ORDERS, token)
 
 
-def test_program_that_goes_on_without_agents_is_released_by_a_person_alone(leader):
+def test_program_that_goes_on_without_agents_is_released_by_a_person_alone(leader, snapshot):
     keeps = msgspec.structs.replace(ANNA, stops_within_ms=FOREVER)
     token = leader.start(keeps)
     assert leader.renew(token).lease_ms > 0.8 * FOREVER
@@ -380,19 +319,22 @@ def test_program_that_goes_on_without_agents_is_released_by_a_person_alone(leade
     assert leader.at(1e9).propose() >= FOREVER
     assert not leader.desk.has_ended(leader.raft, leader.table, ORDERS)
     leader.renew(token)
-    with pytest.raises(Refused, match="may still run"):
+    with pytest.raises(Refused) as raised:
         leader.at(1e9 + USUAL_LEASE - 1).desk.release(leader.raft, leader.table, ORDERS)
+    snapshot(str(raised.value))
     leader.commit(leader.at(1e9 + USUAL_LEASE).desk.release(leader.raft, leader.table, ORDERS))
     assert leader.renew(token) == Lost()
     assert leader.propose().command.pod == BERT.pod
 
 
-def test_other_programs_need_no_release(leader):
-    with pytest.raises(Refused, match="no program"):
+def test_other_programs_need_no_release(leader, snapshot):
+    with pytest.raises(Refused) as raised:
         leader.desk.release(leader.raft, leader.table, ORDERS)
+    snapshot(str(raised.value))
     leader.run()
-    with pytest.raises(Refused, match="ends after 10 s"):
+    with pytest.raises(Refused) as raised:
         leader.at(1e9).desk.release(leader.raft, leader.table, ORDERS)
+    snapshot(str(raised.value))
 
 
 # ---------------------------------------------------------------------------------------------------------------- times

@@ -210,13 +210,14 @@ async def test_short_elections_leave_nothing(elections, node):
     assert (len(elections.starts), elections.list()) == (0, ())
 
 
-async def test_programs_that_were_lost_make_room_for_others(elections, node, clock, monkeypatch):
+async def test_programs_that_were_lost_make_room_for_others(elections, node, clock, monkeypatch, snapshot):
     for module in (desk, election_controller):
         monkeypatch.setattr(module, "MAX_ELECTIONS", 2)
     await joining(elections, "anna", "mail")
     await joining(elections, "anna", "orders")
-    with pytest.raises(Refused, match="use a second one"):
+    with pytest.raises(Refused) as raised:
         await joining(elections, "bert", "jobs")
+    snapshot(str(raised.value))
     clock.now += USUAL_LEASE
     assert isinstance(await joining(elections, "bert", "jobs"), Invitation)
 
@@ -287,7 +288,7 @@ async def test_no_program_is_silent_while_wrappers_look_for_a_new_leader(electio
 async def test_start_is_logged_with_its_token(elections, caplog):
     with caplog.at_level(logging.INFO, logger="raftq_k8s"):
         token = await run(elections, "anna")
-    assert f"the program of anna-1-x starts with token {token}" in caplog.text
+    assert any("anna-1-x" in each and str(token) in each.replace("anna-1-x", "") for each in caplog.messages)
 
 
 async def test_commands_are_those_of_elections(elections, node):

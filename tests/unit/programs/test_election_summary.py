@@ -5,7 +5,7 @@ import msgspec
 from raftq_k8s.programs.desk import USUAL_LEASE
 from raftq_k8s.programs.election_summary import describe
 from raftq_k8s.state.elections import ElectionTable
-from tests.unit.programs.test_desk import ANNA, BERT, FOREVER, ORDERS, Member
+from tests.support.programs.desk_member import ANNA, BERT, FOREVER, ORDERS, Member
 
 
 def described(leader, name=ORDERS):
@@ -21,29 +21,29 @@ def test_program_that_runs_and_pods_that_wait():
     assert (status.runs, status.waiting, status.silent_ms, status.problem) == (True, (BERT.pod,), 400.0, None)
 
 
-def test_new_cluster_says_when_the_first_program_starts():
+def test_new_cluster_says_when_the_first_program_starts(snapshot):
     leader = Member(ElectionTable()).lead(term=1)
     leader.join(ANNA)
-    assert "The next one starts in 6 s" in described(leader.at(USUAL_LEASE - 6000)).problem
-    assert "about to start" in described(leader.at(USUAL_LEASE)).problem
+    snapshot(described(leader.at(USUAL_LEASE - 6000)).problem)
+    snapshot(described(leader.at(USUAL_LEASE)).problem)
 
 
-def test_lost_program_that_nobody_would_replace():
+def test_lost_program_that_nobody_would_replace(snapshot):
     leader = Member().lead(term=3)
     leader.run()
-    assert f"ended with {ANNA.pod}, and no other pod is there" in described(leader.at(USUAL_LEASE)).problem
+    snapshot(described(leader.at(USUAL_LEASE)).problem)
 
 
-def test_silent_program_that_goes_on_without_agents():
+def test_silent_program_that_goes_on_without_agents(snapshot):
     leader = Member().lead(term=3)
     leader.run(msgspec.structs.replace(ANNA, stops_within_ms=FOREVER))
     status = described(leader.at(90_000.0))
     assert (status.is_lost, status.stops_within_ms) == (True, None)
-    assert "has not been heard of for 90 s" in status.problem
+    snapshot(status.problem)
 
 
-def test_one_election_of_two_workloads():
+def test_one_election_of_two_workloads(snapshot):
     leader = Member().lead(term=3)
     leader.run()
     leader.join(msgspec.structs.replace(BERT, pod="mail-7d-x"))
-    assert "pods of 2 workloads" in described(leader).problem
+    snapshot(described(leader).problem)

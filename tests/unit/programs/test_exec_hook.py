@@ -1,6 +1,8 @@
 """The hook `application_exec` with real commands."""
 
 import asyncio
+import errno
+import os
 
 import pytest
 
@@ -9,6 +11,7 @@ from raftq_k8s.programs.exec_hook import ExecHook, parse_command
 from raftq_k8s.programs.hooks import HookFailed, RoleNotice
 from raftq_k8s.programs.lease import Lease
 from tests.support.running_process import alive
+from tests.support.waiting import until
 
 NOTICE = RoleNotice("leader", 7, "raftq-0", "raftq-0", "raftq-0:7480")
 AWAY = RoleNotice("follower", 8, "raftq-0", None, None)
@@ -28,12 +31,14 @@ async def test_command_gets_role_term_and_leader(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("command", "why"),
-    [(["sh", "-c", "exit 3"], "exit code 3"), (["sh", "-c", "kill -9 $$"], "signal 9"), (["/nowhere"], "cannot run")],
+    "command",
+    [["sh", "-c", "exit 3"], ["sh", "-c", "kill -9 $$"], ["/nowhere"]],
+    ids=["exit code", "signal", "missing"],
 )
-async def test_failed_command_names_the_reason(command, why):
-    with pytest.raises(HookFailed, match=why):
+async def test_failed_command_names_the_reason(command, snapshot):
+    with pytest.raises(HookFailed) as raised:
         await ExecHook(command).stop(AWAY)
+    snapshot(str(raised.value), {os.strerror(errno.ENOENT): "ENOENT"})
 
 
 async def test_cancelled_command_is_killed_with_its_group(tmp_path):
@@ -59,7 +64,7 @@ async def test_what_a_successful_command_starts_lives_on(tmp_path):
 
 async def test_what_a_failed_command_starts_is_killed(tmp_path):
     pid = tmp_path / "pid"
-    with pytest.raises(HookFailed, match="exit code 1"):
+    with pytest.raises(HookFailed, match=r"\b1\b"):
         await ExecHook(["sh", "-c", f"sleep 60 & echo $! > {pid}; exit 1"]).start(NOTICE, lease(1000))
     await until(lambda: not alive(pid.read_text().strip()))
 
@@ -94,11 +99,3 @@ async def test_command_may_use_the_syntax_of_the_shell(text, tmp_path):
 )
 def test_command_without_such_syntax_runs_directly(text, words):
     assert parse_command(text) == words
-
-
-async def until(condition, within_s=30.0):
-    async with asyncio.timeout(within_s):
-        while True:
-            if condition():
-                return
-            await asyncio.sleep(0.01)

@@ -1,3 +1,6 @@
+import errno
+import os
+from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -36,27 +39,28 @@ def test_sidecar_is_enabled_by_a_hook_or_its_mode(options: dict[str, Any], is_en
 
 
 def test_mode_off_contradicts_a_watchdog() -> None:
-    with pytest.raises(InvalidSidecarOptions, match="application_mode off"):
+    with pytest.raises(InvalidSidecarOptions, match=r"application_mode\W+off"):
         assert SidecarOptions(mode="off", watchdog=3).is_enabled
 
 
 @pytest.mark.parametrize(
-    ("options", "message"),
+    "options",
     [
-        ({"mode": "exclusive"}, "nothing tells the application that it leads"),
-        ({"exec": "true", "stop_timeout_ms": 3999.0}, "application_stop_timeout_ms 3999 must be at least 4000"),
-        ({"exec": "'unclosed"}, "application_exec"),
-        ({"exec": " "}, "application_exec is blank"),
-        ({"webhook": "ftp://there/"}, "is not an http"),
-        ({"webhook": "http:///path"}, "is not an http"),
-        ({"file": "/nowhere/leader.json"}, "its directory does not exist"),
-        ({"file": "/proc"}, "mounted as a single file, which cannot be replaced: mount the directory"),
-        ({"watchdog": 1 << 19}, "this setting is for raftq run only"),
+        {"mode": "exclusive"},
+        {"exec": "true", "stop_timeout_ms": 3999.0},
+        {"exec": "'unclosed"},
+        {"exec": " "},
+        {"webhook": "ftp://there/"},
+        {"webhook": "http:///path"},
+        {"file": "/nowhere/leader.json"},
+        {"file": "/proc"},
+        {"watchdog": 1 << 19},
     ],
 )
-async def test_invalid_options_are_rejected(options: dict[str, Any], message: str) -> None:
-    with pytest.raises(InvalidSidecarOptions, match=message):
+async def test_invalid_options_are_rejected(options: dict[str, Any], snapshot: Callable[..., None]) -> None:
+    with pytest.raises(InvalidSidecarOptions) as raised:
         create(SidecarOptions(**options))
+    snapshot(str(raised.value), {os.strerror(errno.EBADF): "EBADF", "No closing quotation": "ERROR OF SHLEX"})
 
 
 @pytest.mark.parametrize(

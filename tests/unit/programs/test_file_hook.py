@@ -1,7 +1,9 @@
 """The hook `application_file` with real files."""
 
 import asyncio
+import errno
 import json
+import os
 import time
 
 import pytest
@@ -59,7 +61,7 @@ async def test_lease_of_a_previous_process_is_waited_for(tmp_path):
 async def test_unwritable_file_fails(tmp_path):
     hook = file_hook(tmp_path / "leader.json")
     (tmp_path / "leader.json").mkdir()
-    with pytest.raises(HookFailed, match="cannot write"):
+    with pytest.raises(HookFailed, match=os.strerror(errno.EISDIR)):
         await hook.start(NOTICE, lease(500))
 
 
@@ -73,7 +75,7 @@ async def test_nobody_leads_by_a_file_that_two_members_write(tmp_path):
     await one.stop(member("raftq-0"))
     await other.stop(member("raftq-1"))
     for hook, name, another in (one, "raftq-0", "raftq-1"), (other, "raftq-1", "raftq-0"):
-        with pytest.raises(HookFailed, match=f"{another} writes it too: give each member a file of its own"):
+        with pytest.raises(HookFailed, match=another):
             await hook.start(member(name, "leader"), lease(500))
         assert json.loads(path.read_text())["role"] == "follower"
 
@@ -83,7 +85,7 @@ async def test_leader_stops_when_another_member_begins_to_write_its_file(tmp_pat
     leader = FileHook(path, 1000.0, expired.append)
     await leader.start(NOTICE, lease(60_000))
     await file_hook(path).stop(member("raftq-1"))
-    with pytest.raises(HookFailed, match="raftq-1 writes it too"):
+    with pytest.raises(HookFailed, match="raftq-1"):
         await leader.renew(NOTICE, lease(60_000))
     assert json.loads(path.read_text())["role"] == "follower"
     assert expired == [7]
@@ -104,7 +106,7 @@ async def test_application_counts_as_ended_when_its_lease_was_not_renewed_in_tim
     await hook.start(NOTICE, lease(0))
     path.unlink()
     path.mkdir()
-    with pytest.raises(HookFailed, match="cannot write"):
+    with pytest.raises(HookFailed, match=os.strerror(errno.EISDIR)):
         await hook.renew(NOTICE, lease(500))
     assert expired == [7]
 

@@ -1,13 +1,14 @@
 """Health checks against real servers on loopback."""
 
+import re
 import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 
 import pytest
 from aiohttp import web
 
-from raftq_k8s.cli.local_cluster import free_ports
 from raftq_k8s.programs.health_check import HealthCheck
+from tests.support.kube.closed_port import closed_port
 
 GENEROUS_S = 20.0
 
@@ -30,7 +31,10 @@ async def port() -> AsyncIterator[int]:
 async def test_status_of_the_response_decides(port: int, status: int, is_healthy: bool) -> None:
     url = f"http://localhost:{port}/{status}"
     problem = await HealthCheck(url, GENEROUS_S).find_problem()
-    assert problem == (None if is_healthy else f"{url} answered {status}")
+    assert (problem is None) == is_healthy
+    if not is_healthy:
+        assert url in problem
+        assert str(status) in problem.replace(url, "")
 
 
 async def test_accepted_connection_is_enough_without_a_url(port: int) -> None:
@@ -39,8 +43,8 @@ async def test_accepted_connection_is_enough_without_a_url(port: int) -> None:
 
 @pytest.mark.parametrize("target", ["127.0.0.1:{port}", "http://127.0.0.1:{port}/"])
 async def test_dead_application_is_unhealthy(target: str) -> None:
-    [unused] = free_ports(1)
-    problem = await HealthCheck(target.format(port=unused), GENEROUS_S).find_problem()
+    with closed_port() as unused:
+        problem = await HealthCheck(target.format(port=unused), GENEROUS_S).find_problem()
     assert problem is not None
     assert str(unused) in problem
 
@@ -49,24 +53,27 @@ async def test_frozen_application_is_unhealthy() -> None:
     """The kernel accepts connections for a process that does not run."""
     with socket.create_server(("127.0.0.1", 0)) as frozen:
         url = f"http://127.0.0.1:{frozen.getsockname()[1]}/"
-        assert await HealthCheck(url, 0.05).find_problem() == f"{url} did not respond within 0.05 s"
+        problem = await HealthCheck(url, 0.05).find_problem()
+    assert url in problem
+    assert "0.05" in problem
 
 
 @pytest.mark.parametrize(
-    ("target", "message"),
+    "target",
     [
-        ("localhost", "neither an http"),
-        ("ftp://localhost/", "neither an http"),
-        ("http://", "neither an http"),
-        ("localhost:99999", "neither an http"),
-        ("localhost:80/path", "neither an http"),
-        ("http://other.example/", "is not in this pod: use localhost"),
-        ("192.0.2.2:80", "is not in this pod: use localhost"),
+        "localhost",
+        "ftp://localhost/",
+        "http://",
+        "localhost:99999",
+        "localhost:80/path",
+        "http://other.example/",
+        "192.0.2.2:80",
     ],
 )
-def test_invalid_targets_are_rejected(target: str, message: str) -> None:
-    with pytest.raises(ValueError, match=message):
+def test_invalid_targets_are_rejected(target: str, snapshot: Callable[..., None]) -> None:
+    with pytest.raises(ValueError, match=re.escape(target)) as raised:
         HealthCheck(target, 1.0, ["192.0.2.1"])
+    snapshot(str(raised.value))
 
 
 @pytest.mark.parametrize("target", ["localhost:80", "[::1]:80", "https://127.0.0.1/", "http://192.0.2.1:8080/healthz"])

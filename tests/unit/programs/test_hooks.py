@@ -8,6 +8,7 @@ from aiohttp import web
 from raftq_k8s.boottime import boottime
 from raftq_k8s.programs.hooks import HookFailed, HttpHook, RoleNotice, Webhook
 from raftq_k8s.programs.lease import Lease
+from tests.support.kube.closed_port import closed_port
 
 NOTICE = RoleNotice("leader", 7, "raftq-0", "raftq-0", "raftq-0:7480")
 AWAY = RoleNotice("follower", 8, "raftq-0", None, None)
@@ -51,13 +52,15 @@ async def test_webhook_posts_the_notice_as_json(site):
 @pytest.mark.parametrize("answer", [500, 404, 302])
 async def test_webhook_fails_for_other_statuses_than_2xx(site, answer):
     site.answer = answer
-    with pytest.raises(HookFailed, match=f"answered {answer} for the role follower"):
+    with pytest.raises(HookFailed, match=rf"\b{answer}\b") as raised:
         await Webhook(site.url).stop(AWAY)
+    assert "follower" in str(raised.value)
 
 
 async def test_unreachable_webhook_fails():
-    with pytest.raises(HookFailed, match="cannot reach"):
-        await Webhook("http://127.0.0.1:1/").stop(AWAY)
+    with closed_port() as port, pytest.raises(HookFailed, match=f"http://127.0.0.1:{port}/") as raised:
+        await Webhook(f"http://127.0.0.1:{port}/").stop(AWAY)
+    assert isinstance(raised.value.__cause__, OSError)
 
 
 # ---------------------------------------------------------------------------------------------------------- reports

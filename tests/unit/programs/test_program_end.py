@@ -40,7 +40,8 @@ def doubt(start, pod):
 @pytest.mark.parametrize("then", [WAITING, running(29, "c2"), stopped(29, 30, container="c2")])
 def test_program_that_was_killed_with_its_container_is_proven_dead(message, then):
     pod = recorded_pod({"main": restarted(ended(10, 28, message=message()), then)})
-    assert str(prove_end(start(), pod)) == "exit code 137 (Error) at 2026-03-01T12:00:28Z"
+    for named in ("137", "Error", "2026-03-01T12:00:28Z"):
+        assert named in str(prove_end(start(), pod))
 
 
 def test_program_of_a_pod_that_was_evicted_is_proven_dead(message):

@@ -10,22 +10,23 @@ from raftq_k8s.programs.hooks import ApplicationReport, ReportRejected
 from raftq_k8s.programs.program_claim import Program
 from raftq_k8s.state.commands import ApplicationStarting, ApplicationStopped
 from tests.support.programs.application_scene import SOMEONE, Scene
+from tests.support.waiting import until
 
 
 async def test_application_reports_promotion_and_stop():
     async with Scene(reports=True) as scene:
         await scene.report(ApplicationReport(state="stopped"))
         scene.node.lead(3)
-        await scene.until(lambda: scene.controller.state().state == "starting")
+        await until(lambda: scene.controller.state().state == "starting")
         for state in "promoted", "stopped":
-            with pytest.raises(ReportRejected, match="the current term is 3"):
+            with pytest.raises(ReportRejected, match=r"\b3\b"):
                 await scene.report(ApplicationReport(state=state, term=2))
         await scene.report(ApplicationReport(state="promoted", term=3))
         await scene.promoted(3)
         scene.node.follow("raftq-1", 4)
-        await scene.until(lambda: scene.controller.state().state == "stopping")
+        await until(lambda: scene.controller.state().state == "stopping")
         await scene.report(ApplicationReport(state="stopped", term=3))
-        await scene.until(lambda: scene.node.application is None)
+        await until(lambda: scene.node.application is None)
 
 
 async def test_promotion_reported_before_the_hook_has_begun_counts():
@@ -41,9 +42,9 @@ async def test_reported_end_leads_to_a_transfer():
     async with Scene(reports=True) as scene:
         await scene.report(ApplicationReport(state="stopped"))
         scene.node.lead(3)
-        await scene.until(lambda: scene.controller.state().state == "starting")
+        await until(lambda: scene.controller.state().state == "starting")
         await scene.report(ApplicationReport(state="stopped", term=3))
-        await scene.until(lambda: scene.node.transfers == [None])
+        await until(lambda: scene.node.transfers == [None])
 
 
 async def test_report_is_rejected_if_hooks_decide():
@@ -59,7 +60,7 @@ STRANGER = Program("stranger")
 async def may_start(scene):
     """A program that asks is told to run in term 3."""
     scene.node.lead(3)
-    await scene.until(lambda: scene.controller.state().wanted == "running")
+    await until(lambda: scene.controller.state().wanted == "running")
 
 
 async def told_to_run(scene):
@@ -83,11 +84,12 @@ async def test_one_program_is_told_to_run():
         assert answers[1].lease_left_ms == answers[1].renew_deadline_ms == 0.0
 
 
-async def test_promotion_is_taken_from_the_program_that_runs():
+async def test_promotion_is_taken_from_the_program_that_runs(snapshot):
     async with Scene(reports=True) as scene:
         await told_to_run(scene)
-        with pytest.raises(ReportRejected, match="must not run here"):
+        with pytest.raises(ReportRejected) as raised:
             await scene.report(ApplicationReport(state="promoted", term=3), STRANGER)
+        snapshot(str(raised.value))
         assert scene.controller.state().state == "starting"
 
 
@@ -113,25 +115,26 @@ async def test_end_is_accepted_without_a_leader():
         await started(scene)
         scene.node.follow(None, 4)
         await scene.report(ApplicationReport(state="stopped", term=3), FIRST)
-        await scene.until(lambda: scene.controller.state().state == "stopped")
+        await until(lambda: scene.controller.state().state == "stopped")
 
 
-async def test_end_is_taken_from_the_program_that_runs():
+async def test_end_is_taken_from_the_program_that_runs(snapshot):
     async with Scene(reports=True) as scene:
         await started(scene)
         for program in STRANGER, SOMEONE:
-            with pytest.raises(ReportRejected, match="another program runs"):
+            with pytest.raises(ReportRejected) as raised:
                 await scene.report(ApplicationReport(state="stopped", term=3), program)
+            snapshot(str(raised.value))
         assert scene.controller.state().state == "promoted"
         await scene.report(ApplicationReport(state="stopped", term=3), FIRST)
-        await scene.until(lambda: scene.node.transfers == [None])
+        await until(lambda: scene.node.transfers == [None])
 
 
 async def test_next_instance_of_the_container_ends_the_start_at_once():
     async with Scene(reports=True, stop_timeout=1e6) as scene:
         await started(scene)
         assert (await scene.controller.programs.answer(NEXT)).wanted == "stopped"
-        await scene.until(lambda: scene.node.transfers == [None])
+        await until(lambda: scene.node.transfers == [None])
 
 
 async def test_new_leader_answers_when_the_program_may_run(monkeypatch):
@@ -151,7 +154,7 @@ async def report_end_to_the_next_agent(scene):
     scene.node.hold(ApplicationStarting(2, 'raftq-0@before#{"key":"first"}', 1_000_000))
     scene.node.lead(3)
     await scene.report(ApplicationReport(state="stopped", term=2), FIRST)
-    await scene.until(lambda: scene.controller.state().state == "starting")
+    await until(lambda: scene.controller.state().state == "starting")
 
 
 async def test_program_whose_agent_was_killed_reports_its_end_to_the_next_one():
@@ -182,7 +185,7 @@ async def test_end_of_a_program_that_was_started_in_an_earlier_term_is_accepted(
     async with Scene(reports=True, stop_timeout=1e6) as scene:
         await started(scene)
         await scene.report(ApplicationReport(state="stopped", term=2), FIRST)
-        await scene.until(lambda: scene.node.transfers == [None])
+        await until(lambda: scene.node.transfers == [None])
 
 
 @pytest.mark.parametrize("suspends", [True, False])
@@ -194,7 +197,7 @@ async def test_leader_tells_its_program_to_stop_without_delay(monkeypatch, suspe
             shutdown = asyncio.create_task(scene.controller.shut_down())
         else:
             scene.controller.report_health(False)
-        await scene.until(lambda: scene.controller.state().state == "stopping")
+        await until(lambda: scene.controller.state().state == "stopping")
         async with asyncio.timeout(30):
             assert (await scene.controller.programs.answer(FIRST)).wanted == "stopped"
         if suspends:
@@ -206,8 +209,8 @@ async def test_silent_program_is_replaced_when_its_lease_has_expired():
         await started(scene)
         told = await scene.controller.programs.answer(FIRST)
         expired_at = boottime() + told.lease_left_ms
-        await scene.until(lambda: scene.controller.state().state == "stopping")
+        await until(lambda: scene.controller.state().state == "stopping")
         assert scene.controller.promoted_in() is None
         assert scene.node.application is not None
-        await scene.until(lambda: scene.node.transfers == [None])
+        await until(lambda: scene.node.transfers == [None])
         assert boottime() >= expired_at

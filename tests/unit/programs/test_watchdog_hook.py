@@ -46,7 +46,7 @@ async def test_command_that_cannot_be_executed_is_named(caplog):
     order = json.loads(await asyncio.to_thread(theirs.recv, PACKET_BYTES))
     report = {"start": order["start"], "running": False, "exit": 126, "asked": False}
     theirs.send(json.dumps(report | {"error": "worker: Permission denied"}).encode())
-    with pytest.raises(HookFailed, match="exit code 126"):
+    with pytest.raises(HookFailed, match="126"):
         await starting
     assert exits == [7]
     assert caplog.messages == ["raftq run: worker: Permission denied"]

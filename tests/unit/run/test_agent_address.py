@@ -1,5 +1,7 @@
 """Addresses of agents, as people write them."""
 
+import re
+
 import pytest
 
 from raftq_k8s.run.agent_address import parse_address, split_addresses
@@ -16,14 +18,9 @@ def test_port_is_that_of_agents_by_default(url):
 
 
 @pytest.mark.parametrize(
-    ("url", "complaint"),
-    [
-        ("https://raftq:7480", "is not http://HOST:PORT"),
-        ("http://raftq:many", "is not http://HOST:PORT"),
-        ("http://raftq:7480/v1", "has a path, which agents do not: write http://raftq:7480"),
-        ("http://raftq:7480?a=b", "write http://raftq:7480"),
-    ],
+    "url", ["https://raftq:7480", "http://raftq:many", "http://raftq:7480/v1", "http://raftq:7480?a=b"]
 )
-def test_other_addresses_are_refused_with_what_to_write(url, complaint):
-    with pytest.raises(ValueError, match=complaint.replace("?", r"\?")):
+def test_other_addresses_are_refused_with_what_to_write(url, snapshot):
+    with pytest.raises(ValueError, match=re.escape(url)) as raised:
         parse_address(url)
+    snapshot(str(raised.value))

@@ -111,18 +111,19 @@ def test_each_given_agent_has_its_turn(fakes):
 
 
 @pytest.mark.parametrize(
-    ("answer", "complaint"),
+    "answer",
     [
-        (b"HTTP/1.1 404 Not Found\r\nContent-Length: 6\r\n\r\n<html>", "another server answers there, with status 404"),
-        (b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.", "with status 400"),
-        (b'HTTP/1.1 404 Not Found\r\nContent-Length: 22\r\n\r\n{"detail":"Not Found"}', "with status 404"),
-        (b"HTTP/1.1 426 Upgrade Required\r\n\r\nThis port is for members.\n", "another one, by default 7480"),
-        (b"\x15\x03\x01\x00\x02\x02\x46", "another server answers there, and not by HTTP"),  # an alert of TLS
-        (b"-ERR unknown command 'POST'\r\n", "and not by HTTP"),  # Redis
-        (b"", "the connection is closed without one. If it is another server"),
+        b"HTTP/1.1 404 Not Found\r\nContent-Length: 6\r\n\r\n<html>",
+        b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.",
+        b'HTTP/1.1 404 Not Found\r\nContent-Length: 22\r\n\r\n{"detail":"Not Found"}',
+        b"HTTP/1.1 426 Upgrade Required\r\n\r\nThis port is for members.\n",
+        b"\x15\x03\x01\x00\x02\x02\x46",  # an alert of TLS
+        b"-ERR unknown command 'POST'\r\n",  # Redis
+        b"",
     ],
+    ids=["HTML", "HTTPS", "JSON", "member port", "TLS", "Redis", "closed"],
 )
-def test_other_server_is_named_with_what_to_change(answer, complaint):
+def test_other_server_is_named_with_what_to_change(answer, snapshot):
     with socket.create_server(("127.0.0.1", 0)) as server:
 
         def respond():
@@ -137,10 +138,11 @@ def test_other_server_is_named_with_what_to_change(answer, complaint):
         responding.start()
         agents = Agents([server.getsockname()], "jobs", None)
         agents.send(JOIN, urgent=False)
-        with pytest.raises(AgentUnavailable, match=complaint) as failed:
+        with pytest.raises(AgentUnavailable) as failed:
             agents.receive()
-        assert "let --server name the agents of raftq" in str(failed.value)
         responding.join()
+        assert "--server" in str(failed.value)
+        snapshot(str(failed.value), {str(server.getsockname()[1]): "PORT"})
 
 
 def test_refusal_names_the_reason_and_the_next_agent_is_asked(fakes):

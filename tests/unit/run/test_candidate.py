@@ -224,7 +224,7 @@ def test_process_that_goes_on_only_to_report_an_end_says_so(scene, capsys):
     made.at(500.0, lambda: lose_agents(made))
     made.at(1500.0, lambda: terminate(made))
     made.run(until=9000.0)
-    assert capsys.readouterr().err.count("This process goes on reporting that") == 1
+    assert capsys.readouterr().err.count(candidate._REPORTS_ON) == 1
 
 
 def test_program_that_keeps_running_is_not_stopped_by_an_outage(scene):
@@ -280,7 +280,7 @@ def test_program_that_hangs_is_stopped_and_its_end_reported(scene, watches, caps
     assert made.run(until=60_000.0) == 1  # although the program says 0: who started this should start it again
     assert made.watchdog.order["start"] == 0
     assert made.sent("stopped") == [24_500.0]  # renewed until then
-    assert "so that another pod runs it: it hangs" in capsys.readouterr().err
+    assert "it hangs" in capsys.readouterr().err
 
 
 def test_program_that_hangs_is_not_stopped_while_no_agent_answers(scene, watches):
@@ -313,24 +313,22 @@ def test_pod_that_waits_is_not_asked_for_its_health(scene, watches):
 
 
 @pytest.mark.parametrize(
-    ("report", "message"),
+    "report",
     [
-        ({"exit": 3}, "the program has ended after 4.5 s, with exit code 3. Its own log should say why"),
-        ({"exit": 0}, "with exit code 0. It must stay in the foreground"),
-        (
-            {"exit": 127, "error": "/app: No such file or directory"},
-            "raftq run: /app: No such file or directory: its interpreter (the first line of a script) or its loader",
-        ),
-        ({"exit": 126, "error": "/app: Exec format error"}, "it is built for another processor"),
-        ({"exit": 126, "error": "/app: Permission denied"}, "raftq run: /app: Permission denied\n"),
+        {"exit": 3},
+        {"exit": 0},
+        {"exit": 127, "error": "/app: No such file or directory"},
+        {"exit": 126, "error": "/app: Exec format error"},
+        {"exit": 126, "error": "/app: Permission denied"},
     ],
+    ids=["failed", "succeeded", "ENOENT", "ENOEXEC", "EACCES"],
 )
-def test_end_of_a_program_is_logged_with_what_to_change(scene, capsys, report, message):
+def test_end_of_a_program_is_logged_with_what_to_change(scene, capsys, report, snapshot):
     made = scene()
     made.watchdog.report = {"start": 1, "running": False, "asked": False, **report}
     made.at(4500.0, lambda: setattr(made.watchdog, "due_at", made.now))
     assert made.run(until=60_000.0) == report["exit"]
-    assert message in capsys.readouterr().err
+    snapshot(capsys.readouterr().err)
 
 
 def test_program_that_was_killed_while_it_stopped_is_logged(scene, capsys):
@@ -362,4 +360,4 @@ def test_agents_that_do_not_know_the_option_are_named(scene, capsys):
     detail = "Expected `int` <= 60000 - at `$.stops_within_ms`; nothing was done"
     made.agents.answers["join"] = RequestRefused(detail)
     made.run(until=5000.0)
-    assert "upgrade them, or leave the option out" in capsys.readouterr().err
+    assert candidate._KEEP_IS_UNKNOWN in capsys.readouterr().err

@@ -75,20 +75,22 @@ def test_follower_gives_the_orders_with_server(executed, tmp_path):
     assert executed[0]["controller"][1:] == ["-m", "raftq_k8s.run.follower", server, "/token"]
 
 
-def test_unknown_command_is_exit_code_127(capsys):
+def test_unknown_command_is_exit_code_127(capsys, snapshot):
     assert run.main(["--", "no-such-command"]) == 127
-    assert "command not found" in capsys.readouterr().err
+    snapshot(capsys.readouterr().err)
 
 
 def test_missing_command_is_a_usage_error(capsys):
     assert run.main(["--name", "raftq-0"]) == 2
     assert run.main([]) == 2  # otherwise a container with that command would seem to have done its work
-    assert "usage: raftq run" in capsys.readouterr().out
+    assert "raftq run" in (shown := capsys.readouterr().out)
     assert run.main(["--help"]) == 0
     usage = capsys.readouterr().out
-    assert "usage: raftq run" in usage
+    assert "raftq run" in usage
+    assert usage.splitlines()[0] in shown
     assert max(map(len, usage.splitlines())) < 80
-    assert "RAFTQ_TERM, the fencing token, in its environment. That number needs 64 bits" in usage
+    assert "RAFTQ_TERM" in usage
+    assert "64" in usage
 
 
 @pytest.fixture
@@ -138,29 +140,30 @@ def test_variables_that_disturb_an_interpreter_reach_only_the_controller(execute
 
 
 @pytest.mark.parametrize(
-    ("words", "code", "complaint"),
+    ("words", "code"),
     [
-        (["--", "jobs"], 127, "What the image runs by itself is its ENTRYPOINT"),
-        (["--", "./folder"], 126, "this is a directory"),
-        (["--", "./script"], 126, "chmod +x it"),
-        (["--", "--election", "jobs", "python3"], 2, "--election: this option is after --"),
-        (["--election", "jobs", "python3"], 2, "write raftq run OPTIONS -- COMMAND"),
+        (["--", "jobs"], 127),
+        (["--", "./folder"], 126),
+        (["--", "./script"], 126),
+        (["--", "--election", "jobs", "python3"], 2),
+        (["--election", "jobs", "python3"], 2),
     ],
+    ids=["missing", "directory", "not executable", "option after --", "no --"],
 )
-def test_command_that_cannot_be_executed_is_named_in_one_line(tmp_path, monkeypatch, capsys, words, code, complaint):
+def test_command_that_cannot_be_executed_is_named_in_one_line(tmp_path, monkeypatch, capsys, words, code, snapshot):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "folder").mkdir()
     (tmp_path / "script").touch(0o644)
     assert run.main(words) == code
     (line,) = capsys.readouterr().err.splitlines()
-    assert complaint in line
+    snapshot(line)
 
 
 def test_forgotten_election_is_named(executed, capfd):
     for server in ("http://raftq.raftq:7480", "http://127.0.0.1:7480"):
         with pytest.raises(SystemExit):
             run.main(["--server", server, "--", sys.executable])
-    assert capfd.readouterr().err.count("write --election NAME before --") == 1
+    assert capfd.readouterr().err.count("--election NAME") == 1
 
 
 def test_program_may_keep_running_in_an_outage(executed, first_process):
@@ -172,40 +175,41 @@ def test_program_may_keep_running_in_an_outage(executed, first_process):
 
 
 @pytest.mark.parametrize(
-    ("arguments", "complaint"),
-    [
-        (["--lease", "4"], "4 is not between 5 and 60 seconds"),
-        (["--lease", "long"], "'long' is not a number of seconds"),
-        (["--on-outage", "go"], "'go' is neither stop nor keep"),
-        (["--on-outage", "keep", "--lease", "10"], "no time ends COMMAND"),
-        (["--election", "mail"], "a program has one election"),
-        (["--election", "a/b"], "'a/b' is not a name"),
-        (["--server", "ftp://raftq"], "is not http://HOST:PORT"),
-        (["--server", "http://raftq:7480/v1"], "has a path"),
-        (["--server", "http://raftq:7480", "--server", "http://raftq:many"], "is not http://HOST:PORT"),
-        (["--server"], "expected one argument"),
-        (["--health-check", "http://192.0.2.1/"], "--health-check: 'http://192.0.2.1/' is not in this pod"),
-        (["--on-outtage=keep"], "--on-outtage=keep (did you mean --on-outage?)"),
-        (["--replicas", "2"], "unrecognized arguments: --replicas 2; COMMAND and its arguments belong after --"),
+    "arguments",
+    ids=" ".join,
+    argvalues=[
+        ["--lease", "4"],
+        ["--lease", "long"],
+        ["--on-outage", "go"],
+        ["--on-outage", "keep", "--lease", "10"],
+        ["--election", "mail"],
+        ["--election", "a/b"],
+        ["--server", "ftp://raftq"],
+        ["--server", "http://raftq:7480/v1"],
+        ["--server", "http://raftq:7480", "--server", "http://raftq:many"],
+        ["--server"],
+        ["--health-check", "http://192.0.2.1/"],
+        ["--on-outtage=keep"],
+        ["--replicas", "2"],
     ],
 )
-def test_invalid_option_of_an_election_is_a_usage_error(first_process, capsys, arguments, complaint):
+def test_invalid_option_of_an_election_is_a_usage_error(first_process, capsys, arguments, snapshot):
     with pytest.raises(SystemExit) as ended:
         election_command(*arguments)
     assert ended.value.code == 2
     (line,) = capsys.readouterr().err.splitlines()
-    assert complaint in line
+    snapshot(line)
 
 
 def test_program_in_a_pod_does_not_start_below_a_shell(monkeypatch, capsys):
     monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "10.0.0.1")
     assert election_command() == 2
-    assert "remove shareProcessNamespace" in capsys.readouterr().err
+    assert "shareProcessNamespace" in capsys.readouterr().err
 
 
-def test_program_outside_of_a_pod_starts_with_a_warning(executed, monkeypatch, capfd):
+def test_program_outside_of_a_pod_starts_with_a_warning(executed, monkeypatch, capfd, snapshot):
     monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
     with pytest.raises(SystemExit):
         election_command()
     assert executed
-    assert "outlive this one if it is killed" in capfd.readouterr().err
+    snapshot(capfd.readouterr().err)

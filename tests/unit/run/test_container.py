@@ -93,10 +93,10 @@ def test_next_instance_has_the_same_identity_once_the_last_one_has_ended(tmp_pat
 
 
 @USER_NAMESPACES.mark
-def test_instance_beside_another_one_proves_nothing(tmp_path):
+def test_instance_beside_another_one_proves_nothing(tmp_path, snapshot):
     first, second = Instance(tmp_path), Instance(tmp_path)
     assert first.identity != second.identity == ""
-    assert "another instance of this container still runs" in second.end()
+    snapshot(second.end())
     first.end()
 
 

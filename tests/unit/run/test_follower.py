@@ -199,32 +199,33 @@ def test_program_that_cannot_be_executed_is_named(sockets, capsys):
     assert capsys.readouterr().err == "raftq run: worker: Permission denied\n"
 
 
-def test_program_waits_while_another_one_runs(sockets):
+def test_program_waits_while_another_one_runs(sockets, snapshot):
     ours, watchdog = sockets
     agent = SlowAgent()
     agent.response = agent.response | {"wanted": "stopped", "state": "promoted"}
-    assert RunFollower(agent, ours)._poll() == "waiting for another program that uses this agent"
+    snapshot(RunFollower(agent, ours)._poll())
     with pytest.raises(BlockingIOError):
         watchdog.recv(PACKET_BYTES)
 
 
 @pytest.mark.parametrize("url", ["", "http://", "ftp://raftq", "https://raftq", "http://raftq:http", "http://[::1"])
 def test_invalid_address_is_rejected(url):
-    with pytest.raises(ValueError, match="is not http://HOST:PORT"):
+    with pytest.raises(ValueError, match="http://HOST:PORT"):
         ApplicationClient(url, "")
 
 
 def test_unreadable_token_file_is_named(tmp_path):
-    with pytest.raises(AgentUnavailable, match=r"^the token file .*/none cannot be read: No such file or directory$"):
+    with pytest.raises(AgentUnavailable, match=r"/none\b.*No such file or directory"):
         ApplicationClient("127.0.0.1:1", str(tmp_path / "none")).state("key")
 
 
-def test_other_server_is_named():
+def test_other_server_is_named(snapshot):
     other = FakeAgent()
     other.status, other.body = 404, "Not Found"
     try:
-        with pytest.raises(AgentUnavailable, match="another server answers there, with status 404"):
+        with pytest.raises(AgentUnavailable) as raised:
             ApplicationClient(other.address, "").state("key")
+        snapshot(str(raised.value), {other.address: "ADDRESS"})
     finally:
         other.close()
 

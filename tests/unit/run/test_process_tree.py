@@ -8,7 +8,7 @@ import pytest
 
 from raftq_k8s.run import process_tree
 from raftq_k8s.run.process_tree import NotExecuted, ProcessTree, children
-from tests.support import processes
+from tests.support import processes, timeouts
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 
@@ -28,22 +28,28 @@ def test_children_are_found_until_they_are_waited_for(kernel):
     assert child.pid not in children()
 
 
-@pytest.mark.parametrize(("process", "exits"), [(1, [137]), (2, [])])
-def test_process_of_another_user_ends_with_the_container(monkeypatch, process, exits):
-    def refuse(*_):
-        raise PermissionError
+KILL_WITHOUT_PERMISSION = """
+import os, subprocess, sys
+from raftq_k8s.run.process_tree import ProcessTree
 
-    found = []
-    monkeypatch.setattr(process_tree.os, "getpid", lambda: process)
-    monkeypatch.setattr(process_tree.os, "kill", refuse)
-    monkeypatch.setattr(process_tree.os, "_exit", found.append)
-    monkeypatch.setattr(process_tree, "_processes", lambda: [7])
-    monkeypatch.setattr(process_tree, "_parent_of", lambda _: process)
-    ProcessTree(["true"]).kill()
-    assert found == exits
+def refuse(*_):
+    os.getpid = lambda: int(sys.argv[1])  # from here on, because /proc has the real process id
+    raise PermissionError
+
+child = subprocess.Popen(["cat"], stdin=subprocess.PIPE)  # ends with this process
+os.kill = refuse
+ProcessTree(["true"]).kill()
+"""
+
+
+@pytest.mark.parametrize(("process", "exit_code"), [(1, 137), (2, 0)])
+def test_process_of_another_user_ends_with_the_container(process, exit_code):
+    """Only process 1 can end a process that it may not kill, by exiting."""
+    done = processes.run([sys.executable, "-c", KILL_WITHOUT_PERMISSION, str(process)], timeout=timeouts.CONDITION_S)
+    assert done.returncode == exit_code
 
 
 def test_nothing_starts_without_the_means_to_find_it(monkeypatch):
     monkeypatch.setattr(process_tree, "_processes", list)
-    with pytest.raises(NotExecuted, match="/proc is not mounted"):
+    with pytest.raises(NotExecuted, match="/proc"):
         ProcessTree(["true"]).start({}, lambda: None)

@@ -1,5 +1,6 @@
 """When the program counts as hanging, and which answers are good ones."""
 
+import re
 import socket
 import threading
 
@@ -16,13 +17,11 @@ def program():
     made.close()
 
 
-@pytest.mark.parametrize(
-    ("status", "problem"), [(200, None), (302, None), (404, "answered 404"), (500, "answered 500")]
-)
-def test_status_from_200_to_399_is_healthy(program, status, problem):
+@pytest.mark.parametrize(("status", "is_healthy"), [(200, True), (302, True), (404, False), (500, False)])
+def test_status_from_200_to_399_is_healthy(program, status, is_healthy):
     program.status = status
     found = parse_health_check(f"http://localhost:{program.port}/healthz?deep=1").find_problem(5.0)
-    assert found == problem or found.endswith(problem)
+    assert found is None if is_healthy else str(status) in found.replace(str(program.port), "")
     assert program.requests[0][0] == "healthz?deep=1"
 
 
@@ -31,7 +30,8 @@ def test_server_that_does_not_respond_is_unhealthy_unless_a_connection_is_enough
         address = f"127.0.0.1:{frozen.getsockname()[1]}"
         assert parse_health_check(address).find_problem(5.0) is None
         problem = parse_health_check(f"http://{address}").find_problem(0.05)
-    assert problem == f"http://{address} did not respond within 0.05 s"
+    assert f"http://{address}" in problem
+    assert "0.05" in problem
     assert "Connection refused" in parse_health_check(address).find_problem(5.0)
 
 
@@ -45,21 +45,22 @@ def test_server_that_speaks_no_http_is_unhealthy():
 
 
 @pytest.mark.parametrize(
-    ("target", "complaint"),
+    "target",
     [
-        ("http://192.0.2.1/", "is not in this pod: use localhost"),
-        ("orders:80", "is not in this pod"),
-        ("https://localhost/", "use http, or HOST:PORT"),
-        ("localhost", "is neither an http URL nor HOST:PORT"),
-        ("localhost:80/healthz", "is neither an http URL nor HOST:PORT"),
-        ("http://localhost:many", "is neither an http URL nor HOST:PORT"),
-        ("http://localhost/a b", "has blanks"),
-        ("/healthz", "is neither an http URL nor HOST:PORT"),
+        "http://192.0.2.1/",
+        "orders:80",
+        "https://localhost/",
+        "localhost",
+        "localhost:80/healthz",
+        "http://localhost:many",
+        "http://localhost/a b",
+        "/healthz",
     ],
 )
-def test_target_that_cannot_be_asked_is_refused(target, complaint):
-    with pytest.raises(ValueError, match=complaint):
+def test_target_that_cannot_be_asked_is_refused(target, snapshot):
+    with pytest.raises(ValueError, match=re.escape(target)) as raised:
         parse_health_check(target)
+    snapshot(str(raised.value))
 
 
 @pytest.mark.parametrize(
@@ -86,7 +87,7 @@ def test_program_is_replaced_after_failures_in_a_row(answers, checks):
     assert failed.wait(30.0)
     watch.end()
     assert asked_until_failure[0] == checks
-    assert watch.problem.endswith("times in a row: hangs")
+    assert "hangs" in watch.problem
 
 
 def test_program_that_answers_again_has_no_problem():

@@ -8,7 +8,6 @@ import signal
 import subprocess
 import sys
 import termios
-import time
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -20,6 +19,7 @@ from raftq_k8s.run.watchdog import Watchdog
 from raftq_k8s.run.watchdog_state import Order, WatchdogState
 from tests.support import processes
 from tests.support.running_process import alive
+from tests.support.waiting import eventually
 
 COMMAND = "setsid sleep 60 & echo $$ $! > {pids}; wait"
 SOURCE = """
@@ -52,13 +52,6 @@ def watchdog_command(command, controller, **environment):
     return [sys.executable, "-I", "-S", watchdog.__file__, json.dumps(given)]
 
 
-def until(condition, within_s=30.0):
-    deadline = time.monotonic() + within_s
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
-
-
 @pytest.fixture
 def family(tmp_path):
     """A watchdog, what it watches over, and its child, which has left the group."""
@@ -67,7 +60,7 @@ def family(tmp_path):
     process = processes.Popen(
         watchdog_command(command, SOURCE), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
     )
-    until(lambda: pids.exists() and len(pids.read_text().split()) == 2)
+    eventually(lambda: pids.exists() and len(pids.read_text().split()) == 2)
     yield process, [int(pid) for pid in pids.read_text().split()]
     process.kill()
     process.communicate()
@@ -78,7 +71,7 @@ def test_failing_watchdog_kills_all_processes(family):
     process.stdin.write(b"\n")
     process.stdin.flush()
     assert process.wait(30.0) == 1
-    until(lambda: not any(map(alive, pids)))
+    eventually(lambda: not any(map(alive, pids)))
 
 
 @pytest.mark.parametrize("loss", [b"close\n", b"exit\n"])
@@ -86,7 +79,7 @@ def test_command_ends_when_its_controller_is_lost(family, loss):
     process, pids = family
     process.stdin.write(loss)
     process.stdin.flush()
-    until(lambda: not any(map(alive, pids)))
+    eventually(lambda: not any(map(alive, pids)))
 
 
 def test_watchdog_cannot_be_suspended(family):
@@ -94,7 +87,7 @@ def test_watchdog_cannot_be_suspended(family):
     process.send_signal(signal.SIGTSTP)
     process.stdin.write(b"end it\n")
     process.stdin.flush()
-    until(lambda: not any(map(alive, pids)))
+    eventually(lambda: not any(map(alive, pids)))
 
 
 def test_suspended_command_is_continued_so_that_it_can_stop(family):
@@ -102,7 +95,7 @@ def test_suspended_command_is_continued_so_that_it_can_stop(family):
     os.kill(pids[0], signal.SIGSTOP)
     process.stdin.write(b"end it\n")
     process.stdin.flush()
-    until(lambda: not any(map(alive, pids)))
+    eventually(lambda: not any(map(alive, pids)))
 
 
 def test_end_is_reported_when_nothing_is_left_of_the_command():
@@ -269,7 +262,7 @@ def test_adopted_processes_are_reaped(run):
     watched = run("sh", "-c", "(true & echo COMMAND: $!); exec sleep 60")
     watched.start()
     orphan = watched.line("COMMAND:").split()[1]
-    until(lambda: not Path("/proc", orphan).exists())
+    eventually(lambda: not Path("/proc", orphan).exists())
 
 
 def test_workers_get_sigterm_after_the_end_of_command_alone(run):
@@ -289,7 +282,7 @@ def test_program_that_goes_to_the_background_is_ended_with_a_line_for_the_log(ru
     watched.line("worker: SIGTERM")
     end = watched.end()
     assert (end["exit"], end["asked"]) == (0, False)
-    assert "must stay in the foreground" in end["error"]
+    assert watchdog._WENT_TO_BACKGROUND in end["error"]
 
 
 FORKING = {
@@ -328,8 +321,7 @@ def test_program_that_forks_until_it_is_killed_gets_a_line_for_the_log(run):
     watched.stop(within_ms=0)
     end = watched.end()
     assert end["exit"] == 128 + signal.SIGKILL
-    assert "sh did not stop in its time" in end["error"]
-    assert "start no new ones" in end["error"]
+    assert end["error"] == f"sh {watchdog._WAS_KILLED}"
 
 
 def is_command(cmdline, code):

@@ -48,12 +48,13 @@ def test_program_gets_the_variables_of_its_image():
     assert made.order()["environment"] == {"LD_PRELOAD": "/a.so", "RAFTQ_ROLE": "leader", "RAFTQ_TERM": "7"}
 
 
-def test_candidate_that_waits_says_what_is_wrong_with_its_election():
+def test_candidate_that_waits_says_what_is_wrong_with_its_election(snapshot):
     made = wrapper()
     ask(made, {**joined(), "problem": "pods of 2 workloads are candidates"})
-    assert made.doing == "waits to run the program: pods of 2 workloads are candidates"
+    assert "pods of 2 workloads are candidates" in made.doing
     ask(made, joined())
-    assert made.doing == "waits to run the program"
+    assert "workloads" not in made.doing
+    snapshot(made.doing)
 
 
 def test_namespace_of_the_token_counts():
