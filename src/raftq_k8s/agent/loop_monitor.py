@@ -12,6 +12,7 @@ import logging
 import time
 from collections.abc import Awaitable, Callable
 
+from raftq_k8s import log_markers
 from raftq_k8s.node.histograms import Histogram
 from raftq_k8s.raft.types import Milliseconds
 
@@ -58,5 +59,7 @@ class LoopMonitor:
             return
         cause = "a blocking operation" if cpu_s > lag_s / 2 else "the process was frozen, throttled or starved"
         more = f"; {self._not_logged} more stalls since the last message" if self._not_logged else ""
-        log.warning("event loop stalled for %.0f ms (%.0f ms CPU time): %s%s", lag_s * 1000, cpu_s * 1000, cause, more)
+        log.warning(
+            "%s for %.0f ms (%.0f ms CPU time): %s%s", log_markers.LOOP_STALLED, lag_s * 1000, cpu_s * 1000, cause, more
+        )
         self._next_log, self._not_logged = now + _LOG_INTERVAL_S, 0

@@ -31,6 +31,8 @@ from raftq_k8s.raft.types import MemberId, Milliseconds
 from raftq_k8s.run.wrapper import ELECTION_NAME, KEEPS_MS
 
 SHORTEST_LEASE: Final = 5000
+_ABOUT_POD_TOKEN: Final = {"token_kind": "pod"}
+"""Tells `raftq run` that a problem concerns the pod's projected token, and not the API token."""
 _MAX_HOLD: Final = LONGEST_LEASE / 2
 _PLAIN: Final = r"^[A-Za-z0-9_./-]*\Z"
 
@@ -216,10 +218,10 @@ class ElectionApi:
             pod = await self._tokens.verify(token.strip())
         except InvalidPodToken as error:
             detail = f"the token of this pod is not accepted: {error}; nothing was done"
-            raise Problem(403, "invalid-token", "Invalid token", detail) from None
+            raise Problem(403, "invalid-token", "Invalid token", detail, members=_ABOUT_POD_TOKEN) from None
         if claimed.container and claimed.container.partition("/")[0] != pod.uid:
             detail = f"the token belongs to the pod {pod.name}, but the container to another one; nothing was done"
-            raise Problem(403, "invalid-token", "Invalid token", detail)
+            raise Problem(403, "invalid-token", "Invalid token", detail, members=_ABOUT_POD_TOKEN)
         return pod
 
     def _container(self, claimed: _Whereabouts, pod: PodIdentity) -> str:
@@ -238,7 +240,7 @@ class ElectionApi:
                 "this pod does not say which one it is: project a service account token for the audience raftq to "
                 "/var/run/secrets/raftq/token; nothing was done"
             )
-            raise Problem(problem.status, "token-missing", "Token missing", detail) from None
+            raise Problem(problem.status, "token-missing", "Token missing", detail, members=_ABOUT_POD_TOKEN) from None
 
     # ---------------------------------------------------------------------------------------------------------- members
 

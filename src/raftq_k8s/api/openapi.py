@@ -177,6 +177,7 @@ _PROBLEM: Json = {
             "deprecated": True,
         },
         "outcome": {"const": "unknown", "description": "the write may have taken effect: read before repeating it"},
+        "token_kind": {"const": "pod", "description": "the problem concerns the pod's token, not the API token"},
     },
     "required": ["type", "title", "status", "detail"],
 }

@@ -14,6 +14,7 @@ import logging
 import time
 from collections.abc import Awaitable, Callable, Collection, Mapping
 
+from raftq_k8s import log_markers
 from raftq_k8s.discovery.source import DiscoveredPeer, DiscoveryFailed, PeerSource
 from raftq_k8s.raft.types import MemberId
 
@@ -76,7 +77,7 @@ class DiscoveryPoller:
                 if self._due():
                     await self._poll()
             except Exception:  # errors of a source or a listener must not end discovery
-                logger.exception("peer discovery failed")
+                logger.exception(log_markers.DISCOVERY_FAILED)
             await self._sleep(POLL_INTERVAL_S)
 
     def _due(self) -> bool:
@@ -99,7 +100,7 @@ class DiscoveryPoller:
         try:
             found = await self._source.discover()
         except DiscoveryFailed as failure:
-            self._log_once(logging.WARNING, f"peer discovery failed, keeping the known peers: {failure}")
+            self._log_once(logging.WARNING, f"{log_markers.DISCOVERY_FAILED}, keeping the known peers: {failure}")
             for peer in failure.configured:
                 if peer.member != self._member and peer.member not in self._passed_on:
                     self._pass_on(peer)
@@ -107,7 +108,7 @@ class DiscoveryPoller:
         peers = [peer for peer in found if peer.member != self._member]
         self.peer_counts[self._source.name] = len(peers)
         names = ", ".join(sorted(peer.member for peer in peers))
-        self._log_once(logging.INFO, f"discovered peers: {names}" if names else "no peers discovered yet")
+        self._log_once(logging.INFO, f"discovered peers: {names}" if names else log_markers.NO_PEERS)
         self._found.update(peer.member for peer in peers)
         self._new_pods -= self._found
         for peer in peers:

@@ -22,6 +22,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from raftq_k8s import log_markers
 from raftq_k8s.control_loop import ControlLoop, loop_time
 from raftq_k8s.kube import object_names
 from raftq_k8s.kube.client import KubeClient, KubeConflict, KubeError, KubeForbidden, KubeNotFound
@@ -170,7 +171,7 @@ class AuthSecret:
             case KubeNotFound():
                 problem = "does not exist: create it, for example by helm upgrade"
             case KubeForbidden():
-                problem = "cannot be read and patched: bind the Role of the chart to this ServiceAccount"
+                problem = f"cannot be read and patched: {log_markers.ROLE_MISSING} of the chart to this ServiceAccount"
             case ValuesKnownElsewhere():
                 problem = "lacks values: waiting three minutes for members that may have copies"
             case _:

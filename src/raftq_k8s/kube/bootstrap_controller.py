@@ -13,6 +13,7 @@ from typing import Final
 
 import msgspec
 
+from raftq_k8s import log_markers
 from raftq_k8s.control_loop import ControlLoop, loop_time
 from raftq_k8s.kube import bootstrap_record, object_names
 from raftq_k8s.kube.bootstrap_record import (
@@ -165,8 +166,8 @@ class BootstrapController:
                 return f"ConfigMap {self._name} does not exist, {waiting}: create it, as the chart does ({error})"
             case KubeForbidden():
                 return (
-                    f"no right to get and patch ConfigMap {self._name}, {waiting}: bind the Role of the chart to this "
-                    f"ServiceAccount ({error})"
+                    f"no right to get and patch ConfigMap {self._name}, {waiting}: {log_markers.ROLE_MISSING} of the "
+                    f"chart to this ServiceAccount ({error})"
                 )
             case _:
                 return f"cannot read or write ConfigMap {self._name}, {waiting}: {error}"

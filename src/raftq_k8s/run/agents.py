@@ -86,7 +86,7 @@ def _is_ip_address(host: str) -> bool:
 def _describe_refusal(answer: Mapping[str, Any], status: int) -> str:
     """With what to do, unless the agent says that itself, as it does about the tokens of pods."""
     detail = str(answer.get("detail", status))
-    is_about_option = answer.get("type") in _TOKEN_PROBLEMS and "pod" not in detail
+    is_about_option = answer.get("type") in _TOKEN_PROBLEMS and answer.get("token_kind") != "pod"
     return f"{detail} ({SET_TOKEN})" if is_about_option else detail
 
 

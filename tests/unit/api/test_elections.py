@@ -228,7 +228,7 @@ async def test_election_belongs_to_the_namespace_of_the_pod(scene):
 @pytest.mark.parametrize("token", ["no.valid.token", "shop.orders-b.uid-b"], ids=["expired", "other pod"])
 async def test_wrong_token_is_refused_with_the_reason(scene, token, snapshot):
     status, answer = await scene.ask("join", {"key": ANNA, "container": "uid-a/main"}, token=token)
-    assert (status, answer["type"]) == (403, "urn:raftq:problem:invalid-token")
+    assert (status, answer["type"], answer["token_kind"]) == (403, "urn:raftq:problem:invalid-token", "pod")
     snapshot(answer["detail"])
 
 

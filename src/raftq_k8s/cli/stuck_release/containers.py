@@ -2,10 +2,6 @@
 
 Before the first process the kubelet says what is missing. Afterwards the process itself knows best: an agent that
 cannot run, or waits, says so in its log, and what to do.
-
-A JSON log line is recognized by its logger and by the HTTP status in it, where those identify the cause. The phrases
-in this module are those that released agents write. They are still needed for plain logs, which name no logger, and
-for peer discovery, whose messages have no code.
 """
 
 import re
@@ -14,6 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from raftq_k8s import log_markers
 from raftq_k8s.cli.findings import Severity
 from raftq_k8s.cli.stuck_release.objects import AGENT, ContainerStatus, Event, Terminated, Waiting
 from raftq_k8s.cli.stuck_release.trouble import WAITS, Trouble, quote
@@ -73,7 +70,7 @@ def _describe_crash(name: str, crash: Terminated, said: "LogMessage | None") -> 
         return Trouble("container", found, "raise resources.limits.memory of this container")
     last = quote(said.text if said else crash.message)
     found = f"{name} ends with exit code {crash.exit_code}{f': {last}' if last else ''}"
-    if known := _explain(found, last, is_forbidden=said is not None and said.is_forbidden):
+    if known := _explain(found, last):
         return known
     if name == AGENT and crash.exit_code == _EXIT_UNUSABLE:
         return Trouble("container", found, "correct that by the values of the chart (settings: extraEnv and extraArgs)")
@@ -86,11 +83,11 @@ def _describe_running(name: str, events: Sequence[Event], said: "LogMessage | No
         return Trouble("node", "its node does not answer", "see kubectl get nodes: the pod comes back with its node")
     if said is None or name != AGENT:
         return Trouble(WAITS, f"{name} runs, but is not ready", f"see its log: kubectl logs POD --container {name}")
-    if said.text == "no peers discovered yet":
+    if log_markers.NO_PEERS in said.text:
         advice = "wait a minute; if it stays so, check the cluster's DNS, and the value clusterDomain"
         return Trouble(WAITS, f"{name} runs, but finds no other pod by DNS", advice)
     found = f"{name} runs, but is not ready: {quote(said.text)}"
-    if known := _explain(found, said.text, is_forbidden=said.is_forbidden):
+    if known := _explain(found, said.text):
         return known
     if not said.is_problem:
         return Trouble(WAITS, found, "wait", severity=Severity.WARNING)
@@ -98,16 +95,21 @@ def _describe_running(name: str, events: Sequence[Event], said: "LogMessage | No
 
 
 _CAUSES = (
-    (r"bind the Role|\b403\b", "rights", "let the chart create the Role, or bind one like it", ("rbac.create=true",)),
-    (r"peer discovery failed", "DNS", "check the pods of the cluster's DNS in kube-system, and clusterDomain", ()),
+    (
+        rf"{log_markers.ROLE_MISSING}|\b403\b",
+        "rights",
+        "let the chart create the Role, or bind one like it",
+        ("rbac.create=true",),
+    ),
+    (log_markers.DISCOVERY_FAILED, "DNS", "check the pods of the cluster's DNS in kube-system, and clusterDomain", ()),
     (r"exec format error", "image", "build the image for the processors of the nodes, too", ()),
 )
 """Check, advice and values by what the log says."""
 
 
-def _explain(found: str, said: str, *, is_forbidden: bool) -> Trouble | None:
+def _explain(found: str, said: str) -> Trouble | None:
     for pattern, check, advice, values in _CAUSES:
-        if re.search(pattern, said) or (is_forbidden and check == "rights"):
+        if re.search(pattern, said):
             return Trouble(check, found, advice, values)
     return None
 
@@ -116,8 +118,6 @@ class LogMessage(NamedTuple):
     text: str
     is_problem: bool
     """Not only information."""
-    is_forbidden: bool = False
-    """Whether the Kubernetes API answered 403 to a request that the chart's Role allows."""
 
 
 class _Line(msgspec.Struct, frozen=True):
@@ -125,17 +125,10 @@ class _Line(msgspec.Struct, frozen=True):
 
     message: str
     level: str = ""
-    logger: str = ""
 
 
 _TEXT_LINE = re.compile(r"[\d:.]{12} (?P<level>[A-Z]+) +.*? · (?P<message>.*)")
 _INFORMATION = {"DEBUG", "INFO"}
-_BESIDE_THE_POINT = re.compile(r"^event loop stalled")
-"""Problems that never keep an agent from being ready."""
-_STALL_LOGGER = "raftq_k8s.agent.loop_monitor"
-_ROLE_LOGGERS = {f"raftq_k8s.kube.{name}" for name in ("auth_secret", "bootstrap_controller", "label_controller")}
-"""Loggers of the controllers that need the chart's Role."""
-_FORBIDDEN = re.compile(r"https?://\S+: 403\b")
 _REQUEST = re.compile(r": (?:GET|PATCH|POST) https?://.*")
 """What the Kubernetes API has answered to whom: the text before it says the same."""
 
@@ -153,7 +146,6 @@ def _parse(line: str) -> LogMessage | None:
         if (text := _TEXT_LINE.match(line)) is None:
             return LogMessage(line, is_problem=True)  # of another program, or of an agent that cannot run
         entry = _Line(text["message"], text["level"])
-    if entry.logger == _STALL_LOGGER or _BESIDE_THE_POINT.match(entry.message):
+    if log_markers.LOOP_STALLED in entry.message:  # a stall never keeps an agent from being ready
         return None
-    is_forbidden = entry.logger in _ROLE_LOGGERS and _FORBIDDEN.search(entry.message) is not None
-    return LogMessage(_REQUEST.sub("", entry.message), entry.level not in _INFORMATION, is_forbidden)
+    return LogMessage(_REQUEST.sub("", entry.message), entry.level not in _INFORMATION)

@@ -5,11 +5,10 @@ import re
 
 import pytest
 
-from raftq_k8s.agent import loop_monitor
+from raftq_k8s import log_markers
 from raftq_k8s.cli.stuck_release.containers import LogMessage, read_message
 from raftq_k8s.discovery.poller import DiscoveryPoller
 from raftq_k8s.discovery.source import DiscoveryFailed
-from raftq_k8s.kube import auth_secret
 from tests.support.cli.stuck_objects import (
     BACK_OFF,
     RUNNING,
@@ -105,30 +104,22 @@ def test_program_that_is_missing_in_the_image_is_named(snapshot):
     snapshot(found)
 
 
-@pytest.mark.parametrize(
-    ("problem", "logger"), [(NO_ROLE, ""), ("any other text", auth_secret.log.name)], ids=["released text", "logger"]
-)
-def test_agents_without_rights_name_the_role(problem, logger):
+def test_agents_without_rights_name_the_role():
     refused = (
         'GET https://10.96.0.1:443/api/v1/namespaces/shop/secrets/raftq-auth: 403 secrets "raftq-auth" is forbidden'
     )
-    found = container_finding(RUNNING, log=line(f"{problem}: {refused}", logger=logger))
+    found = container_finding(RUNNING, log=line(f"{NO_ROLE}: {refused}"))
     assert found.startswith("rights: raftq-0: ")
-    assert problem in found
+    assert NO_ROLE in found
     assert "https://" not in found
     assert found.splitlines()[1:] == [
         "  helm --namespace shop upgrade raftq CHART --reuse-values --set rbac.create=true"
     ]
 
 
-@pytest.mark.parametrize(("logger", "status"), [(auth_secret.log.name, 404), ("raftq_k8s.kube.direct_route", 403)])
-def test_other_rejected_requests_do_not_blame_the_role(logger, status):
-    log = line(f"any text: GET https://10.96.0.1:443/api/v1/namespaces/shop: {status} no", logger=logger)
-    assert container_finding(RUNNING, log=log).startswith("ready: ")
-
-
-def test_stall_is_ignored_whatever_its_text():
-    assert read_message(line("any text", logger=loop_monitor.log.name)) is None
+def test_markers_are_those_of_the_released_agents():
+    markers = log_markers.ROLE_MISSING, log_markers.DISCOVERY_FAILED, log_markers.NO_PEERS, log_markers.LOOP_STALLED
+    assert markers == ("bind the Role", "peer discovery failed", "no peers discovered yet", "event loop stalled")
 
 
 async def discovery_log(caplog, answer):
@@ -160,13 +151,11 @@ async def discovery_log(caplog, answer):
 
 
 async def test_failed_discovery_of_the_current_agent_is_recognized(caplog):
-    """The doctor knows this message by a phrase. If the message is reworded, the doctor has to learn the new one."""
     log = await discovery_log(caplog, DiscoveryFailed("timeout"))
     assert container_finding(RUNNING, log=log).startswith("DNS: raftq-0: ")
 
 
 async def test_empty_discovery_of_the_current_agent_is_recognized(caplog):
-    """The doctor knows this message by a phrase. If the message is reworded, the doctor has to learn the new one."""
     assert "clusterDomain" in container_finding(RUNNING, log=await discovery_log(caplog, []))
 
 
