@@ -7,19 +7,13 @@ import pytest
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption(
-        "--no-skips", action="store_true", help="fail every test that would be skipped, unless it is marked on_request"
-    )
-
-
-def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "on_request: runs only when somebody asks for it, so --no-skips allows its skip")
+    parser.addoption("--no-skips", action="store_true", help="fail every test that would be skipped")
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     report = yield
-    if not hasattr(report, "wasxfail") and item.get_closest_marker("on_request") is None:
+    if not hasattr(report, "wasxfail"):
         _fail_if_skipped(item.config, report)
     return report
 

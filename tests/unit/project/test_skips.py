@@ -17,8 +17,6 @@ MISSING = Prerequisite("no frobnicator", "make frobnicator", lambda: False)
 def test_marked(): pass
 def test_required(): MISSING.require()
 def test_met(): Prerequisite("never", "nothing", lambda: True).require()
-@pytest.mark.on_request
-def test_on_request(): pytest.skip("not requested")
 """
 
 
@@ -38,7 +36,7 @@ def test_each_reason_has_one_line_with_its_remedy(run_pytest):
     assert line.split()[0] == "2"
 
 
-def test_no_skips_fails_all_skipped_tests_but_those_on_request(run_pytest):
+def test_no_skips_fails_all_skipped_tests(run_pytest):
     done = run_pytest("--no-skips")
     assert done.returncode == 1
-    assert " 1 failed, 1 passed, 1 skipped, 2 errors " in done.stdout.splitlines()[-1]
+    assert " 1 failed, 1 passed, 2 errors " in done.stdout.splitlines()[-1]
