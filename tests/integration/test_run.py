@@ -231,7 +231,7 @@ async def test_restarted_container_reports_the_end_of_its_previous_instance(tmp_
 
 
 async def test_exit_of_the_command_moves_it_and_keeps_the_member(tmp_path):
-    async with RunCluster(tmp_path, "fleeting") as cluster:
+    async with RunCluster(tmp_path, "fleeting", members=2) as cluster:
         # Each one runs for so short a time that it may have ended before a test sees it.
         await until(lambda: len(cluster.journal.executions()) > 1, "the second start of the command")
         first, second, *_ = cluster.journal.executions()
