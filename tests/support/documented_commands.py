@@ -41,6 +41,7 @@ def command_blocks() -> list[Block]:
 
 
 NEED_A_CLUSTER = (
+    ("CONTRIBUTING.md", ".ci/kind-up"),
     ("docs/application.md", "raftq run --name raftq-0 --service"),
     ("docs/backup.md", "kubectl"),
     ("docs/failures.md", "kubectl"),
