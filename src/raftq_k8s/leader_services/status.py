@@ -19,7 +19,7 @@ class ServiceStatus(msgspec.Struct, frozen=True):
     since: str | None
     """Time of the last change, in RFC 3339."""
     reason: str | None
-    """Why that pod leads: a value of `Reason`, which stays the same between versions."""
+    """Why that pod leads. The possible values stay the same between versions."""
     spares: tuple[str, ...]
     """Ready pods that could take over, the next one first."""
     follows: str | None
