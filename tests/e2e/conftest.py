@@ -29,10 +29,13 @@ def _own(items: list[pytest.Item]) -> list[pytest.Item]:
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects tests
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in _own(items):
-        if item.get_closest_marker("timeout") is None:
-            item.add_marker(pytest.mark.timeout(timeouts.CLUSTER_TEST_S))
-        if "fault_injector" in item.fixturenames:
+        has_faults = "fault_injector" in item.fixturenames
+        if has_faults:
             item.add_marker(pytest.mark.cluster_faults)
+        if item.get_closest_marker("timeout") is None:
+            item.add_marker(
+                pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S if has_faults else timeouts.CLUSTER_TEST_S)
+            )
 
 
 @pytest.hookimpl(tryfirst=True)

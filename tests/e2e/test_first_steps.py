@@ -159,7 +159,7 @@ def test_commands_of_the_readme_work(terminal: Terminal) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(timeouts.ROLLOUTS_TEST_S)
+@pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
 def test_commands_of_the_quick_start_work(terminal: Terminal) -> None:
     outputs = follow("docs/quick-start.md", terminal)
     assert "[y/N]" not in outputs["make deploy"]
@@ -173,7 +173,7 @@ def test_commands_of_the_quick_start_work(terminal: Terminal) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(timeouts.ROLLOUTS_TEST_S)
+@pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
 def test_deploying_again_repairs_a_failed_attempt_and_rolls_out_changed_code(terminal: Terminal) -> None:
     release, command = terminal.release, f"make deploy IMAGE={REGISTRY}/raftq"
 

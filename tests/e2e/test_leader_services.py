@@ -70,6 +70,7 @@ def test_killed_pod_is_replaced_before_kubernetes_notices(
     release: Release, orders: LedWorkload, faults: Faults
 ) -> None:
     leader = orders.wait_led()
+    eventually(lambda: release.listed("services")["orders-leader"]["works"], "an answer of its port")
     faults.kill(orders.namespace, [leader])
     assert orders.wait_led(other_than=leader) in orders.pods()
     assert _reason_after(release, leader) == Reason.PROCESS_GONE

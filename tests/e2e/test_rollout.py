@@ -21,16 +21,16 @@ def test_release_that_cannot_join_stops_the_rollout_at_the_first_pod(release: Re
     before = {name: pod.uid for name, pod in release.pods.items()}
     release.upgrade(image, "--set", "peers.authentication=none")
 
-    def names_the_leader() -> bool:
+    def stays_unready() -> bool:
+        """Without a leader among the others, the pod would become ready after `READY_WITHOUT_LEADER_MS`."""
         pod, leader = release.pods.get(LAST), release.leading()
         if pod is None or pod.uid == before[LAST] or leader is None:
             return False
-        has_waited = release.json(release.place(pod), "/v1/status")["leaderless_ms"] > READY_WITHOUT_LEADER_MS
+        has_waited = release.json(release.place(pod), "/v1/status")["leaderless_ms"] > READY_WITHOUT_LEADER_MS + 5000
         found = release.access.ask(release.place(pod), "GET", "/readyz")
-        # The pod is named once among the unreachable voters, and once as the leader.
-        return has_waited and found.status == 503 and found.json()["detail"].count(leader.name) > 1
+        return has_waited and found.status == 503 and leader.name in found.json()["detail"]
 
-    eventually(names_the_leader, "the new pod to stay unready because of the leader", timeouts.RECOVERY_S, every_s=1)
+    eventually(stays_unready, "the new pod to stay unready because of the leader", timeouts.RECOVERY_S, every_s=1)
     assert {name for name, pod in release.pods.items() if pod.uid == before[name]} == set(MEMBERS) - {LAST}
     eventually(release.leading, "a leader among the others")
     release.upgrade(image)

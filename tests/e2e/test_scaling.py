@@ -10,6 +10,7 @@ import pytest
 from tests.support.cluster.acknowledged_writes import AcknowledgedWrites
 from tests.support.cluster.cluster_access import CommandFailed, Image
 from tests.support.cluster.raftq_release import MEMBERS, NAME, Release, names
+from tests.support.waiting import eventually
 
 
 def test_upgrade_changes_the_number_and_restarts_no_pod(
@@ -61,7 +62,9 @@ def test_after_scaling_down_the_loss_of_one_pod_is_no_outage(release: Release, w
         leader = release.wait_settled()
     release.kubectl("create", "quota", "no-new-pods", "--hard=pods=0")
     try:
+        eventually(lambda: release.get("quota", "no-new-pods")["status"].get("hard"), "the quota", every_s=0.5)
         release.kubectl("delete", "pod", leader.name, "--grace-period=1")
+        eventually(lambda: leader.name not in release.pods, "the watch to show the deletion")
         writes.wait_continued(time.monotonic())
         assert set(release.pods) == set(MEMBERS) - {leader.name}
     finally:

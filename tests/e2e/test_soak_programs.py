@@ -23,7 +23,7 @@ SHARED = (kill_leader, kill_programs, install_agents_again, stop_api_server, cra
 """One of each sort. All of them would take several minutes."""
 
 
-@pytest.mark.timeout(timeouts.ROLLOUTS_TEST_S)
+@pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
 def test_programs_run_once_under_random_faults(
     access: Access, image: Image, faults: Faults, figures: list[str]
 ) -> None:

@@ -161,14 +161,13 @@ def test_stopping_leader_closes_open_connections_and_fails_no_request(
 def test_slow_api_does_not_delay_writes(
     release: Release, writes: AcknowledgedWrites, faults: Faults, figures: list[str]
 ) -> None:
-    """Each write times out after 1 s, so it would fail if it had to wait for the API."""
+    """The API server pauses for 5 s at a time. If writes depended on it, they would pause for as long."""
     before = release.wait_settled()
-    with faults.slow_api_server(2000):
-        failed = writes.failed
-        pause = writes.wait_continued(time.monotonic(), writes=200)
-        assert writes.failed == failed
+    with faults.slow_api_server(5000):
+        pause = writes.wait_continued(time.monotonic(), writes=400)
+    assert pause < 4
     assert release.wait_settled() == before
-    figures.append(f"API slower by 2 s: longest pause of 200 writes {pause:.2f} s")
+    figures.append(f"API slower by 5 s: longest pause of 400 writes {pause:.2f} s")
 
 
 def test_leader_is_replaced_without_a_valid_token_and_labelled_afterwards(

@@ -50,7 +50,7 @@ def recorded(release: Release) -> str | None:
     return record.get("cluster")
 
 
-@pytest.mark.timeout(timeouts.ROLLOUTS_TEST_S)
+@pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
 @pytest.mark.parametrize(
     ("main", "values"),
     [
@@ -97,7 +97,7 @@ def test_upgrade_after_the_loss_of_all_volumes_creates_no_second_cluster(release
     assert recorded(release) == lost
 
 
-@pytest.mark.timeout(timeouts.ROLLOUTS_TEST_S)
+@pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
 @pytest.mark.parametrize("main", [released("530d61d")])
 def test_way_back_ends_with_the_first_election(release: Release, image: Image) -> None:
     """The rollback stops at its first pod, which says why. The others go on, and another upgrade repairs it."""
@@ -111,7 +111,9 @@ def test_way_back_ends_with_the_first_election(release: Release, image: Image) -
         return answer.status == 200
 
     eventually(joined, "an election with a candidate")
+    last = release.pods[f"{NAME}-2"]
     release.roll_back(1)
+    eventually(lambda: release.pods.get(last.name, last).uid != last.uid, "the rollback to replace its first pod")
 
     def refused() -> bool:
         with suppress(CommandFailed):  # its container does not run yet

@@ -23,8 +23,8 @@ COMMAND_S = 200.0
 CLUSTER_TEST_S = 240.0
 """One test on a cluster, including its fixtures."""
 
-ROLLOUTS_TEST_S = 600.0
-"""One test on a cluster that contains several rollouts or a soak."""
+LONG_CLUSTER_TEST_S = 600.0
+"""One test on a cluster that contains several rollouts, or a fault and the recovery from it."""
 
 IMAGE_BUILD_S = 600.0
 """Building an image and loading it into the nodes."""

@@ -20,6 +20,8 @@ _CONNECT_S = 1.0
 _PROBLEM = "urn:raftq:problem:"
 """So begin the types of all errors of agents."""
 _TOKEN_PROBLEMS = (f"{_PROBLEM}token-missing", f"{_PROBLEM}invalid-token")
+_RELEASED_POD_TOKEN_DETAILS = ("the token of this pod ", "the token belongs to the pod ", "this pod does not say ")
+"""Agents before version 0.3.0 send no `token_kind`. Their problems with a pod's token begin with these words."""
 _OTHER_SERVER = "let --server name the agents of raftq, for example http://raftq.raftq:7480"
 
 Address = tuple[str, int]
@@ -86,7 +88,8 @@ def _is_ip_address(host: str) -> bool:
 def _describe_refusal(answer: Mapping[str, Any], status: int) -> str:
     """With what to do, unless the agent says that itself, as it does about the tokens of pods."""
     detail = str(answer.get("detail", status))
-    is_about_option = answer.get("type") in _TOKEN_PROBLEMS and answer.get("token_kind") != "pod"
+    is_about_pod = answer.get("token_kind") == "pod" or detail.startswith(_RELEASED_POD_TOKEN_DETAILS)
+    is_about_option = answer.get("type") in _TOKEN_PROBLEMS and not is_about_pod
     return f"{detail} ({SET_TOKEN})" if is_about_option else detail
 
 

@@ -19,7 +19,7 @@ from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import GIT, HISTORY
 
 RELEASED = ("8fbebe1", "530d61d", "d7d610c", "dc6910b")
-"""The released commits, oldest first. `.ci/run` builds the image of the last one."""
+"""The released commits, oldest first."""
 WITH_ELECTIONS = RELEASED[2:]
 """The releases that have `raftq run --election` and uploads."""
 
@@ -31,7 +31,7 @@ def _marks(main: str) -> list[pytest.MarkDecorator]:
 def in_clusters(releases: tuple[str, ...] = RELEASED) -> list[object]:
     """Return the parameters of a test that starts many processes of each release.
 
-    `make test` runs it for the latest release only. `.ci/run` and `make soak` run it for all.
+    `make test` runs it for the latest release only. `make soak` runs it for all.
     """
     return [pytest.param(main, marks=_marks(main)) for main in releases]
 

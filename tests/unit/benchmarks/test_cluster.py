@@ -49,7 +49,7 @@ class IdleRelease:
     def monotonic(self) -> float:
         return self.now
 
-    def wait_settled(self, within_s: float) -> Leader:
+    def wait_settled(self) -> Leader:
         return Leader("raftq-0", 1)
 
     def place(self, pod: str) -> str:

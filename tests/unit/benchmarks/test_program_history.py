@@ -56,7 +56,7 @@ def test_program_of_a_frozen_pod_may_go_on_for_an_instant(
     first, second = run("a", 1, 10.0), run("b", 2, 30.0)
     found = history((first, 15.0), (second, 60.0))
     clock = itertools.chain([15.0, 40.0], itertools.repeat(60.0))
-    monkeypatch.setattr("program_history.time.monotonic", lambda: next(clock))
+    monkeypatch.setattr("tests.soak.program_history.time.monotonic", lambda: next(clock))
     with found.frozen(first.pod):
         pass
     found.add(first, 40.0 + resumes_for)

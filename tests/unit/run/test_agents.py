@@ -158,7 +158,8 @@ def test_refusal_names_the_reason_and_the_next_agent_is_asked(fakes):
 def test_missing_token_of_a_machine_is_named_with_its_options(fakes):
     agents = agents_at(fakes[0])
     fakes[0].status = 401
-    for members, hints in (({}, 1), ({"token_kind": "pod"}, 0)):
+    released = {"detail": "this pod does not say which one it is: project a service account token"}
+    for members, hints in (({}, 1), ({"token_kind": "pod"}, 0), (released, 0)):
         fakes[0].body = {"type": "urn:raftq:problem:token-missing", "detail": "any text", **members}
         agents.send(JOIN, urgent=False)
         with pytest.raises(RequestRefused) as refused:
