@@ -75,8 +75,14 @@ def test_39_a_member_that_was_away_while_the_log_was_cut_catches_up(tmp_path: Pa
         away = next(name for name in NAMES if name != leader)
         await nodes.stop(away)
         await nodes.write(WRITES)
-        base = nodes.running[await nodes.leader()].status().base_index
-        assert base > 100, "the others hold the whole log, and nothing is shown"
+
+        async def compacted() -> int:
+            """Snapshots are written in the background, so keep writing until the log has lost its beginning."""
+            await nodes.write(200)
+            base = nodes.running[await nodes.leader()].status().base_index
+            return base if base > 100 else 0
+
+        base = await until(compacted, "the leader to compact its log")
         await nodes.start(away)
         await nodes.all_agree()
         status = nodes.running[away].status()

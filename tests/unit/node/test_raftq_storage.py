@@ -61,7 +61,7 @@ async def test_53_disk_error_stops_the_node_and_keeps_acknowledged_data(
     with pytest.raises(WriteFailed) as raised:
         await raft.failure
     assert raised.type is WriteFailed
-    assert isinstance(raised.value.__cause__, sqlite3.Error)
+    assert isinstance(raised.value.__cause__, sqlite3.Error | OSError)  # the log or the watermark, whichever is first
     assert (raft.get_leader(), raft.leadership().role) == (None, "follower")
     setattr(disk, fault, False)
     await raft.destroy()
