@@ -132,7 +132,7 @@ def test_53_other_disk_errors_do_not_use_reserve(tmp_path: Path, disk: FaultyDis
         with pytest.raises(WriteFailed) as raised:
             volume.write(log(4, 4)).result(timeout=10)
         assert raised.type is WriteFailed
-        assert isinstance(raised.value.__cause__, sqlite3.Error)
+        assert isinstance(raised.value.__cause__, sqlite3.Error | OSError)  # the log or the watermark
         setattr(disk, fault, False)
         with pytest.raises(WriteFailed):
             volume.write(log(4, 4)).result(timeout=10)
