@@ -1,7 +1,7 @@
 """One closing line, in pytest's form, for several pytest runs: `closing_line.py NAME=JUNIT_XML …`.
 
 Before it comes a line for each test that failed, so that the end of a long output says what to mend. A run that left no
-report counts as an error. Ends with exit code 1 unless everything passed.
+report counts as an error. Exits with code 1 unless everything passed.
 """
 
 import sys

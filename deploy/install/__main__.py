@@ -1,6 +1,6 @@
 """`make deploy`: builds the image, makes it available to the cluster, and installs or upgrades the chart.
 
-docs/install.md describes the variables. Everything that can be checked is checked before the image is built, and
+docs/install.md describes the variables. The tools and the cluster are checked before the image is built, and
 nothing outside this machine is changed unless the user confirms it.
 """
 

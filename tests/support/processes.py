@@ -2,7 +2,7 @@
 
 The timeouts of `subprocess` and of pytest stop only the direct child, or nothing at all. Whatever that child has
 started would keep running and slow down all later tests. Ruff therefore rejects the functions of `subprocess` and
-`asyncio` in `tests/`, and this module has replacements with the same names and arguments.
+`asyncio` in `tests/`, and this module has replacements with the same names.
 """
 
 import asyncio
