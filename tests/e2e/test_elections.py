@@ -15,7 +15,7 @@ from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.elected_workload import ElectedWorkload, let_agents_read_pods
 from tests.support.cluster.led_workload import LedWorkload
 from tests.support.cluster.program_reports import Reports, Run, overlaps
-from tests.support.cluster.raftq_release import NAME, Release
+from tests.support.cluster.raftq_release import NAME, Release, namespace
 from tests.support.paths import REPOSITORY, SUPPORT
 from tests.support.waiting import eventually
 
@@ -91,17 +91,26 @@ def test_killed_container_is_replaced_before_its_lease_expires(
 
 @pytest.mark.long
 def test_container_that_is_killed_again_need_not_be_back(
-    release: Release, patient: ElectedWorkload, faults: Faults, figures: list[str]
+    access: Access, release: Release, image: Image, reports: Reports, faults: Faults, figures: list[str]
 ) -> None:
-    """After its second crash the container is in restart back-off, so the proof must come from the pod's status."""
-    let_agents_read_pods(patient.namespace, release.namespace)
-    restarts = 0
-    while not restarts:
-        run = wait_with_standby(release, patient)
-        restarts = patient.pods()[run.pod].restarts
-        after, seconds = patient.time_next_start(faults.killer(patient.namespace, [run.pod]), timeouts.BEFORE_EXPIRY_S)
+    """After its second crash the container is in restart back-off, so the proof must come from the pod's status.
+
+    The test has a namespace of its own, in which the agents may read pods from the beginning.
+    """
+    with namespace("unlucky") as shop:
+        let_agents_read_pods(shop, release.namespace)
+        unlucky = ElectedWorkload(access, shop, f"http://{NAME}.{release.namespace}:7480", reports, "unlucky")
+        unlucky.create(image, 2, "--lease", "60")
+        unlucky.wait_ready()
+        restarts = 0
+        while not restarts:
+            run = wait_with_standby(release, unlucky)
+            restarts = unlucky.pods()[run.pod].restarts
+            after, seconds = unlucky.time_next_start(faults.killer(shop, [run.pod]), timeouts.BEFORE_EXPIRY_S)
+        assert not faults.has_processes(shop, run.pod)  # the restart count in the API would show a restart too late
+        assert unlucky.pods()[run.pod].restarts == restarts
     assert after.pod != run.pod
-    assert patient.pods()[run.pod].restarts == restarts
+    assert overlaps(reports.of(unlucky.name)) == []
     figures.append(f"container of a program killed again: it runs again after {seconds:.2f} s")
 
 

@@ -78,6 +78,13 @@ class Faults:
             every_s=0.005,
         )
 
+    def has_processes(self, namespace: str, pod: str) -> bool:
+        """Return whether a container of this pod is running now, whatever the API shows."""
+        try:
+            return any(self._module.cgroup_pids(each.cgroup) for each in self._containers(namespace, pod))
+        except CommandFailed:
+            return False
+
     def freeze_module(self, namespace: str, pod: str, module: str) -> None:
         """SIGSTOP, until the container ends, to the processes of a pod that run this module of Python."""
         for container in self._containers(namespace, pod):
