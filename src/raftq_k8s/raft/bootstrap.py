@@ -157,13 +157,16 @@ class Bootstrap:
         self._lookup = lookup
         match lookup:
             case RecordFound(record=record):
-                me = self._identity
-                if self._rule.only_cluster in (None, record.cluster) and record.includes(me.member, me.incarnation):
-                    self.record = self.record or record
+                self._adopt_if_named(record)
             case NoRecord(highest_term=term):
                 self._first_term = max(self._first_term, Term(term + 1))
             case RecordUnavailable():  # pragma: no branch
                 pass
+
+    def _adopt_if_named(self, record: BootstrapRecord) -> None:
+        me = self._identity
+        if self._rule.only_cluster in (None, record.cluster) and record.includes(me.member, me.incarnation):
+            self.record = self.record or record
 
     def _decide_without_external_record(self) -> None:
         if not self._rule.external_record:
