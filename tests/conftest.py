@@ -1,6 +1,7 @@
 import gc
 import signal
 import ssl
+from collections.abc import Generator
 
 import pytest
 from hypothesis import settings
@@ -31,6 +32,19 @@ processes.kill_groups_on(signal.SIGTERM, signal.SIGHUP)
 def pytest_collection_finish() -> None:
     """Tests live until the end: without this, the garbage collector looks at thousands of them again and again."""
     gc.freeze()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Pause the garbage collector while pytest parses the source of a traceback. In early versions of Python 3.11, a
+    finalizer can break that parsing (python/cpython#106905), and pytest then aborts without showing the failure."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        if was_enabled:
+            gc.enable()
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

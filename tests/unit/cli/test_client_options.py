@@ -4,12 +4,14 @@ import signal
 import socket
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
 from raftq_k8s.cli import client_options
 from raftq_k8s.client import Client
 from tests.support import processes
+from tests.support.waiting import eventually
 
 
 def test_invalid_unicode_is_a_usage_error(raftq):
@@ -59,6 +61,7 @@ def test_variables_may_end_in_a_line_end(raftq, node, monkeypatch):
 
 PRINTS_TO_A_FULL_PIPE = """
 import sys
+from pathlib import Path
 from raftq_k8s.cli.client_options import run_work
 from raftq_k8s.client import Client
 
@@ -80,6 +83,8 @@ def test_signal_ends_a_command_that_waits_for_its_reader(number):
         os.close(writer)
         try:
             assert process.stderr.readline() == b"ready\n"
+            # Python misses a signal that arrives just before a blocking write, so wait until the write blocks.
+            eventually(lambda: ") S " in Path(f"/proc/{process.pid}/stat").read_text(), "the write to block")
             process.send_signal(number)
             assert process.wait(30) == 130
         finally:
