@@ -1,4 +1,4 @@
-"""All records of a volume, read and verified: what a start needs, and what a migration checks before it commits."""
+"""Reads and verifies all records of a volume, both at startup and before a migration commits."""
 
 import sqlite3
 from typing import NamedTuple
@@ -21,16 +21,16 @@ class VolumeContents(NamedTuple):
     log_table: LogTable
     snapshot_table: SnapshotTable
     batch: BatchNumber
-    """Last batch that was written."""
+    """Number of the last batch that was written."""
 
     @property
     def end(self) -> DurablePosition:
-        """To be compared with the watermark."""
+        """The position up to which the volume was written. Comparing it with the watermark detects lost data."""
         return DurablePosition(self.batch, self.log_table.last_index, self.log_table.checksum)
 
 
 def read_contents(connection: sqlite3.Connection) -> VolumeContents:
-    """Verify every record. Raises `DamagedRecord`, and the errors of `schema.READ_ERRORS`."""
+    """Read and verify every record. Raises `DamagedRecord` or one of `schema.READ_ERRORS`."""
     owner, owner_batch = schema.read_owner(connection)
     hard_state, hard_state_batch = schema.read_hard_state(connection)
     processes, processes_batch = schema.read_known_processes(connection)
@@ -46,7 +46,7 @@ def read_contents(connection: sqlite3.Connection) -> VolumeContents:
 def restored_state(
     owner: VolumeOwner, hard_state: HardState, processes: tuple[KnownProcess, ...], base: LogBase, log: RestoredLog
 ) -> Restored:
-    """Content of a volume, from its four single rows and its log."""
+    """Build the state that a node starts from, given the volume's four single-row tables and its log."""
     return Restored(
         owner.member,
         owner.incarnation,

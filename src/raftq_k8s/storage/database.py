@@ -1,11 +1,12 @@
 """The database of one volume: how it is created, verified, restored, written and checkpointed.
 
-Every row carries a checksum. Those of all tables but `snapshot_chunks` also carry the number of the batch that wrote
-them. A batch writes at least one of the four single rows, or the last run of the log, so the highest number among
-these five is the last batch of this file, which is compared with the watermark. Only chunks are written without a
-batch: they do not count until the snapshot is complete, and are then covered by the checksum in its metadata.
+Every row of Raft state carries a checksum. Except in `snapshot_chunks`, each of these rows also carries the number of
+the batch that wrote it. A batch writes at least one of the four single-row tables or the last run of the log (see
+`log_table.py`). The highest number among these five rows is therefore the last batch in this file, and is compared with
+the watermark (see `integrity.py`). Snapshot chunks need no batch number: they are ignored until the snapshot is
+complete, and from then on the checksum in the snapshot's metadata covers them.
 
-All of this runs on the storage thread; threads, queues and futures are the business of `sqlite.py`.
+All of this code runs on the storage thread. `sqlite.py` manages the thread, its queue and the futures.
 """
 
 import secrets
@@ -31,26 +32,30 @@ from raftq_k8s.storage.schema import DamagedRecord, LogBase, Statement, VolumeOw
 from raftq_k8s.storage.volume import PLENTY_BYTES, DiskSpace, VolumeLocked, VolumeUnusable, check_compaction
 
 CHECKPOINT_BYTES = 1 << 20
-"""Average size of the write-ahead log at a checkpoint, which then takes one or two milliseconds.
+"""Average size of the write-ahead log at which a checkpoint runs. Such a checkpoint takes one or two milliseconds.
 
-Members write the same data. If all made their checkpoints at the same time, writes would have to wait. So each has a
-limit of its own, between 50 % and 150 % of this (`checkpoint_bytes`)."""
+All members write the same data, so with the same limit they would checkpoint simultaneously and stall writes. Each
+member therefore has its own limit, between 50 % and 150 % of this value (see `checkpoint_bytes`).
+"""
 
 _PAGE_BYTES = 4096
 _ADVICE = "move the volume's files away and let this member return with an empty volume"
 
 
 class Database:
-    """The open database of a volume. After an exception from any method only `close` may be called."""
+    """The open database of a volume. After any method has raised an exception, only `close` may be called."""
 
     def __init__(self, directory: Path, member: MemberId, reserve_bytes: int = RESERVE_BYTES) -> None:
-        """Lock the volume. `restore` must be called before any write. Raises `VolumeUnusable`."""
+        """Lock the volume, and initialize or migrate it if necessary.
+
+        Call `restore` before any write. Raises `VolumeUnusable`.
+        """
         self._directory = directory
         self._reserve = DiskReserve(directory, reserve_bytes)
         self.is_full = False
-        """Whether the reserve is in use, or could not be filled."""
+        """Whether the disk counts as full: a write found no space, or the disk reserve could not be allocated."""
         self._has_unneeded_pages = True
-        """Whether there may be free pages to give back."""
+        """Whether the database may have free pages that should be returned to the file system."""
         self._path = directory / schema.DATABASE_FILE
         self._wal_bytes = 0
         self._checkpoint_bytes = CHECKPOINT_BYTES
@@ -120,11 +125,12 @@ class Database:
         if statements or numbered:
             self._commit_statements(statements + numbered)
         self._owner = owner
-        if numbered:  # otherwise no row carries its number, and the watermark would lead
+        # Without a numbered row, advancing the batch number would put the watermark ahead of the database.
+        if numbered:
             self._batch = batch
 
     def _rebase(self, write: Write, batch: BatchNumber) -> list[Statement]:
-        """Statements for a finalized snapshot and a compaction."""
+        """Return the statements that record the finalized snapshot and the log compaction in `write`."""
         if write.finalized_snapshot is not None:
             self._snapshots.finalize(write.finalized_snapshot)
         removed: list[Statement] = []
@@ -136,7 +142,10 @@ class Database:
         return [*removed, schema.write_log_base(LogBase(self._log.start, snapshot), batch)]
 
     def advance_watermark(self) -> None:
-        """Write what is on stable storage to the watermark. Batches are acknowledged before that: it may lag."""
+        """Record the last committed batch in the watermark file.
+
+        Batches are acknowledged before this call, so the watermark may lag behind them.
+        """
         watermark = DurablePosition(self._batch, self._log.last_index, self._log.checksum)
         self._with_reserve(lambda: self._watermark.advance(watermark))
 
@@ -154,15 +163,18 @@ class Database:
 
     @property
     def has_garbage(self) -> bool:
-        """Whether there may be obsolete rows, or pages that are not needed."""
+        """Whether there may be obsolete rows to delete or free pages to return to the file system."""
         return self._log.has_garbage or self._snapshots.has_garbage or self._has_unneeded_pages
 
     def delete_garbage(self, steps: int = 1) -> None:
-        """Delete the next `steps` of obsolete rows. If there are none, give back as many steps of free pages."""
+        """Delete obsolete rows or, if there are none, return free pages to the file system.
+
+        `steps` limits the amount of work. `disk_space.py` defines the size of a step.
+        """
         statement = self._log.delete_garbage(steps) or self._snapshots.delete_garbage(steps)
         if statement is not None:
             self._commit_statements([statement])
-            # estimate: some pages of the tree and of the free list
+            # This is an estimate: a deletion rewrites some pages of the B-tree and of the free list.
             self._wal_bytes += steps * disk_space.STEP_ROWS * _PAGE_BYTES // 4
             self._has_unneeded_pages = True
         elif self._has_unneeded_pages:
@@ -184,24 +196,32 @@ class Database:
             self._wal_bytes = self._checkpoint_bytes  # the file gets shorter with the next checkpoint
 
     def _count_unneeded_pages(self) -> int:
-        """All free pages if the disk is full. Otherwise the next snapshot and the log until then will need some."""
+        """Return how many free pages can be returned to the file system. The result may be negative.
+
+        On a full disk, all free pages count. Otherwise some are kept for the next snapshot and for the log entries
+        written until then.
+        """
         pages, free = schema.read_page_counts(self._connection)
         return free if self.is_full else free - 2 * (pages - free) - disk_space.KEPT_PAGES
 
     def checkpoint(self) -> None:
-        """Merge the write-ahead log into the main file if it reached its limit. Never waits: there are no readers."""
+        """Merge the write-ahead log into the main file if the log has reached its size limit.
+
+        This never waits for a lock, because the database has no other readers.
+        """
         if self._wal_bytes >= self._checkpoint_bytes:
             self._with_reserve(lambda: self._connection.execute("PRAGMA wal_checkpoint(PASSIVE)"))
             self._wal_bytes = 0
 
     def restore_reserve(self) -> None:
-        """Fill the reserve again if there is enough space now. Raises `OSError`."""
+        """Reallocate the disk reserve if the disk was full and now has enough space. Raises `OSError`."""
         self.is_full = self.is_full and not self._reserve.refill()
 
     def measure_space(self) -> DiskSpace:
-        """Raises `OSError`."""
+        """Return the free space and the size limit of the volume. Raises `OSError` or `sqlite3.Error`."""
         pages, free_pages = schema.read_page_counts(self._connection)
-        growth = pages * _PAGE_BYTES - self._path.stat().st_size  # of the file at the next checkpoint
+        # The main file will grow by this many bytes at the next checkpoint.
+        growth = pages * _PAGE_BYTES - self._path.stat().st_size
         free = disk_space.free_bytes(self._directory) - growth + free_pages * _PAGE_BYTES
         if self.is_full:
             free -= self._reserve.size_bytes // 2
@@ -209,7 +229,7 @@ class Database:
         return DiskSpace(self.is_full, min(free, PLENTY_BYTES), min(limit, PLENTY_BYTES))
 
     def close(self) -> None:
-        """Release the volume. Errors are ignored: everything committed is on stable storage already."""
+        """Close and unlock the volume. Errors are ignored, because all commits are already on stable storage."""
         with suppress(OSError):
             self._watermark.sync()
         with suppress(OSError):
@@ -218,7 +238,10 @@ class Database:
             self._connection.close()
 
     def _check_directory(self, member: MemberId) -> DurablePosition | None:
-        """Find reasons to refuse the volume before a byte of it is changed. Returns its watermark."""
+        """Check the volume's permissions, watermark and owner without modifying any file.
+
+        Return the watermark, or `None` if there is no watermark file. Raises `VolumeUnusable`.
+        """
         check_access(self._directory)
         watermark = integrity.read_watermark(self._directory)
         if self._path.exists() and self._path.stat().st_size > 0:
@@ -237,7 +260,7 @@ class Database:
         return watermark
 
     def _migrate(self) -> None:
-        """Bring a volume of an earlier release to today's format. A damaged one stays as it is."""
+        """Migrate a volume from an earlier format. A damaged volume is left unchanged and raises `VolumeUnusable`."""
         try:
             self._with_reserve(lambda: migrate(self._connection, self._path, self._recorded_position))
         except DamagedRecord as damage:
@@ -247,10 +270,10 @@ class Database:
         integrity.rename_earlier_watermark(self._directory)
 
     def _create(self, member: MemberId, watermark: DurablePosition | None) -> DurablePosition:
-        """Initialise a blank volume for this member, with a new incarnation.
+        """Initialize a blank volume for this member, with a new incarnation.
 
-        After a crash in here the volume is either still blank, without any table, or complete: the tables and their
-        first rows are one transaction, and the names of the files are synced before.
+        A crash during this call leaves the volume either blank (without any table) or complete, because the tables and
+        their first rows are written in one transaction, and the directory is synced before that transaction.
         """
         if watermark is not None and watermark.batch > 0:
             self._raise_data_lost(watermark, "it has no tables")
@@ -275,7 +298,7 @@ class Database:
             self._wal_bytes += _PAGE_BYTES + sum(len(field) for field in fields if isinstance(field, bytes))
 
     def _with_reserve(self, work: Callable[[], object]) -> None:
-        """Call `work`. If the disk is full, release the reserve and call it once more, unless a sync has failed."""
+        """Call `work`. If the disk is full, release the reserve and retry once, unless the error was a failed sync."""
         try:
             work()
         except (sqlite3.Error, OSError) as error:
@@ -289,7 +312,8 @@ class Database:
             work()
 
     def _execute(self, statements: Sequence[Statement]) -> None:
-        # A single statement is a transaction by itself, in one call: the interpreter lock changes hands less often.
+        # A single statement is its own transaction. Omitting BEGIN and COMMIT saves two calls, each of which would
+        # release and reacquire the GIL.
         if len(statements) == 1:
             self._connection.execute(*statements[0])
         else:
@@ -331,7 +355,7 @@ def _moves_log_base(write: Write) -> bool:
 
 
 def _transactions(writes: Sequence[Write]) -> Iterator[Sequence[Write]]:
-    """Divide `writes` into transactions. A write that moves the base of the log ends its own."""
+    """Split `writes` into transactions. A write that finalizes a snapshot or compacts the log gets its own."""
     group: list[Write] = []
     for write in writes:
         if _moves_log_base(write) and group:
@@ -346,5 +370,5 @@ def _transactions(writes: Sequence[Write]) -> Iterator[Sequence[Write]]:
 
 
 def checkpoint_bytes(incarnation: Incarnation) -> int:
-    """Size of the write-ahead log at which this volume makes a checkpoint."""
+    """Return the size of the write-ahead log, in bytes, at which the volume with this incarnation checkpoints."""
     return CHECKPOINT_BYTES // 2 + crc32(incarnation.encode()) % CHECKPOINT_BYTES

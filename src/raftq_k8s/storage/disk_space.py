@@ -1,22 +1,23 @@
 """Disk space of a volume: a reserve for a full disk, and the pace at which obsolete rows are deleted.
 
-With a full disk a volume could neither record votes nor be compacted to become smaller. So a file of the volume
-reserves some blocks. When a write finds no space, that file is deleted and the write is tried once more. From then on
-the volume counts as *full*, until there is space for twice the reserve: otherwise the reserve itself would fill the
-disk again. On file systems that share or compress blocks, or copy them on write, the reserve is worth less.
+On a full disk, a volume could neither record votes nor shrink through compaction. A *reserve* file therefore
+preallocates some blocks. When a write finds no space, the reserve is deleted and the write is retried once. The volume
+then counts as *full* until twice the size of the reserve is free, because otherwise the new reserve would fill the disk
+again. The reserve is less effective on file systems that deduplicate or compress blocks, or that use copy-on-write.
 
-SQLite reports only one of the errors that a file system has for missing space. With a quota, and on network file
-systems, it says that a write or a sync failed, as for a broken disk. Then a small file written beside the database
-shows which it was. After a failed write the transaction is repeated. After a failed sync it is unknown what the disk
-has, so the process ends, and the next one finds the space of the reserve.
+SQLite recognizes only one of the errors with which file systems report a lack of space. With a quota, and on network
+file systems, it reports a failed write or sync, just as it does for a broken disk. Writing a small probe file next to
+the database tells the two cases apart. After a failed write, the transaction is retried. After a failed sync, the
+content of the disk is unknown, so the process exits, and the next process can use the space that the reserve occupied.
 
-Compaction leaves obsolete rows behind (garbage), which are deleted in small steps between commits: deleting a long log
-at once would delay every write. Members compact at about the same time, and a disk that is busy with deleting is slow
-for whatever is synced on it. So the steps follow the rate of writes, fast enough that the garbage of one compaction is
-gone well before the next.
+Compaction leaves obsolete rows (garbage) behind. They are deleted in small steps between commits, because deleting a
+long log in one transaction would delay every write. Members compact at about the same time, and a disk that is busy
+deleting is slow to sync anything else. The steps are therefore paced by the write rate, fast enough that the garbage of
+one compaction is gone well before the next compaction.
 
-Deleted rows leave free pages in the database, which are space for other rows. Those that will not be needed soon are
-given back to the file system afterwards, in small steps too. A full volume gives back all of them, for its reserve.
+Deleted rows leave free pages in the database, which new rows can reuse. Pages that will not be needed soon are then
+returned to the file system, also in small steps. A full volume returns all its free pages, to make room for the
+reserve.
 """
 
 import errno
@@ -32,33 +33,39 @@ RESERVE_BYTES = 1 << 20
 
 STEP_ROWS = 64
 STEP_BYTES = 1 << 18
-"""A step of deletion ends with the row that reaches one of these limits."""
+"""One deletion step covers rows until it reaches `STEP_ROWS` rows or this many bytes."""
 
 IDLE_S = 0.02
-"""A step is also due after this time without a write."""
+"""Seconds without a write after which a deletion step is due."""
 
 STEP_PAGES = 64
-"""Free pages that one step gives back. Each may have to change places with a page in use."""
+"""Number of free pages that one step returns to the file system. For each, SQLite may have to move a page in use."""
 
 KEPT_PAGES = 1 << 13
-"""Free pages that stay for the log (32 MiB), unless the disk is full."""
+"""Number of free pages (32 MiB) that are kept for new log entries, unless the disk is full."""
 
 _BATCHES_PER_STEP = STEP_ROWS // 4
 _BYTES_PER_STEP = STEP_BYTES // 2
-"""A step is due for this many committed batches or bytes. A batch adds one row to the log at most."""
+"""One deletion step is due per `_BATCHES_PER_STEP` committed batches, or per this many committed bytes.
+
+A batch adds at most one row to the log, so deletion outpaces writing.
+"""
 
 _DISK_FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
 _FAILED_SYNCS = frozenset({sqlite3.SQLITE_IOERR_FSYNC, sqlite3.SQLITE_IOERR_DIR_FSYNC})
 _FAILED_WRITES = _FAILED_SYNCS | {sqlite3.SQLITE_IOERR_WRITE, sqlite3.SQLITE_IOERR_TRUNCATE}
 _PROBE_FILE = "raftq.probe-wal"
-"""Ends like the write-ahead log, so that a rule for names treats both alike."""
+"""Name of the probe file. It has the suffix of the write-ahead log, so that rules based on file names match both."""
 _CANNOT_ALLOCATE = frozenset({errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS})
 """Errors of file systems that do not support `fallocate`."""
 _ZEROS = bytes(1 << 16)
 
 
 def is_disk_full(error: BaseException, directory: Path) -> bool:
-    """Whether `error` means that there was no space in `directory`. Nothing is damaged then."""
+    """Return whether `error` was caused by a lack of space in `directory`, which does not damage the volume.
+
+    If SQLite only reports a failed write or sync, this writes a probe file to find out.
+    """
     if isinstance(error, sqlite3.Error):
         code = getattr(error, "sqlite_errorcode", None)
         return code == sqlite3.SQLITE_FULL or (code in _FAILED_WRITES and not _has_space(directory))
@@ -66,12 +73,12 @@ def is_disk_full(error: BaseException, directory: Path) -> bool:
 
 
 def is_failed_sync(error: BaseException) -> bool:
-    """Whether it is unknown what is on stable storage."""
+    """Return whether `error` is a failed SQLite sync, after which the content of stable storage is unknown."""
     return getattr(error, "sqlite_errorcode", None) in _FAILED_SYNCS
 
 
 def _has_space(directory: Path) -> bool:
-    """Whether a small file can be written and synced."""
+    """Write and sync a small probe file. Return `False` only if that fails for lack of space."""
     path = directory / _PROBE_FILE
     try:
         with path.open("wb", buffering=0) as probe:
@@ -85,7 +92,7 @@ def _has_space(directory: Path) -> bool:
 
 
 class DiskReserve:
-    """File that reserves `size_bytes` of disk space; 0 for none."""
+    """A file that reserves `size_bytes` of disk space. A size of 0 disables the reserve."""
 
     def __init__(self, directory: Path, size_bytes: int) -> None:
         self._path = directory / RESERVE_FILE
@@ -108,11 +115,11 @@ class DiskReserve:
         return True
 
     def refill(self) -> bool:
-        """Reserve the space again after `release`, once twice its size is free."""
+        """Reserve the space again after `release` if at least twice its size is free. Return whether it is reserved."""
         return free_bytes(self._path.parent) >= 2 * self.size_bytes and self.fill()
 
     def release(self) -> bool:
-        """Free the reserved space. Returns whether there was any."""
+        """Delete the reserve file. Return whether that freed any space."""
         if self._held_bytes == 0:
             return False
         self._path.unlink()
@@ -147,18 +154,18 @@ class DiskReserve:
 
 
 def free_bytes(directory: Path) -> int:
-    """Space that the file system has left for this process."""
+    """Return the number of bytes available to unprivileged processes on the file system of `directory`."""
     found = os.statvfs(directory)
     return found.f_bavail * found.f_frsize
 
 
 def used_bytes(directory: Path) -> int:
-    """Space that the files of a volume take, the reserve included."""
+    """Return the bytes allocated to the files in `directory`, including the reserve but not subdirectories."""
     return sum(file.stat().st_blocks * 512 for file in os.scandir(directory) if file.is_file())
 
 
 class GarbagePace:
-    """Counts committed batches and bytes since the last deletion."""
+    """Paces the deletion of obsolete rows by counting the batches and bytes committed since the last deletion."""
 
     def __init__(self) -> None:
         self._batches = 0
@@ -176,13 +183,13 @@ class GarbagePace:
 
 
 def last_key_of_steps(steps: int, rows: Iterable[tuple[int, int]]) -> int | None:
-    """Last key to delete in the next `steps`, or `None` if there are no `rows`.
+    """Return the key of the last row to delete in the next `steps` deletion steps, or `None` if `rows` is empty.
 
-    `rows` are keys and sizes of garbage in the order of the keys, at most `steps * STEP_ROWS` of them.
+    `rows` yields the key and the size in bytes of at most `steps * STEP_ROWS` obsolete rows, ordered by key.
     """
     last: int | None = None
     size = 0
-    for last, length in rows:  # noqa: B007  (it is what is returned)
+    for last, length in rows:  # noqa: B007  (`last` is returned after the loop)
         size += length
         if size >= steps * STEP_BYTES:
             break

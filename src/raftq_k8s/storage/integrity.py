@@ -1,24 +1,26 @@
-"""Integrity of a volume: checksums of its records, and a watermark that shows whether the end of it was lost.
+"""Integrity of a volume: checksums of its records, and a watermark that detects the loss of its latest writes.
 
-Each run of log entries continues the checksum of the run before it, so a run that is changed, missing, moved or left
-from an earlier log breaks the chain at its place. The chain starts from the volume's incarnation: records of another
-volume do not match. CRC-32 detects disk errors, not deliberate changes.
+The checksum of each run of log entries (see `log_table.py`) continues the checksum of the previous run. A run that is
+modified, missing, moved or left over from an earlier log therefore breaks the chain at its position. The chain starts
+from the volume's incarnation, so records from another volume do not match. CRC-32 detects disk errors, not tampering.
 
-SQLite does not notice a write-ahead log that was removed, or a database that was replaced by an older copy. So every
-transaction has a batch number, which its rows carry. When it is on stable storage, that number is written to a small
-file beside the database, with the last log index and the checksum there. A database behind its watermark has lost a
-vote or an entry.
+SQLite does not notice if its write-ahead log was removed, or if the database was replaced by an older copy. Every
+transaction that changes the log or one of the four single-row tables therefore has a batch number, which is stored in
+the rows that it writes. Once the transaction is on stable storage, its number is written to a small file next to the
+database, together with the last log index and the checksum at that index. This is the *watermark*. A database that is
+behind its watermark has lost a vote or an entry.
 
-The watermark may lag but never leads, wherever a crash happens:
+The watermark may lag behind the database but is never ahead of it, no matter when a crash happens:
 
-- before or during the commit: it names an earlier batch;
-- after the commit, before or while the watermark is written: likewise, though the batch may have been acknowledged.
-  What lags is the evidence, not the batch;
-- after that: the kernel has the watermark. Only a crash of the machine can lose it, as it is not synced by itself.
+- Before or during the commit: the watermark refers to an earlier batch.
+- After the commit, but before or while the watermark is written: the watermark also refers to an earlier batch,
+  although the new batch may have been acknowledged. The batch is durable; only the record of it lags.
+- After the watermark is written: the kernel has it. The watermark is not synced after each write, so a crash of the
+  machine can lose the update, but a crash of the process cannot.
 
-Batch numbers only grow, so truncating the log, which lowers the last index, needs no special case. Two slots are
-written alternately, so a torn write destroys the older watermark only. The file is created and synced before the
-database has any content: a database without it means that the file was removed.
+Batch numbers only increase, so truncating the log, which lowers the last index, needs no special case. The file has two
+slots that are written alternately, so a torn write destroys only the older watermark. The file is created and synced
+before the database has any content, so if a database has no watermark file, the file was removed.
 """
 
 import os
@@ -35,11 +37,11 @@ from raftq_k8s.storage.volume import VolumeUnusable
 
 Checksum = NewType("Checksum", int)
 BatchNumber = NewType("BatchNumber", int)
-"""Number of a transaction of this volume, from 1. It never decreases."""
+"""Sequence number of a transaction on a volume. It starts at 1 and never decreases."""
 
 WATERMARK_FILE = "raftq.watermark"
 EARLIER_WATERMARK_FILE = "raftq.mark"
-"""Its name in format 1."""
+"""Name of the watermark file in volume format 1."""
 
 _RUN = Struct("<QQQQ")
 _CHUNK = Struct("<QQ")
@@ -50,7 +52,7 @@ _MAGIC = b"raftqmk1"
 _FIELDS = Struct("<8sQQI")
 _SLOT_CHECKSUM = Struct("<I")
 _SLOT_BYTES = 512
-"""One disk sector, which is written as a whole."""
+"""Size of a watermark slot. It equals one disk sector, which the disk writes as a unit."""
 
 
 def initial_checksum(incarnation: Incarnation) -> Checksum:
@@ -63,17 +65,17 @@ def run_checksum(first: Index, batch: BatchNumber, summary: bytes, run: bytes, p
 
 
 def base_checksum(base: Index, term: Term, previous: Checksum) -> Checksum:
-    """Continuation of the chain at the base of a log that replaces a discarded one."""
+    """Return the checksum with which the chain continues after the whole log is discarded and restarts at `base`."""
     return Checksum(crc32(_BASE.pack(base, term), previous))
 
 
 def chunk_checksum(snapshot_id: int, offset: int, data: bytes) -> Checksum:
-    """Checksum of one snapshot chunk. The snapshot's metadata has another one over all chunks."""
+    """Return the checksum of one snapshot chunk. The snapshot's metadata has a separate checksum over all chunks."""
     return Checksum(crc32(data, crc32(_CHUNK.pack(snapshot_id, offset))))
 
 
 def row_checksum(table: str, *fields: str | int | bytes | None) -> Checksum:
-    """Checksum of the only row of `table`."""
+    """Return the checksum of the row of a single-row table."""
     return Checksum(crc32(_encoder.encode((table, *fields))))
 
 
@@ -89,7 +91,10 @@ EMPTY_POSITION = DurablePosition(BatchNumber(0), NO_INDEX, Checksum(0))
 
 
 def describe_loss(found: DurablePosition, watermark: DurablePosition) -> str | None:
-    """What is missing from a volume that ends at `found` although `watermark` was reached; `None` if nothing is."""
+    """Describe the data loss if the position `found` falls short of `watermark` or contradicts it.
+
+    Return a clause for an error message, or `None` if nothing was lost.
+    """
     if found.batch < watermark.batch:
         return f"it ends with batch {found.batch} and index {found.last_index}"
     if found.batch == watermark.batch and found != watermark:
@@ -98,7 +103,10 @@ def describe_loss(found: DurablePosition, watermark: DurablePosition) -> str | N
 
 
 def read_watermark(directory: Path) -> DurablePosition | None:
-    """The higher readable watermark, or `None` without a file. Raises `VolumeUnusable` if neither is readable."""
+    """Return the latest valid watermark, or `None` if there is no watermark file.
+
+    Raises `VolumeUnusable` if both slots of the file are damaged.
+    """
     path = directory / WATERMARK_FILE
     if not path.exists():
         path = directory / EARLIER_WATERMARK_FILE
@@ -127,7 +135,7 @@ def create_watermark(directory: Path) -> None:
 
 
 def rename_earlier_watermark(directory: Path) -> None:
-    """Give the watermark of a migrated volume its new name. The caller syncs the directory."""
+    """Rename the watermark file of a migrated volume to its current name. The caller syncs the directory."""
     if not (directory / WATERMARK_FILE).exists():
         (directory / EARLIER_WATERMARK_FILE).replace(directory / WATERMARK_FILE)
 
@@ -136,11 +144,11 @@ class WatermarkFile:
     def __init__(self, directory: Path) -> None:
         self._file = os.open(directory / WATERMARK_FILE, os.O_RDWR | os.O_CLOEXEC)
         first, second = _decode_slots(os.pread(self._file, 2 * _SLOT_BYTES, 0))
-        # Compare the slots: the batch number alone does not tell whose turn it is, as it may grow by more than one.
+        # A batch number may grow by more than one, so its parity does not identify the older slot. Compare the slots.
         self._older_slot = int(second is None or (first is not None and first.batch > second.batch))
 
     def advance(self, position: DurablePosition) -> None:
-        """Replace the older watermark. `position` must be on stable storage."""
+        """Overwrite the older slot with `position`, which must already be on stable storage. Raises `OSError`."""
         written = os.pwrite(self._file, _encode(position), self._older_slot * _SLOT_BYTES)
         if written != _SLOT_BYTES:
             raise OSError(f"only {written} of {_SLOT_BYTES} bytes of the watermark were written")

@@ -1,11 +1,12 @@
-"""The log on disk. Entries that were written together are one row (a *run*), so that a batch is one small statement.
+"""The Raft log on disk.
 
-Each run has a summary: its last index, where terms begin in it, and the configurations it contains. A start verifies
-the checksum of every run but decodes only the tail of the log, so its memory is bounded.
+Entries that were written together are stored in one row, called a *run*, so that a batch needs one small statement.
+Each run has a summary with its last index, the first index of each term in it, and its configuration entries. At
+startup, the checksum of every run is verified but only the tail of the log is decoded, which bounds memory use.
 
-Compaction moves the base of the log and leaves the rows for later. Runs that lie completely before the base are
-garbage; the run that contains the base is kept whole. The chain of checksums begins after the garbage
-(`schema.LogStart`).
+Compaction advances the base of the log, and the rows are deleted later. Runs that lie entirely before the base are
+garbage; the run that contains the base is kept whole. The checksum chain begins after the garbage (see
+`schema.LogStart`).
 """
 
 import sqlite3
@@ -29,7 +30,7 @@ _decode_run = msgspec.msgpack.Decoder(list[Entry]).decode
 
 
 class RunSummary(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a start needs to know of a run without decoding it."""
+    """The facts about a run that are needed at startup, stored separately so that the run need not be decoded."""
 
     last: Index
     term_starts: tuple[TermStart, ...]
@@ -46,7 +47,7 @@ class RestoredLog(msgspec.Struct):
     term_starts: tuple[TermStart, ...]
     configurations: tuple[Entry, ...]
     batch: BatchNumber
-    """Batch that wrote the last run."""
+    """Number of the batch that wrote the last run."""
 
 
 def initial_log_start(incarnation: Incarnation) -> LogStart:
@@ -54,9 +55,10 @@ def initial_log_start(incarnation: Incarnation) -> LogStart:
 
 
 class LogTable:
-    """Returns statements for the caller's transaction, and is ahead of the disk until that is committed.
+    """Reads the `entries` table and builds the SQL statements that change it.
 
-    `read` must be called first.
+    The caller executes the statements in its own transaction. Until that transaction commits, the state of this object
+    is ahead of the disk. Call `read` before any other method.
     """
 
     def __init__(self, connection: sqlite3.Connection, start: LogStart) -> None:
@@ -67,10 +69,13 @@ class LogTable:
         """Checksum of the run that ends at `last_index`."""
         self.has_garbage = True
         self._cached_run: list[Entry] = []
-        """The run that was loaded last: the next `load` usually continues in it."""
+        """The most recently loaded run. It is cached because the next `load` usually continues in the same run."""
 
     def read(self, tail_bytes: int) -> RestoredLog:
-        """Verify every run, and return the last ones up to `tail_bytes`. Raises `DamagedRecord`."""
+        """Verify every run, and decode the last runs that fit in `tail_bytes` (at least one).
+
+        Raises `DamagedRecord`.
+        """
         base = self.start.base
         batch = BatchNumber(0)
         tail: deque[tuple[RunSummary, bytes]] = deque()
@@ -102,7 +107,7 @@ class LogTable:
         )
 
     def _verified(self, first: Index, encoded: bytes, run: bytes, batch: BatchNumber, found: Checksum) -> RunSummary:
-        """Summary of the run that follows `last_index`. Raises `DamagedRecord`."""
+        """Verify the run that follows `last_index`, advance past it, and return its summary. Raises `DamagedRecord`."""
         try:
             expected = integrity.run_checksum(first, batch, encoded, run, self.checksum)
             summary = _decode_summary(encoded)
@@ -121,7 +126,7 @@ class LogTable:
                 raise _damaged_after(self.start.base) from None
 
     def load(self, first: Index, last: Index, max_bytes: int) -> tuple[Entry, ...]:
-        """Entries as `Volume.load` returns them. Raises `DamagedRecord`."""
+        """Return the entries from `first` to `last`, as specified by `Volume.load`. Raises `DamagedRecord`."""
         if not self.start.base < first <= self.last_index:
             return ()
         return entries_within(self._from(first, last), max_bytes)
@@ -148,7 +153,11 @@ class LogTable:
             yield from entries[max(0, first - begin) : last + 1 - begin]
 
     def append(self, logs: Sequence[Sequence[Entry]], batch: BatchNumber) -> list[Statement]:
-        """Write `logs`, which follow each other, as one run. Conflicting entries at the end of the log are removed."""
+        """Return the statements that store the consecutive writes in `logs` as one run.
+
+        Existing entries from the first written index onwards are replaced. Raises `ValueError` if a write would leave a
+        gap in the log.
+        """
         run = _joined(self.start.base, self.last_index, logs)
         statements: list[Statement] = []
         previous = self.checksum
@@ -166,7 +175,7 @@ class LogTable:
         return statements
 
     def compact(self, compaction: Compaction) -> list[Statement]:
-        """Move the beginning of the log. The caller writes the new `start`."""
+        """Advance the base of the log, and return any statements needed for that. The caller persists `start`."""
         index = compaction.index
         self.has_garbage = True
         if compaction.keep_rest and self.start.rows_after < self.last_index and index <= self.last_index:
@@ -181,7 +190,7 @@ class LogTable:
         return [("DELETE FROM entries WHERE first > ?", (index,))]
 
     def delete_garbage(self, steps: int) -> Statement | None:
-        """Delete the next `steps` of garbage; `None` if there is none."""
+        """Return a statement that deletes obsolete runs for `steps` deletion steps, or `None` if there are none."""
         if not self.has_garbage:
             return None
         last = disk_space.last_key_of_steps(
@@ -201,7 +210,7 @@ class LogTable:
         return row
 
     def _checksum_before(self, first: Index) -> Checksum:
-        """Checksum of the run before the one that begins at `first`."""
+        """Return the checksum of the run that precedes the run starting at `first`."""
         if first == self.start.rows_after + 1:
             return self.start.previous_checksum
         row: tuple[Checksum] = self._connection.execute(
@@ -216,14 +225,14 @@ def _summary_of(run: Sequence[Entry]) -> RunSummary:
 
 
 def _term_starts_after(base: Index, starts: list[TermStart]) -> tuple[TermStart, ...]:
-    """The term starts of a log that begins after `base`, given those of a longer one."""
+    """Trim `starts` to the part of the log after `base`. The term in effect at `base + 1` then starts at that index."""
     passed = [start for start in starts if start.index <= base + 1]
     kept = [start for start in starts if start.index > base + 1]
     return tuple([replace(start, index=Index(base + 1)) for start in passed[-1:]] + kept)
 
 
 def _joined(base: Index, last: Index, logs: Sequence[Sequence[Entry]]) -> list[Entry]:
-    """Result of several writes to a log that ends at `last`. Later writes replace entries of earlier ones."""
+    """Merge several writes to a log that ends at `last` into one run. Later writes replace entries of earlier ones."""
     run: list[Entry] = []
     for entries in logs:
         first = entries[0].index

@@ -1,4 +1,4 @@
-"""Earlier place of `MemoryVolume`."""
+"""Keeps the former import path of `MemoryVolume` working. The class is now in `volume.py`."""
 
 from raftq_k8s.renamed import keep_earlier_names
 

@@ -1,16 +1,16 @@
-"""Earlier formats of a volume, and the step from each one to the next.
+"""Migrates volumes from earlier formats, one format version at a time.
 
-A volume is migrated when it is opened. All steps are one transaction, with the number of the format, and it is
-committed only after every record was read and verified in the new format. So a crash leaves the old format or the new
-one, and a damaged volume stays as it was. Entries and snapshots keep their rows and checksums.
+A volume is migrated when it is opened. All steps and the new format number are written in one transaction, which
+commits only after every record has been read and verified in the new format. A crash therefore leaves either the old
+format or the new one, and a damaged volume is left unchanged. Entries and snapshots keep their rows and checksums.
 
-| format | written by | what the next one changed |
+| Format | Written by | Differences from the next format |
 | --- | --- | --- |
-| 1 | 8fbebe1 | names of tables, and of the file of the watermark; known processes were a part of the hard state |
-| 2 | 530d61d, 0.2.0 and later | |
+| 1 | the first 0.1.0 release | Other table and watermark file names. The hard state held the known processes. |
+| 2 | the second 0.1.0 release, 0.2.0 and later | |
 
-An earlier release refuses a volume of a later format. A new format needs a step here, and a stored volume in
-`tests/compatibility`.
+A release refuses a volume whose format is newer than its own. A new format needs a migration step here, and a stored
+volume in `tests/compatibility`.
 """
 
 import sqlite3
@@ -28,13 +28,13 @@ from raftq_k8s.storage.integrity import DurablePosition, describe_loss
 
 
 class DataLost(Exception):
-    """The volume ends before its watermark. The message says where."""
+    """The volume lacks data that its watermark records as written. The message states where the volume's data stops."""
 
 
 def migrate(connection: sqlite3.Connection, path: Path, watermark: DurablePosition) -> None:
-    """Bring an open volume to the current format, or leave it as it is.
+    """Migrate an open volume to the current format. If the migration fails, the volume is left unchanged.
 
-    Raises `DataLost`, `DamagedRecord`, and the errors of `schema.READ_ERRORS`.
+    Raises `DataLost`, `DamagedRecord` or one of `schema.READ_ERRORS`.
     """
     if schema.read_format(connection) == schema.FORMAT_VERSION:
         return
@@ -49,12 +49,12 @@ def migrate(connection: sqlite3.Connection, path: Path, watermark: DurablePositi
         if connection.in_transaction:
             connection.execute("ROLLBACK")
         raise
-    # Who looks at a volume without opening it reads the main file only.
+    # Checkpoint now, because code that checks a volume without opening it for writing reads only the main file.
     connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
 
 def take_steps(connection: sqlite3.Connection) -> None:
-    """Take each step to the current format, in the caller's transaction. Raises `DamagedRecord`."""
+    """Apply all outstanding migration steps in the caller's transaction. Raises `DamagedRecord`."""
     for earlier in range(schema.read_format(connection), schema.FORMAT_VERSION):
         _STEPS[earlier](connection)
         connection.execute(f"PRAGMA user_version = {earlier + 1}")

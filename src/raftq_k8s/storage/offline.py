@@ -1,12 +1,13 @@
-"""Volumes that no process has open: inspect them, copy them, or move them to the archive.
+"""Inspects, copies and archives volumes that no process has open.
 
-Opening a database merges what a crash left in its write-ahead log. So an inspection reads a copy of the files. While
-they are copied the original is locked like by a reader, and refused if a process has it open: a volume that is read
-while it is written looks damaged. A start stops at the first problem; an inspection goes on and reports all of them.
+Opening a database merges whatever a crash left in its write-ahead log, so an inspection reads a copy of the files.
+While the files are copied, the original is held with a shared (reader's) lock. The copy is refused if a process has the
+volume open, because a volume that is read while it is being written appears damaged. Startup stops at the first
+problem, whereas an inspection continues and reports all problems.
 
-Volumes that are given up are not deleted: they move to a folder `archive`. Their files move one by one, so the
-destination is written down first. A move that a crash interrupts is finished by the next start, before the volume is
-opened.
+A discarded volume is not deleted but moved to the `archive` directory. Its files are moved one by one, so the
+destination is first recorded in a journal file. If a crash interrupts the move, the next startup completes it before
+opening the volume.
 """
 
 import errno
@@ -38,34 +39,34 @@ ARCHIVE_FOLDER = "archive"
 
 _FILES = (DATABASE_FILE, DATABASE_FILE + "-wal", WATERMARK_FILE, EARLIER_WATERMARK_FILE)
 _JOURNAL = "raftq.archiving"
-"""File that names the destination of a move to the archive."""
+"""Name of the journal file, which records the destination while a volume is being moved to the archive."""
 
 _LOCK_START, _LOCK_BYTES = (1 << 30) + 2, 510
 """Byte range that readers lock, in SQLite's file format."""
 
 
 class VolumeReport(msgspec.Struct, kw_only=True):
-    """What could be read of a volume. Indices and terms are those of the readable part."""
+    """The result of inspecting a volume. Indices and terms describe the part that could be read."""
 
     problems: list[str] = msgspec.field(default_factory=list)
-    """What is wrong, one clause each. No node starts on a volume with a problem."""
+    """The problems found, each described in one clause. A node does not start on a volume that has any."""
     blank: bool = False
-    """Whether it was never used."""
+    """Whether the volume has never been used."""
     format: int | None = None
-    """Format of the files. An earlier one is migrated when an agent opens the volume."""
+    """Format version of the volume. An agent migrates an earlier format when it opens the volume."""
     member: MemberId | None = None
     incarnation: Incarnation | None = None
     generation: Generation | None = None
-    """Number of times it was opened."""
+    """Number of times the volume has been opened."""
     cluster: ClusterId | None = None
-    """`None` before the cluster is bootstrapped, too."""
+    """ID of the cluster, or `None` if it could not be read or the cluster has not been bootstrapped yet."""
     bootstrap_members: tuple[MemberId, ...] = ()
     term: Term | None = None
     vote: MemberId | None = None
     base_index: Index = NO_INDEX
     """Index after which the log begins."""
     last_index: Index = NO_INDEX
-    """End of the log, or of its undamaged part."""
+    """Last index of the log, or of its undamaged part."""
     last_term: Term = NO_TERM
     snapshot_index: Index | None = None
     snapshot_bytes: int | None = None
@@ -80,7 +81,11 @@ class VolumeReport(msgspec.Struct, kw_only=True):
 
 
 def inspect_volume(directory: Path) -> VolumeReport:
-    """Verify every record of a volume. Raises `VolumeUnusable` if there is none, or a process has it open."""
+    """Verify every record of a volume, and return a report that lists any damage.
+
+    Raises `VolumeUnusable` if the directory does not exist, the files cannot be copied and read, a process has the
+    volume open, or the database belongs to another program or has a newer format.
+    """
     if not directory.is_dir():
         raise VolumeUnusable(f"volume {directory} does not exist, or is not a directory")
     report = VolumeReport(files={file.name: file.stat().st_size for file in sorted(directory.glob("raftq.*"))})
@@ -90,7 +95,7 @@ def inspect_volume(directory: Path) -> VolumeReport:
 
 
 def owner_of_volume(directory: Path) -> VolumeOwner | None:
-    """Member and incarnation of a volume; `None` if it is blank or unreadable. Changes nothing."""
+    """Return the identity stored in a volume, or `None` if the volume is blank or unreadable. Modifies no file."""
     path = directory / DATABASE_FILE
     try:
         with closing(sqlite3.connect(f"{path.resolve().as_uri()}?mode=ro&immutable=1", uri=True)) as connection:
@@ -101,7 +106,10 @@ def owner_of_volume(directory: Path) -> VolumeOwner | None:
 
 @contextmanager
 def copied_volume(directory: Path) -> Iterator[Path]:
-    """Temporary copy of a volume. Raises `VolumeUnusable` if it cannot be read, or a process has it open."""
+    """Yield a temporary directory that holds a copy of a volume.
+
+    Raises `VolumeUnusable` if permission to read the volume is denied or a process has it open.
+    """
     with TemporaryDirectory(prefix="raftq-copy-") as folder:
         try:
             with _locked(directory / DATABASE_FILE):
@@ -114,8 +122,9 @@ def copied_volume(directory: Path) -> Iterator[Path]:
 
 @contextmanager
 def _locked(database: Path) -> Iterator[None]:
-    """Hold a reader's lock, so that no process opens the database meanwhile."""
-    import fcntl  # Windows lacks it, where `raftq snapshot save` imports this module
+    """Hold a shared lock on the database, so that no process can open it for writing in the meantime."""
+    # Imported here because Windows has no `fcntl`, and `raftq snapshot save` imports this module there too.
+    import fcntl
 
     if not database.exists():
         yield
@@ -222,7 +231,7 @@ def _inspect_log(
 
 @contextmanager
 def _collecting_problems(report: VolumeReport) -> Iterator[None]:
-    """Add an error to the report and go on after the block."""
+    """Record damage found in the block as a problem in `report`, and continue after the block."""
     try:
         yield
     except DamagedRecord as damage:
@@ -232,7 +241,10 @@ def _collecting_problems(report: VolumeReport) -> Iterator[None]:
 
 
 def _describe_damage(error: Exception) -> str:
-    """Raises `VolumeUnusable` for an error of the copy, which says nothing about the volume."""
+    """Return the problem description for an error that indicates a damaged database.
+
+    Any other error concerns the temporary copy rather than the volume, and raises `VolumeUnusable`.
+    """
     if not schema.is_damage(error):
         raise VolumeUnusable(
             f"the copy in {gettempdir()} cannot be read ({error}): set TMPDIR to a folder with more space"
@@ -241,13 +253,19 @@ def _describe_damage(error: Exception) -> str:
 
 
 def archive_volume(directory: Path, name: str) -> Path:
-    """Move a volume to the archive and leave a blank one. Returns its folder. Raises `VolumeUnusable`."""
+    """Move a volume's files to the archive, leaving a blank volume. Return their new directory.
+
+    Raises `VolumeUnusable`.
+    """
     with _archiving(directory):
         return _finish_move(directory, _start_move(directory, name))
 
 
 def finish_archiving(directory: Path) -> Path | None:
-    """Complete an interrupted `archive_volume`. Returns its folder, if there was one. Raises `VolumeUnusable`."""
+    """Complete an interrupted `archive_volume`. Return the destination, or `None` if no move was interrupted.
+
+    Raises `VolumeUnusable`.
+    """
     with _archiving(directory):
         if directory / _JOURNAL not in directory.iterdir():
             return None
@@ -255,11 +273,14 @@ def finish_archiving(directory: Path) -> Path | None:
 
 
 def copy_to_archive(directory: Path, name: str) -> Path:
-    """Copy a volume to the archive. Returns the folder. Raises `VolumeUnusable`; the volume is then unchanged."""
+    """Copy a volume to the archive, and return the directory of the copy.
+
+    Raises `VolumeUnusable` on failure, in which case the volume is unchanged.
+    """
     with _archiving(directory):
         files = _existing_files(directory)
         size = sum((directory / file).stat().st_size for file in files)
-        if size > disk_space.free_bytes(directory):  # a part of the copy would fill the disk
+        if size > disk_space.free_bytes(directory):  # a partial copy would fill the disk
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         folder = _unused_folder(directory, name)
         _make_folder(folder)
@@ -305,7 +326,7 @@ def _make_folder(folder: Path) -> None:
 
 
 def _unused_folder(directory: Path, name: str) -> Path:
-    """Path of a new folder in the archive: `name`, or `name-2` and so on if that exists."""
+    """Return an unused path in the archive: `name`, or `name-2`, `name-3` and so on if that exists."""
     folder, number = directory / ARCHIVE_FOLDER / name, 1
     while folder.exists():
         number += 1
@@ -320,7 +341,7 @@ def _existing_files(directory: Path) -> list[str]:
 
 @contextmanager
 def _archiving(directory: Path) -> Iterator[None]:
-    """Raise `VolumeUnusable` for an `OSError`."""
+    """Convert an `OSError` raised in the block to `VolumeUnusable`."""
     try:
         yield
     except OSError as error:

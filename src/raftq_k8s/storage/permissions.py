@@ -1,11 +1,13 @@
-"""Permissions of a volume: its files are for their owner and the group of the directory, and for no other users.
+"""File permissions of a volume: only the owner and the directory's group may access its files.
 
-In a pod that group is `fsGroup`, so a pod with another user and the same group continues on the volume. Kubernetes does
-not see to that: with `fsGroupChangePolicy: OnRootMismatch` it corrects files only if the directory itself has another
-group. So every file and folder is shared here when it is created, whatever the umask.
+In a pod, that group is `fsGroup`, so a pod with a different user and the same group can take over the volume.
+Kubernetes does not ensure this: with `fsGroupChangePolicy: OnRootMismatch`, it corrects the files only if the directory
+itself has the wrong group. Every file and directory is therefore made accessible to the group when it is created,
+regardless of the umask.
 
-Without permission SQLite reports an I/O error, which looks like a broken disk, and a note for the next start seems to
-be missing. So permissions are checked before anything is opened, archived or deleted.
+Missing permissions cause misleading symptoms: SQLite reports an I/O error, which suggests a broken disk, and a file
+that was left for the next startup appears to be missing. Permissions are therefore checked before anything is opened,
+archived or deleted.
 """
 
 import os
@@ -21,7 +23,10 @@ class VolumeAccessDenied(VolumeUnusable):
 
 
 def share_with_group(path: Path) -> None:
-    """Set the mode of a new file to 0660, and of a new folder to 0770. Some file systems have no modes to set."""
+    """Set the mode of a new file to 0660, or of a new directory to 0770 while keeping its setgid bit.
+
+    A failure to set the mode is ignored, because some file systems do not support modes.
+    """
     mode = path.stat().st_mode
     with suppress(OSError):
         path.chmod(0o770 | mode & stat.S_ISGID if stat.S_ISDIR(mode) else 0o660)
@@ -47,7 +52,7 @@ def check_access(directory: Path) -> None:
 
 
 def denial(path: Path) -> VolumeUnusable:
-    """Error for an existing file or directory that this process may not read and write."""
+    """Return the error to raise for an existing file or directory that this process cannot read and write."""
     if os.statvfs(path).f_flag & os.ST_RDONLY:
         return VolumeUnusable(
             f"{path} is on a file system that is mounted read-only: mount it writable. If it was, the kernel has found "

@@ -1,12 +1,14 @@
-"""A volume in the store of an application: the whole state of a node is persisted and restored as one value.
+"""A volume kept in the application's own store, which persists and restores a node's whole state as one value.
 
-The application supplies two coroutine functions, `persist` and `restore`. What they handle is JSON-compatible: `term`,
-`votedFor` and `data` for people, and under `raft` everything that a node must not forget. As each write persists all of
-it, it has to stay small: the log is compacted early (`node/config.py`), and writes that wait are persisted together.
+The application supplies two coroutine functions, `persist` and `restore`. The value is JSON-compatible. Its fields
+`term`, `votedFor` and `data` are for human readers, and `raft` holds everything that a node must not forget. Every
+write persists the whole value, so the value has to stay small: the log is compacted early (see `node/config.py`), and
+pending writes are persisted together.
 
-A write completes when `persist` returns, and votes and acknowledgements wait for that. So `persist` must return only
-when everything is on stable storage, and must keep the previous value if it fails. `restore` returns `None` only if
-nothing was ever persisted. If a stored value cannot be read, it must raise: that is not a fresh start.
+A write completes when `persist` returns, and votes and acknowledgements wait for that. `persist` must therefore return
+only when the whole value is on stable storage, and must keep the previous value if it fails. `restore` may return
+`None` only if nothing was ever persisted. If a stored value cannot be read, `restore` must raise an exception, so that
+the failure is not mistaken for a first start.
 """
 
 import asyncio
@@ -31,23 +33,27 @@ FORMAT_VERSION = 2
 
 
 class RaftPersistentData(TypedDict):
-    """JSON-compatible value, to be restored unchanged. Only `raft` is used; the other fields repeat it for people."""
+    """The JSON-compatible value that `persist` receives and that `restore` must return unchanged.
+
+    The node's state is restored from `raft`. The other fields are for human readers, but a value whose `term` or
+    `votedFor` disagrees with `raft` is rejected as damaged.
+    """
 
     term: int
     votedFor: str | None
     data: Any
-    """The document as this node had applied it."""
+    """The replicated document, as far as this node had applied the log when the value was persisted."""
     raft: dict[str, Any]
 
 
 PersistFunction: TypeAlias = Callable[[RaftPersistentData], Awaitable[None]]
 RestoreFunction: TypeAlias = Callable[[], Awaitable[RaftPersistentData | None]]
 GetAppliedData: TypeAlias = Callable[[], tuple[Index, Any]]
-"""Returns the applied document and the log index up to which it is applied."""
+"""A function that returns the index of the last applied log entry and the document at that index."""
 
 
 class _PersistedState(msgspec.Struct, frozen=True, rename="camel"):
-    """Value of `raft`, to which a checksum is added. Bytes are encoded as base64."""
+    """The content of the `raft` field, without its checksum. Bytes are encoded as base64."""
 
     format: int
     member: MemberId
@@ -66,7 +72,7 @@ class _PersistedState(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class _PersistedStateOf8fbebe1(msgspec.Struct, frozen=True, rename="camel"):
-    """The same in format 1, where the known processes are a part of the hard state."""
+    """The content of the `raft` field in format 1, in which the known processes are part of the hard state."""
 
     format: int
     member: MemberId
@@ -126,8 +132,10 @@ class PersistAgentVolume:
         self._data: tuple[Index, Any] = (NO_INDEX, {})
         self._pending: list[Future[None]] = []
         self._changed = False
-        """Whether there is something to persist. Chunks of an incomplete snapshot do not count: a restart drops
-        them."""
+        """Whether there are changes to persist.
+
+        Chunks of an incomplete snapshot do not count as changes, because a restart discards them.
+        """
         self._persist_task: asyncio.Task[None] | None = None
         self._failure: WriteFailed | None = self._not_open()
 
@@ -173,7 +181,7 @@ class PersistAgentVolume:
         return _completed(self._state.read_snapshot(index, offset, max_bytes))
 
     def watch_disk_space(self, changed: Callable[[DiskSpace], None]) -> None:
-        """Report plenty once: the free space of the application's store is not known."""
+        """Call `changed` once to report ample space, because the free space of the application's store is unknown."""
         changed(DiskSpace())
 
     def close(self) -> None:
@@ -216,10 +224,11 @@ class PersistAgentVolume:
     def _persistent_data(self) -> RaftPersistentData:
         contents, hard_state = self._state, self._state.hard_state
         applied = self._get_applied_data()
-        if applied[0] >= self._data[0]:  # after a restart the node first applies again what `data` already contains
+        # After a restart, the node reapplies entries that `data` already reflects. Do not let `data` regress.
+        if applied[0] >= self._data[0]:
             self._data = applied
         index, data = self._data
-        # JSON turns an int into a float: it would then not match the checksum.
+        # An int would be decoded as a float on restore, and would then no longer match the checksum.
         refusal_period = float(hard_state.longest_refusal_period)
         state = _PersistedState(
             FORMAT_VERSION,
@@ -254,7 +263,10 @@ def _completed(result: _T) -> "Future[_T]":
 
 
 def _decode(found: RaftPersistentData) -> _PersistedState:
-    """Raises `VolumeUnusable`."""
+    """Decode and verify a restored value, and migrate it if it has format 1.
+
+    Raises `VolumeUnusable` if the value is malformed, is damaged or has a newer format.
+    """
     try:
         if (version := found["raft"]["format"]) > FORMAT_VERSION:
             raise VolumeUnusable(

@@ -1,12 +1,14 @@
 """Schema of the database file: format, tables, and metadata.
 
-The format version is SQLite's `user_version`. That and the table `latest_release`, which says who opened the volume
-last, can be read whatever a later format does to the other tables. `migrations.py` reads earlier formats.
+The format version is stored in SQLite's `user_version`, and the table `latest_release` records which raftq release last
+opened the volume. Both stay readable however a later format changes the other tables. `migrations.py` reads earlier
+formats.
 
-Four tables have a single row: `identity` (member, incarnation, generation, bootstrap record), `hard_state` (term,
-vote), `known_processes` (latest start of each peer) and `log_base` (where the log begins, and the snapshot before it).
-Each carries a checksum and the number of the batch that wrote it; reading a wrong one raises `DamagedRecord`. The log
-and the chunks of snapshots are in `log_table.py` and `snapshot_table.py`.
+Four tables hold the Raft state in a single row each: `identity` (member, incarnation, generation, bootstrap record),
+`hard_state` (term, vote), `known_processes` (the latest process of each peer) and `log_base` (where the log begins, and
+the snapshot that precedes it). Each row carries a checksum and the number of the batch that wrote it. Reading a row
+that does not match its checksum raises `DamagedRecord`. `log_table.py` and `snapshot_table.py` manage the log and the
+snapshot chunks.
 """
 
 import os
@@ -37,10 +39,10 @@ Statement: TypeAlias = tuple[str, tuple[str | int | bytes | None, ...]]
 """SQL and its parameters, to be executed in a transaction."""
 
 READ_ERRORS = (sqlite3.Error, UnicodeDecodeError)
-"""Errors while reading. `UnicodeDecodeError` occurs if SQLite's message quotes a damaged name."""
+"""Exceptions that reading can raise. `UnicodeDecodeError` occurs if SQLite's error message quotes a damaged name."""
 
 _DAMAGE = frozenset({sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR})
-"""Result codes of damaged files, and of those that lack a table."""
+"""SQLite result codes that indicate a damaged file or a missing table."""
 
 KNOWN_PROCESSES_TABLE = """CREATE TABLE known_processes (
         one INTEGER PRIMARY KEY CHECK (one = 1),
@@ -75,7 +77,7 @@ _T = TypeVar("_T")
 
 
 class DamagedRecord(Exception):
-    """A record does not match its checksum. The message names the part of the volume: `its log after index 7`."""
+    """A record does not match its checksum. The message identifies the record, for example `its log after index 7`."""
 
 
 class VolumeOwner(msgspec.Struct, frozen=True):
@@ -88,10 +90,10 @@ class VolumeOwner(msgspec.Struct, frozen=True):
 
 
 class LogStart(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Position after which the log begins, and after which its rows begin.
+    """The position after which the log begins, and the position after which its valid rows begin.
 
-    Compaction moves `base` at once and deletes rows later. The first row that still counts begins after `rows_after`,
-    which is `base` or lower, and its checksum continues `previous_checksum`.
+    Compaction advances `base` immediately and deletes rows later. The first valid row begins after index `rows_after`,
+    which is at most `base`, and the checksum of that row continues from `previous_checksum`.
     """
 
     base: Index
@@ -101,7 +103,7 @@ class LogStart(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class StoredSnapshot(msgspec.Struct, frozen=True, array_like=True):
-    """A complete snapshot and the key of its chunks."""
+    """The metadata of a complete snapshot, and the ID under which its chunks are stored."""
 
     metadata: SnapshotMetadata
     snapshot_id: int
@@ -122,10 +124,11 @@ _decode_log_base = msgspec.msgpack.Decoder(LogBase).decode
 
 
 def check_owner_without_opening(path: Path, member: MemberId) -> None:
-    """Raise `VolumeUnusable` if the file belongs to another member, without changing a byte of it.
+    """Raise `VolumeUnusable` if the database belongs to another member, without modifying the file.
 
-    Opening a database for writing merges what a crash left in its write-ahead log. So this reads only the main file,
-    which has the owner since the first use of the volume. Errors are ignored here and reported by `connect`.
+    Opening a database for writing merges whatever a crash left in its write-ahead log. This function therefore reads
+    only the main file, which has held the owner since the volume was initialized. Read errors are ignored here, because
+    they are reported when the database is opened.
     """
     try:
         with closing(sqlite3.connect(f"{path.resolve().as_uri()}?mode=ro&immutable=1", uri=True)) as connection:
@@ -136,7 +139,7 @@ def check_owner_without_opening(path: Path, member: MemberId) -> None:
 
 
 def is_damage(error: Exception) -> bool:
-    """Whether an error is about the content of the file, not about the disk, its free space or permissions."""
+    """Return whether `error` indicates damaged content, rather than a problem with the disk, space or permissions."""
     code = getattr(error, "sqlite_errorcode", None)
     return not isinstance(error, OSError) and (code is None or code & 0xFF in _DAMAGE)
 
@@ -146,9 +149,11 @@ def connect(path: Path) -> sqlite3.Connection:
     is_new = not path.exists() or path.stat().st_size == 0
     connection = sqlite3.connect(path, timeout=0, isolation_level=None)
     try:
-        # Before the first access to the write-ahead log: its index is then in memory and not in a shared file.
+        # Set this before the first access to the write-ahead log, so that SQLite keeps the log's index in memory
+        # instead of in a shared file.
         connection.execute("PRAGMA locking_mode = EXCLUSIVE")
-        if is_new:  # only a new file can be told so, before anything else: `free_unused_pages` needs it
+        # `free_unused_pages` needs this mode, which can only be enabled before anything is written to a new file.
+        if is_new:
             connection.execute("PRAGMA auto_vacuum = INCREMENTAL")
         connection.execute("BEGIN EXCLUSIVE")
         connection.execute("COMMIT")
@@ -159,7 +164,11 @@ def connect(path: Path) -> sqlite3.Connection:
 
 
 def set_durability(connection: sqlite3.Connection, path: Path) -> None:
-    """Make each commit one sync of the write-ahead log. `Database.checkpoint` merges that into the main file."""
+    """Configure SQLite so that each commit syncs the write-ahead log once.
+
+    Automatic checkpoints are disabled; `Database.checkpoint` merges the log into the main file. Raises `VolumeUnusable`
+    if SQLite cannot use a write-ahead log on this file system.
+    """
     (mode,) = connection.execute("PRAGMA journal_mode = WAL").fetchone()
     if mode != "wal":
         raise VolumeUnusable(f"{path} cannot have a write-ahead log (SQLite offers {mode!r}): use another file system")
@@ -187,7 +196,10 @@ def create_tables(connection: sqlite3.Connection, owner: VolumeOwner, base: LogB
 
 
 def is_blank(connection: sqlite3.Connection, path: Path) -> bool:
-    """Whether the volume was never used. Raises `VolumeUnusable` if another program or release has used it."""
+    """Return whether the database has no tables, which means that the volume has never been used.
+
+    Raises `VolumeUnusable` if the database belongs to another program or has a newer format.
+    """
     if connection.execute("SELECT count(*) FROM sqlite_master").fetchone() == (0,):
         return True
     (application,) = connection.execute("PRAGMA application_id").fetchone()
@@ -209,7 +221,7 @@ def read_format(connection: sqlite3.Connection) -> int:
 
 
 def read_latest_release(connection: sqlite3.Connection) -> str | None:
-    """Release that opened the volume last; `None` if it did not say so, like 530d61d and 8fbebe1."""
+    """Return the raftq release that last opened the volume, or `None` if none is recorded (0.1.0 recorded none)."""
     try:
         row = connection.execute("SELECT release FROM latest_release").fetchone()
     except sqlite3.OperationalError:  # no such table
@@ -218,7 +230,7 @@ def read_latest_release(connection: sqlite3.Connection) -> str | None:
 
 
 def write_latest_release() -> tuple[Statement, Statement]:
-    """Say that this release opens the volume. The table is missing on volumes of earlier ones."""
+    """Return the statements that record this raftq release in the volume, creating the table if it is missing."""
     return (
         ("CREATE TABLE IF NOT EXISTS latest_release (one INTEGER PRIMARY KEY CHECK (one = 1), release TEXT)", ()),
         ("INSERT OR REPLACE INTO latest_release VALUES (1, ?)", (release(),)),
@@ -235,19 +247,19 @@ def check_owner(connection: sqlite3.Connection, path: Path, member: MemberId) ->
 
 
 def read_page_counts(connection: sqlite3.Connection) -> tuple[int, int]:
-    """Number of pages, and how many of them are free."""
+    """Return the total number of database pages and the number of free pages."""
     (pages,) = connection.execute("PRAGMA page_count").fetchone()
     (free,) = connection.execute("PRAGMA freelist_count").fetchone()
     return pages, free
 
 
 def free_unused_pages(connection: sqlite3.Connection, max_pages: int) -> None:
-    """Remove free pages from the database. The next checkpoint shortens the file."""
+    """Remove up to `max_pages` free pages from the database. The file shrinks at the next checkpoint."""
     connection.executescript(f"PRAGMA incremental_vacuum({max_pages})")  # `execute` would remove a single page
 
 
 def sync_path(path: Path) -> None:
-    """Sync a file, or the names of created, renamed and deleted files in a directory."""
+    """Sync a file or a directory. Syncing a directory makes creations, renames and deletions in it durable."""
     handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.fsync(handle)
@@ -256,10 +268,10 @@ def sync_path(path: Path) -> None:
 
 
 def replace_file(path: Path, content: bytes) -> None:
-    """Write a small file beside the database, durably and in one step."""
+    """Create or replace a small file atomically and durably."""
     new = path.with_name(f"{path.name}.new")
     with new.open("wb") as file:
-        share_with_group(new)  # before it has any content
+        share_with_group(new)  # set the mode first, so that other users cannot read the content
         file.write(content)
         file.flush()
         os.fsync(file.fileno())
@@ -291,7 +303,7 @@ def write_log_base(base: LogBase, batch: BatchNumber) -> Statement:
 
 
 def read_owner(connection: sqlite3.Connection, version: int = FORMAT_VERSION) -> tuple[VolumeOwner, BatchNumber]:
-    """`version`: format of the volume."""
+    """Return the `identity` row and its batch number. `version` is the volume's format. Raises `DamagedRecord`."""
     record = "birth" if version == 1 else "bootstrap_record"
     query = f"SELECT member, incarnation, generation, {record}, batch, checksum FROM identity"
     return read_single_row(connection, query, _decode_owner, "its identity", "identity", version)
@@ -315,7 +327,11 @@ def read_log_base(connection: sqlite3.Connection, table: str = "log_base") -> tu
 def read_single_row(
     connection: sqlite3.Connection, query: str, decode: Callable[..., _T], part: str, table: str, *prefix: int
 ) -> tuple[_T, BatchNumber]:
-    """Decoded fields of the table's only row, and its batch. The checksum also covers `prefix`."""
+    """Return the decoded row of a single-row table, and its batch number.
+
+    `prefix` holds additional values that the checksum covers. Raises `DamagedRecord`, with `part` as its message,
+    unless the table has exactly one row and that row is valid.
+    """
     rows = connection.execute(query).fetchall()
     if len(rows) != 1:
         raise DamagedRecord(part)

@@ -1,7 +1,7 @@
-"""Snapshots on disk, in chunks as they were received: the current one, and perhaps an incomplete one.
+"""Snapshots on disk, stored in the chunks in which they were received.
 
-Each snapshot has an id of its own. Chunks with any other id are garbage, and after a restart those of an incomplete
-snapshot are too.
+The table holds the current snapshot and at most one incomplete snapshot, each under its own ID. Chunks with any other
+ID are garbage. After a restart, the chunks of an incomplete snapshot are garbage too.
 """
 
 import sqlite3
@@ -27,9 +27,10 @@ class _IncompleteSnapshot(msgspec.Struct):
 
 
 class SnapshotTable:
-    """Returns statements for the caller's transaction, and is ahead of the disk until that is committed.
+    """Reads the `snapshot_chunks` table and builds the SQL statements that change it.
 
-    `verify` must be called first.
+    The caller executes the statements in its own transaction. Until that transaction commits, the state of this object
+    is ahead of the disk. Call `verify` before any other method.
     """
 
     def __init__(self, connection: sqlite3.Connection, current: StoredSnapshot | None) -> None:
@@ -40,7 +41,7 @@ class SnapshotTable:
         self.has_garbage = True
 
     def verify(self) -> None:
-        """Compare the current snapshot with its metadata. Raises `DamagedRecord`."""
+        """Check the size and checksum of the current snapshot against its metadata. Raises `DamagedRecord`."""
         (highest,) = self._connection.execute("SELECT max(snapshot) FROM snapshot_chunks").fetchone()
         self._last_id = highest or _NO_ID
         if self.current is None:
@@ -57,7 +58,10 @@ class SnapshotTable:
             raise _damaged(metadata.index)
 
     def add(self, chunk: ReceivedChunk) -> list[Statement]:
-        """Write a chunk. Offset 0 begins another snapshot; a chunk that does not follow the last one is ignored."""
+        """Return the statements that store a chunk.
+
+        A chunk at offset 0 starts a new snapshot. A chunk that does not directly follow the previous one is ignored.
+        """
         if chunk.offset == 0:
             self._last_id += 1
             self.has_garbage = self.has_garbage or self._incomplete is not None
@@ -72,7 +76,10 @@ class SnapshotTable:
         return [(insert, (*key, data, integrity.chunk_checksum(*key, data)))]
 
     def finalize(self, metadata: SnapshotMetadata) -> None:
-        """Make the incomplete snapshot the current one. The caller writes the new `current`."""
+        """Make the incomplete snapshot the current one. The caller persists `current`.
+
+        Raises `ValueError` if the chunks do not match `metadata`, or if the current snapshot is newer.
+        """
         incomplete = self._incomplete or _IncompleteSnapshot(NO_INDEX, _NO_ID)
         check_snapshot_complete(metadata, incomplete.index, incomplete.size, incomplete.checksum)
         check_snapshot_newer(metadata, self.current.metadata if self.current is not None else None)
@@ -80,7 +87,7 @@ class SnapshotTable:
         self.has_garbage = True
 
     def read(self, index: Index, offset: int, max_bytes: int) -> bytes | None:
-        """Bytes of a snapshot as `Volume.read_snapshot` returns them. Raises `DamagedRecord`."""
+        """Return part of the snapshot at `index`, as specified by `Volume.read_snapshot`. Raises `DamagedRecord`."""
         if self.current is None or self.current.metadata.index != index:
             return None
         snapshot_id = self.current.snapshot_id
@@ -96,7 +103,7 @@ class SnapshotTable:
         return bytes(read)
 
     def delete_garbage(self, steps: int) -> Statement | None:
-        """Delete the next `steps` of garbage; `None` if there is none."""
+        """Return a statement that deletes obsolete chunks for `steps` deletion steps, or `None` if there are none."""
         if not self.has_garbage:
             return None
         alive = (

@@ -1,8 +1,9 @@
-"""The default volume: SQLite in a directory, used by one thread.
+"""The default volume: a SQLite database in a directory, accessed by one dedicated thread.
 
-The thread commits everything that is queued as one batch, then completes the futures in order: a slow disk makes
-batches larger, not the queue longer. Reads go through the same queue, so they see all writes queued before. Each reads
-little, so that no write waits long for it. What a batch contains and how it is verified is in `database.py`.
+The thread commits the queued writes as one batch and then completes their futures in order, so a slow disk makes the
+batches larger rather than the queue longer. Reads go through the same queue, so they see all writes queued before them.
+Each read is small, so that no write waits long behind it. `database.py` describes what a batch contains and how it is
+verified.
 """
 
 import threading
@@ -23,14 +24,16 @@ from raftq_k8s.storage.volume import PLENTY_BYTES, DiskFull, DiskSpace, VolumeUn
 
 MAX_BATCH_WRITES = 256
 MAX_BATCH_BYTES = 4 << 20
-"""A batch ends with the write that reaches one of these limits. This bounds how long a write can wait."""
+"""A batch is complete once it reaches `MAX_BATCH_WRITES` writes or this many bytes. This bounds a write's wait."""
 
 SPACE_CHECK_S = 1.0
-"""Interval at which an idle volume measures its free space, unless there is plenty. A full one then also tries to fill
-its reserve again."""
+"""Interval in seconds at which an idle volume measures its free space while less than `PLENTY_BYTES` is free.
+
+A full volume also tries to reallocate its disk reserve at this interval.
+"""
 
 SPACE_CHECK_BYTES = 1 << 18
-"""The free space is also measured after this many bytes."""
+"""Number of written bytes after which a busy volume measures its free space again."""
 
 
 class _PendingWrite(msgspec.Struct, frozen=True):
@@ -57,17 +60,17 @@ class _WorkBatch(msgspec.Struct):
 
     @property
     def is_idle(self) -> bool:
-        """Whether the queue was empty until the timeout."""
+        """Whether the batch has neither writes nor a read, as when waiting for the queue timed out."""
         return not self.writes and self.read is None
 
 
 class SqliteVolume:
-    """A `Volume` in a directory. `open` and `close` need one caller; the other methods are thread-safe."""
+    """A `Volume` in a directory. Do not call `open` and `close` concurrently; the other methods are thread-safe."""
 
     def __init__(self, directory: Path, member: MemberId, reserve_bytes: int = RESERVE_BYTES) -> None:
-        """`reserve_bytes` of disk space are reserved for votes and compaction on a full disk.
+        """Create a volume that will reserve `reserve_bytes` of disk space for votes and compaction on a full disk.
 
-        With 0 the first write that finds no space ends the volume.
+        If `reserve_bytes` is 0, the first write that finds no space fails, and so do all later writes.
         """
         self.location = str(directory)
         self._directory = directory
@@ -75,17 +78,17 @@ class SqliteVolume:
         self._reserve_bytes = reserve_bytes
         self._space = DiskSpace()
         self._unmeasured_bytes = 0
-        """Written since `_space` was measured."""
+        """Number of bytes written since `_space` was measured."""
         self._space_changed: Callable[[DiskSpace], None] = lambda space: None
         self._lock = threading.Lock()
-        """Held while queueing, so that nothing is queued after the request to close."""
+        """Lock held while adding to the queue, so that nothing is queued after the request to close."""
         self._queue: _Queue | None = None
         self._thread: threading.Thread | None = None
 
     def open(self) -> Restored:
         if self._thread is not None:
             raise VolumeUnusable(f"volume {self._directory} is already open here: close it first")
-        # Not a future: that would keep the restored log in memory as long as the thread lives.
+        # A future would keep the restored log in memory for as long as the thread runs, so use a queue.
         opened: SimpleQueue[Restored | Exception] = SimpleQueue()
         queue: _Queue = SimpleQueue()
         thread = threading.Thread(target=self._run_thread, args=(queue, opened), name="raftq-storage", daemon=True)
@@ -114,7 +117,7 @@ class SqliteVolume:
         return future
 
     def _put(self, item: "_PendingWrite | _PendingLoad") -> None:
-        item.future.set_running_or_notify_cancel()  # what is queued is executed: it cannot be cancelled
+        item.future.set_running_or_notify_cancel()  # queued work always runs, so prevent cancellation
         with self._lock:
             if self._queue is not None:
                 self._queue.put(item)
@@ -137,7 +140,7 @@ class SqliteVolume:
     def _run_thread(self, queue: _Queue, opened: SimpleQueue[Restored | Exception]) -> None:
         try:
             database = Database(self._directory, self._member, self._reserve_bytes)
-        except Exception as error:  # raised by the caller of `open`
+        except Exception as error:  # `open` raises it in the calling thread
             opened.put(error)
             return
         try:
@@ -145,7 +148,7 @@ class SqliteVolume:
             self._space = database.measure_space()
             opened.put(restored)
             del restored
-        except Exception as error:  # likewise
+        except Exception as error:  # `open` raises it in the calling thread
             database.close()
             opened.put(error)
             return
@@ -178,7 +181,7 @@ class SqliteVolume:
                 failure = failure or self._attempt(lambda: self._maintain(database, pace, batch))  # noqa: B023
 
     def _wait_timeout_s(self, database: Database) -> float | None:
-        """Time to wait for work before maintenance is due; `None` for no limit."""
+        """Return how many seconds to wait for work before maintenance is due, or `None` to wait indefinitely."""
         if database.has_garbage:
             return IDLE_S
         return SPACE_CHECK_S if self._space.free_bytes < PLENTY_BYTES else None
@@ -190,7 +193,7 @@ class SqliteVolume:
         database.checkpoint()
         due = pace.steps_due(batch.size_bytes) if batch.writes else int(batch.is_idle)
         if self._space.free_bytes < self._space.limit_bytes // 2:
-            due *= 2  # the next snapshot may wait for the space
+            due *= 2  # delete faster, because the next snapshot may be waiting for the space
         if due:
             database.delete_garbage(due)
         self._unmeasured_bytes += batch.size_bytes
@@ -237,7 +240,10 @@ def _failure(directory: Path, error: Exception) -> WriteFailed:
 
 
 def _next_batch(queue: _Queue, timeout_s: float | None) -> _WorkBatch:
-    """Wait for work, and take all queued writes up to the next read. Idle after `timeout_s` without work."""
+    """Wait for work, and take the queued writes up to the next read or the batch limits.
+
+    Return an empty batch if nothing arrives within `timeout_s` seconds.
+    """
     batch = _WorkBatch([])
     try:
         item = queue.get(timeout=timeout_s)

@@ -1,7 +1,7 @@
 """Stable storage of one member: the interface `Volume`, its errors, and the reference implementation in memory.
 
-`VolumeState` is what a volume holds, as plain data, and defines what each write does. `MemoryVolume`, the PersistAgent
-adapter and the disks of the simulator use it, and the SQLite volume is tested against it.
+`VolumeState` holds the content of a volume as plain data, and defines the effect of each write. `MemoryVolume`, the
+PersistAgent adapter and the simulator's disks use it, and the SQLite volume is tested against it.
 """
 
 import secrets
@@ -22,15 +22,18 @@ from raftq_k8s.renamed import keep_earlier_names
 _T = TypeVar("_T")
 
 TAIL_BYTES = 4 << 20
-"""Entries at the end of the log that `open` returns, in bytes. Earlier ones are read by `load`."""
+"""Size in bytes of the tail of the log that `open` returns. Earlier entries are read with `load`."""
 
 
 class VolumeUnusable(Exception):
-    """The volume cannot be opened or its content not be trusted. It is unchanged; the message says what to do."""
+    """The volume cannot be opened, or its content cannot be trusted.
+
+    A volume that is refused is left unchanged. The message explains what to do.
+    """
 
 
 class VolumeLocked(VolumeUnusable):
-    """Another process has the volume open. It can be opened when that process has ended."""
+    """Another process has the volume open. The volume can be opened after that process exits."""
 
 
 class WriteFailed(Exception):
@@ -42,63 +45,70 @@ class DiskFull(WriteFailed):
 
 
 PLENTY_BYTES = 1 << 30
-"""More than a volume needs. It does not report how much more there is."""
+"""Upper limit for the sizes in `DiskSpace`. It is more than a volume needs, so larger amounts are not reported."""
 
 
 class DiskSpace(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Space of a volume. A snapshot needs `free_bytes`; whether the next one will fit follows from `limit_bytes`."""
+    """The disk space available to a volume.
+
+    A snapshot must fit in `free_bytes` to be written now. `limit_bytes` determines whether the next snapshot can fit
+    once obsolete data has been deleted.
+    """
 
     is_full: bool = False
-    """A write found no space. The volume uses its reserve, which suffices for votes and compaction but not for
-    client writes."""
+    """Whether the disk is full. The volume then uses its reserve, which covers votes and compaction only."""
     free_bytes: int = PLENTY_BYTES
-    """Space for new data beside the reserve. On a full disk half of the reserve is included, so that a small snapshot
-    can make space."""
+    """Bytes available for new data, excluding the reserve.
+
+    On a full disk, half of the reserve is included, so that a small snapshot can be written to free up space.
+    """
     limit_bytes: int = PLENTY_BYTES
-    """Size that the content can reach, once everything obsolete is deleted."""
+    """Size in bytes that the content can reach once all obsolete data has been deleted."""
 
 
 class Volume(Protocol):
     """Stable storage of one member."""
 
     location: str
-    """Where the volume is, for messages: a directory, mostly."""
+    """Description of the volume's location, for use in messages. It is usually a directory."""
 
     def open(self) -> Restored:
         """Lock the volume, increment and sync its generation, and return its content. Blocks.
 
-        The first `open` of a blank volume draws its incarnation. Raises `VolumeUnusable`.
+        The first `open` of a blank volume generates a random incarnation. Raises `VolumeUnusable`.
         """
 
     def write(self, write: Write) -> "Future[None]":
-        """Queue a write and return at once. Its future completes when the bytes are on stable storage.
+        """Queue a write and return immediately. The future completes when the data is on stable storage.
 
         Writes complete in the order they were queued. After one `WriteFailed` every later write fails too. The future
         may complete on another thread.
         """
 
     def load(self, first: Index, last: Index, max_bytes: int) -> "Future[tuple[Entry, ...]]":
-        """Entries from `first` to `last` at most, as many as fit `max_bytes` but at least one.
+        """Read the entries from `first` through `last`, as many as fit in `max_bytes` but at least one.
 
-        Empty if `first` was compacted. Sees every write queued before. The future may complete on another thread, and
-        fails with `VolumeUnusable`.
+        The result is empty if `first` has been compacted. The read sees every write queued before it. The future may
+        complete on another thread. It fails with `VolumeUnusable` if the read fails, or with `WriteFailed` if the
+        volume is closed or a write has failed.
         """
 
     def read_snapshot(self, index: Index, offset: int, max_bytes: int) -> "Future[bytes | None]":
-        """`max_bytes` of the snapshot at `index`, fewer only at its end; `None` if there is no such snapshot any more.
+        """Read `max_bytes` bytes of the snapshot at `index`, starting at `offset`.
 
-        Sees every write queued before. The future may complete on another thread, and fails with `VolumeUnusable`.
+        The result is shorter only at the end of the snapshot, and is `None` if that snapshot no longer exists. The read
+        sees every write queued before it. The future may complete on another thread, and fails like that of `load`.
         """
 
     def watch_disk_space(self, changed: Callable[[DiskSpace], None]) -> None:
-        """Call `changed` now and at each change, on any thread."""
+        """Call `changed` now and whenever the disk space changes. The calls may come from any thread."""
 
     def close(self) -> None:
-        """Complete the queued writes and release the volume. Blocks; may be called twice."""
+        """Complete the queued writes and unlock the volume. This blocks, and is safe to call twice."""
 
 
 class VolumeState:
-    """Content of a volume, blank at first. Raises `ValueError` for writes that a correct core never asks for."""
+    """The content of a volume, initially blank. Writes that a correct Raft core never requests raise `ValueError`."""
 
     def __init__(self, member: MemberId, incarnation: Incarnation) -> None:
         self.member = member
@@ -125,13 +135,13 @@ class VolumeState:
         return (self._incomplete[0], len(self._incomplete[1])) if self._incomplete is not None else None
 
     def term_at(self, index: Index) -> Term | None:
-        """Term of the entry at `index`; `None` before `base` and after the end of the log."""
+        """Return the term of the entry at `index`, or `None` if `index` is before `base` or after `last_index`."""
         if index == self.base:
             return self.base_term
         return self.entries[index - self.base - 1].term if self.base < index <= self.last_index else None
 
     def open(self, tail_bytes: int) -> Restored:
-        """Content as a starting process finds it. An incomplete snapshot is dropped."""
+        """Increment the generation, discard any incomplete snapshot, and return the state that a node starts from."""
         self._incomplete = None
         self.generation = Generation(self.generation + 1)
         tail = len(self.entries) - len(entries_within(reversed(self.entries), tail_bytes))
@@ -196,7 +206,7 @@ class VolumeState:
 
 
 def entries_within(entries: Iterable[Entry], max_bytes: int) -> tuple[Entry, ...]:
-    """The first entries whose size is at most `max_bytes`, but at least one."""
+    """Return the longest prefix of `entries` that fits in `max_bytes`, but at least one entry if there is any."""
     taken: list[Entry] = []
     size = 0
     for entry in entries:
@@ -208,7 +218,10 @@ def entries_within(entries: Iterable[Entry], max_bytes: int) -> tuple[Entry, ...
 
 
 def term_starts(entries: Sequence[Entry]) -> tuple[TermStart, ...]:
-    """First index of each term in `entries`. Terms never decrease, so equal first and last terms need no loop."""
+    """Return the first index of each term in `entries`.
+
+    Terms never decrease, so the entries need not be scanned if the first and the last have the same term.
+    """
     if not entries:
         return ()
     first, last = entries[0], entries[-1]
@@ -252,7 +265,7 @@ def check_compaction(compaction: Compaction, base: Index, snapshot: SnapshotMeta
 
 
 class MemoryVolume:
-    """A volume for tests, as stable as the object. Its futures are complete when they are returned.
+    """An in-memory volume for tests. Its content lasts as long as the object, and its futures are already complete.
 
     Opening it again without closing it simulates a crash.
     """
@@ -260,7 +273,7 @@ class MemoryVolume:
     location = "memory"
 
     def __init__(self, member: MemberId, incarnation: Incarnation | None = None, tail_bytes: int = TAIL_BYTES) -> None:
-        """Draws an incarnation if none is given."""
+        """Create a blank volume. If `incarnation` is `None`, a random one is generated."""
         drawn = Incarnation(secrets.token_hex(8)) if incarnation is None else incarnation
         self._state = VolumeState(member, drawn)
         self._tail_bytes = tail_bytes
