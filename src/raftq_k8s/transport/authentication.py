@@ -1,19 +1,21 @@
 """Authentication of members to each other: mutual TLS, a shared secret, or both.
 
-**TLS.** Both sides show a certificate of one authority, over TLS 1.3 only. The files are checked before each handshake;
-new ones apply to new connections. Before they are used, this process makes a handshake with itself in memory. If that
-fails, no peer would accept them either: the error is logged and the previous files stay in use.
+**TLS.** Both sides present a certificate from the same certificate authority (CA), over TLS 1.3 only. The files are
+checked for changes before each handshake, and new files apply to new connections. Before using the files, this process
+performs an in-memory handshake with itself. If that fails, no peer would accept them either, so the error is logged and
+the previous files stay in use.
 
 A certificate belongs to a member if one of its DNS names is the member's name (`raftq-1`) or its name in the cluster's
-DNS (`raftq-1.raftq-headless.there.svc`, with or without the cluster domain), so that common issuers can be used. A
-wildcard is accepted only for all pods of that Service (`*.raftq-headless.there.svc`), so that a StatefulSet can share
-one certificate. The subject's common name is ignored.
+DNS (`raftq-1.raftq-headless.NAMESPACE.svc`, with or without the cluster domain), so that common issuers can be used. A
+wildcard is accepted only for all pods of that Service (`*.raftq-headless.NAMESPACE.svc`), so that a StatefulSet can
+share one certificate. The subject's common name is ignored.
 
 **Shared secret.** Each side of a new connection proves that it knows the secret without sending it. The dialer sends a
-random challenge with its request. The listener answers with a challenge of its own and a keyed hash of both; the dialer
-verifies it and answers with another. The hash contains the side that made it, so that a proof cannot be reflected, and
-both challenges, so that it cannot be replayed. Only then does either side say its name. The secret decides who may
-connect. It does not protect what is sent afterwards from being read or changed: that needs TLS.
+random challenge with its request. The listener answers with its own challenge and an HMAC of both challenges. The
+dialer verifies that HMAC and answers with its own. Each HMAC covers a label for the side that computed it, so that a
+proof cannot be reflected, and both challenges, so that it cannot be replayed. Only then does either side send its
+member name. The secret controls who may connect. It does not protect later traffic from being read or modified, which
+requires TLS.
 """
 
 import codecs
@@ -37,13 +39,16 @@ from raftq_k8s.transport.frames import CloseCode
 CHALLENGE_HEADER = "Raftq-Challenge"
 LISTENER, DIALER = b"raftq listener ", b"raftq dialer "
 DIALER_OF_8FBEBE1 = b"raftq dialler "
-"""Accepted from dialers, and used after a listener has rejected `DIALER`."""
+"""The dialer's label as spelled by the first 0.1.0 release (volume format 1).
+
+A listener always accepts this label. A dialer uses it after a listener has rejected `DIALER`.
+"""
 
 _CHALLENGE_BYTES = 32
 _MIN_SECRET_BYTES = 16
 
 _MAX_HANDSHAKE_ROUNDS = 4
-"""More than a TLS handshake in memory needs."""
+"""Number of rounds for which the in-memory TLS handshake is driven. This is more than the handshake needs."""
 
 _FAILURE_KINDS = {
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "tls-no-certificate",
@@ -53,21 +58,21 @@ _FAILURE_KINDS = {
     "HTTP_REQUEST": "tls-plain",
     "WRONG_VERSION_NUMBER": "tls-plain",
 }
-"""Metric labels of OpenSSL's reasons."""
+"""Metric label for each OpenSSL failure reason."""
 
 Certificate = Mapping[str, Any]
 """A verified certificate as `ssl.SSLSocket.getpeercert` returns it."""
 
 
 class ServiceZone(NamedTuple):
-    """Headless Service whose DNS records name the members; both fields are empty without one."""
+    """The headless Service that provides the members' DNS names. Both fields are empty if there is no such Service."""
 
     service: str = ""
     namespace: str = ""
 
 
 def is_certificate_of(certificate: Certificate, member: MemberId, zone: ServiceZone) -> bool:
-    """Whether one of the certificate's DNS names is a name of `member`."""
+    """Return whether one of the certificate's DNS names identifies `member`."""
     names = {value.lower().removesuffix(".") for kind, value in certificate.get("subjectAltName", ()) if kind == "DNS"}
     if member.lower() in names:
         return True
@@ -81,14 +86,14 @@ def is_certificate_of(certificate: Certificate, member: MemberId, zone: ServiceZ
 
 
 class TlsFiles(NamedTuple):
-    """PEM files."""
+    """Paths of the PEM files for mutual TLS between members."""
 
     certificate: Path
     """Certificate of this member, followed by any intermediate ones."""
     key: Path
     """Private key without a passphrase."""
     ca: Path
-    """Authorities that sign the certificates of peers."""
+    """Certificates of the CAs that sign the peers' certificates."""
 
 
 class _LoadedTls(NamedTuple):
@@ -101,7 +106,7 @@ class PeerTls:
     """TLS contexts for connections between members."""
 
     def __init__(self, files: TlsFiles, member: MemberId, zone: ServiceZone) -> None:
-        """Raises `UnusableFile`."""
+        """Load and validate the TLS files. Raises `UnusableFile` if they cannot be used for `member`."""
         self._files = files
         self._member = member
         self._zone = zone
@@ -111,11 +116,11 @@ class PeerTls:
 
     @property
     def expires_at(self) -> float:
-        """End of this member's certificate, in seconds since the epoch."""
+        """Expiry time of this member's certificate, in seconds since the epoch."""
         return self._loaded.get_last_valid().expires_at
 
     def server_context(self, on_failure: Callable[[str, str], None]) -> ssl.SSLContext:
-        """Context for a server, which uses the current files for each handshake.
+        """Return a server context that uses the latest valid files for each handshake.
 
         `on_failure` is called for each failed handshake with a metric label and a reason.
         """
@@ -123,7 +128,7 @@ class PeerTls:
         return _ReloadingContext(lambda: self._loaded.get_last_valid().server_context)
 
     def client_context(self) -> ssl.SSLContext:
-        """Context for one connection to a peer."""
+        """Return a client context with the latest valid files. Call this again for each new connection."""
         return self._loaded.get_last_valid().client_context
 
     def is_certificate_of(self, certificate: Certificate | None, member: MemberId) -> bool:
@@ -131,7 +136,7 @@ class PeerTls:
 
     def _load(self) -> _LoadedTls:
         server_context = self._context(ssl.PROTOCOL_TLS_SERVER)
-        server_context.num_tickets = 0  # no resumption: each connection shows its certificate
+        server_context.num_tickets = 0  # disable session resumption, so that every connection presents a certificate
         client_context = self._context(ssl.PROTOCOL_TLS_CLIENT)
         try:
             own = _test_handshake(server_context, client_context)
@@ -150,10 +155,10 @@ class PeerTls:
     def _context(self, protocol: int) -> ssl.SSLContext:
         context = ssl.SSLContext(protocol)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
-        context.check_hostname = False  # `is_certificate_of` checks the member's name once the peer has said it
+        context.check_hostname = False  # `is_certificate_of` checks the member name after the peer's hello
         context.verify_mode = ssl.CERT_REQUIRED
         for path in self._files:
-            path.open("rb").close()  # the errors of `ssl` do not name a missing file
+            path.open("rb").close()  # fail here, because errors from `ssl` omit the path of a missing file
         try:
             context.load_verify_locations(self._files.ca)
         except ssl.SSLError as error:
@@ -183,7 +188,7 @@ class _ReloadingContext(ssl.SSLContext):
 
 
 def _reporting_failures(on_failure: Callable[[str, str], None]) -> type[ssl.SSLObject]:
-    """Server side of a connection that reports why its handshake failed, which asyncio does not."""
+    """Return an `SSLObject` subclass that reports failed handshakes to `on_failure`, because asyncio does not."""
 
     class ReportingSslObject(ssl.SSLObject):
         def do_handshake(self) -> None:
@@ -203,7 +208,7 @@ def _reason(error: ssl.SSLError) -> str:
 
 
 def _test_handshake(server_context: ssl.SSLContext, client_context: ssl.SSLContext) -> dict[str, Any]:
-    """Make a handshake in memory. Returns the certificate that the server received; raises `ssl.SSLError`."""
+    """Perform a handshake in memory, and return the certificate that the server received. Raises `ssl.SSLError`."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     server = server_context.wrap_bio(to_server, to_client, server_side=True)
     client = client_context.wrap_bio(to_client, to_server)
@@ -221,22 +226,22 @@ class SecretMismatch(Exception):
 
 
 class SharedSecret:
-    """Secrets in the lines of a file: this side uses the first one and accepts all.
+    """The shared secrets in a file, one per line. This member authenticates with the first and accepts any of them.
 
-    So a new secret can be distributed to every member before it is used.
+    This allows rotation: a new secret can be distributed to every member before any member uses it.
     """
 
     def __init__(self, path: Path) -> None:
-        """Raises `UnusableFile`."""
+        """Load the secrets. Raises `UnusableFile` if the file is unreadable or empty, or a secret is too short."""
         self._secrets = ReloadingFile("shared secret", [path], lambda: _read_secrets(path))
         self._secrets.get()
 
     def prove(self, side: bytes, challenges: bytes) -> bytes:
-        """Proof that `side` (`LISTENER`, or the dialer's label) knows the secret."""
+        """Return the HMAC that proves knowledge of the secret. `side` is `LISTENER` or the dialer's label."""
         return _proof(self._secrets.get_last_valid()[0], side, challenges)
 
     def verify(self, side: bytes, challenges: bytes, proof: bytes) -> bool:
-        """Whether `side` knows one of the secrets. Takes the same time whatever is wrong with `proof`."""
+        """Return whether `proof` shows that `side` knows one of the secrets. The comparison takes constant time."""
         matches = [
             hmac.compare_digest(_proof(secret, side, challenges), proof) for secret in self._secrets.get_last_valid()
         ]
@@ -244,7 +249,7 @@ class SharedSecret:
 
 
 def new_challenge() -> str:
-    """Value of `CHALLENGE_HEADER`."""
+    """Return a random challenge to send in `CHALLENGE_HEADER`."""
     return secrets.token_hex(_CHALLENGE_BYTES)
 
 
@@ -253,8 +258,10 @@ def is_challenge(text: str) -> bool:
 
 
 async def authenticate_dialer(websocket: WebSocketResponse, secret: SharedSecret, dialer_challenge: str) -> None:
-    """Authenticate both sides, as the listener. Raises `SecretMismatch` and `ConnectionError`; the caller
-    limits the time."""
+    """Perform the listener's part of the mutual authentication with the shared secret.
+
+    Raises `SecretMismatch` or `ConnectionError`. The caller must apply a timeout.
+    """
     challenge = secrets.token_bytes(_CHALLENGE_BYTES)
     challenges = dialer_challenge.encode() + challenge
     await websocket.send_bytes(challenge + secret.prove(LISTENER, challenges))
@@ -266,8 +273,10 @@ async def authenticate_dialer(websocket: WebSocketResponse, secret: SharedSecret
 async def authenticate_listener(
     websocket: ClientWebSocketResponse, secret: SharedSecret, dialer_challenge: str, dialer_label: bytes = DIALER
 ) -> None:
-    """Authenticate both sides, as the dialer. Raises `SecretMismatch` and `ConnectionError`; the caller limits
-    the time."""
+    """Perform the dialer's part of the mutual authentication with the shared secret.
+
+    Raises `SecretMismatch` or `ConnectionError`. The caller must apply a timeout.
+    """
     received = await _receive_bytes(websocket)
     challenges = dialer_challenge.encode() + received[:_CHALLENGE_BYTES]
     if not secret.verify(LISTENER, challenges, received[_CHALLENGE_BYTES:]):
@@ -276,8 +285,11 @@ async def authenticate_listener(
 
 
 async def _receive_bytes(websocket: WebSocketResponse | ClientWebSocketResponse) -> bytes:
-    """Empty for anything but bytes. Raises `ConnectionResetError` if the connection ended, unless the other side
-    rejected ours."""
+    """Return the next message if it is binary, and empty bytes otherwise.
+
+    Raises `ConnectionResetError` if the connection closed, unless the peer closed it with `CloseCode.REJECTED`. A
+    rejection returns empty bytes, which the caller treats as a wrong proof.
+    """
     message = await websocket.receive()
     if message.type is WSMsgType.BINARY:
         return bytes(message.data)
@@ -292,14 +304,15 @@ def _proof(secret: bytes, side: bytes, challenges: bytes) -> bytes:
 
 
 def _read_secrets(path: Path) -> tuple[bytes, ...]:
-    """The secret that this side uses, then all others that it accepts. Raises `UnusableFile`."""
+    """Return the secret that this member uses, followed by all others that it accepts. Raises `UnusableFile`."""
     content = path.read_bytes()
     found = tuple(filter(None, map(bytes.strip, to_utf8(content).split(b"\n"))))
     if not found:
         raise UnusableFile(f"{path} holds no secret")
     if len(min(found, key=len)) < _MIN_SECRET_BYTES:
         raise UnusableFile(f"{path} holds a secret of less than {_MIN_SECRET_BYTES} characters: it could be guessed")
-    # To members of earlier releases, a byte order mark is part of the first secret. They know no other, so this side
-    # uses it as they do, and accepts both from members whose file has the mark and from those whose file has none.
+    # Earlier releases treat a byte order mark as part of the first secret, and accept only that form. If the file has
+    # the mark, this member therefore authenticates with the mark included. It accepts the first secret both with and
+    # without the mark, because a peer's file may have either form.
     marked = codecs.BOM_UTF8 + found[0]
     return (marked, *found) if content.startswith(codecs.BOM_UTF8) else (*found, marked)

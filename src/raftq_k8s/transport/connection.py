@@ -1,7 +1,7 @@
-"""One websocket between two members: frames out through a bounded queue, frames in one at a time, and a close reason.
+"""One websocket between two members, with a bounded send queue, frame-by-frame receiving and close reasons.
 
-It knows the format of frames but not who may send what. Its owner reads it in one task. Writing has a task of its own,
-so that a slow peer does not delay others.
+This module knows the frame format, but not which peer may send which messages. The owner of a connection reads from it
+in one task. Each connection writes in its own task, so that a slow peer does not delay the others.
 """
 
 import asyncio
@@ -25,9 +25,11 @@ from raftq_k8s.transport.frames import CloseCode, Frame, InvalidFrame, SendQueue
 WebSocket: TypeAlias = ClientWebSocketResponse | WebSocketResponse
 
 PING_INTERVAL_S = 4.0
-"""A ping is sent after this silence, and the connection closed if half of it passes without an answer.
+"""Seconds of silence after which a ping is sent. The connection closes if no pong arrives within half this time.
 
-This detects a half-open connection when there is nothing to send. Otherwise `TCP_USER_TIMEOUT_MS` ends it earlier."""
+Pings detect a half-open connection when there is nothing to send. When there is unacknowledged data,
+`TCP_USER_TIMEOUT_MS` closes the connection sooner.
+"""
 TCP_USER_TIMEOUT_MS = 4000
 CLOSE_TIMEOUT_S = 0.5
 
@@ -37,12 +39,15 @@ logger = logging.getLogger(__name__)
 
 
 def close_reason(rejection: Rejection) -> str:
-    """Text that `ConnectionClosed.rejection` is read from. The kind comes first, as a long text is cut."""
+    """Format a rejection as a websocket close reason, which `ConnectionClosed` parses on the other side.
+
+    The kind comes first because a long reason is truncated.
+    """
     return f"{rejection.kind}: {rejection.reason}"
 
 
 class ConnectionClosed(Exception):
-    """The peer closed the connection or is gone. `rejection` is set if it rejected this node."""
+    """The connection was closed or lost. `rejection` is set if the peer closed it to reject this node."""
 
     def __init__(self, code: int | None = None, reason: str = "") -> None:
         super().__init__(reason)
@@ -53,8 +58,11 @@ class ConnectionClosed(Exception):
 
 class PeerWebSocket:
     def __init__(self, websocket: WebSocket, writer_done: "Callable[[asyncio.Task[None]], None]") -> None:
-        """`writer_done` is called at the end of the writing task: an error there is one of this node, not of the
-        peer."""
+        """Wrap an open websocket and start the task that writes to it.
+
+        `writer_done` is called with that task when it finishes. An exception in the task is a fault of this node, not
+        of the peer.
+        """
         self._websocket = websocket
         self.certificate: Certificate | None = websocket.get_extra_info("peercert")
         """Verified certificate of the peer; `None` without TLS."""
@@ -62,7 +70,7 @@ class PeerWebSocket:
         self.remote_host: str = peername[0] if peername else ""
         """IP address of the peer; empty if it has closed the connection already."""
         self._is_8fbebe1: bool | None = None
-        """Whether the peer runs 8fbebe1; `None` as long as it sent nothing that shows it."""
+        """Whether the peer runs the first 0.1.0 release (see `earlier_frames.py`), or `None` until a frame shows it."""
         self._outgoing = SendQueue()
         self._write_requested = asyncio.Event()
         self.closed = False
@@ -71,9 +79,10 @@ class PeerWebSocket:
         self._writer.add_done_callback(writer_done)
 
     def send(self, messages: Sequence[PeerMessage]) -> int:
-        """Queue messages and return at once. Returns how many were dropped because the queue was full.
+        """Queue messages without waiting, and return how many were dropped.
 
-        Messages that are queued within one iteration of the event loop are sent as one frame.
+        A message is dropped if it is too large or the queue is full. Messages that are queued within one iteration of
+        the event loop share a frame, up to `frames.TARGET_FRAME_BYTES`.
         """
         dropped = self._outgoing.put(with_earlier_tags(messages) if self._is_8fbebe1 else messages)
         self._write_requested.set()
@@ -84,17 +93,17 @@ class PeerWebSocket:
         self._write_requested.set()
 
     def send_accepted(self) -> None:
-        """Send an empty frame: this side has accepted the peer's handshake."""
+        """Send an empty frame, which tells the peer that this side has accepted its handshake."""
         self._outgoing.put_hello_frame([])
         self._write_requested.set()
 
     async def receive(self) -> Frame:
-        """Wait for the next frame. Raises `InvalidFrame`, or `ConnectionClosed` at the end."""
+        """Wait for the next frame. Raises `InvalidFrame`, or `ConnectionClosed` once the connection is closed."""
         try:
             message = await self._websocket.receive()
-        except ConnectionError:  # the answer to a ping found the socket closed, for example after a long stall
+        except ConnectionError:  # replying to a ping failed on a closed socket, for example after a long stall
             raise ConnectionClosed from None
-        except Exception as error:  # concerns this socket only, and may be caused by the peer
+        except Exception as error:  # the peer may have caused it, so fail only this connection
             logger.error("a connection failed", exc_info=error)
             raise ConnectionClosed from error
         if message.type is WSMsgType.BINARY:
@@ -112,7 +121,7 @@ class PeerWebSocket:
         raise ConnectionClosed
 
     async def receive_hello(self) -> Hello:
-        """Wait for the first frame of a connection."""
+        """Wait for the first frame, which must be a hello. Raises `InvalidFrame` or `ConnectionClosed`."""
         match await self.receive():
             case [Hello() as hello]:
                 return hello
@@ -132,9 +141,11 @@ class PeerWebSocket:
             async with asyncio.timeout(CLOSE_TIMEOUT_S):
                 await self._websocket.close(code=code, message=message)
         except TimeoutError:
-            pass  # it is closed anyway: the kernel gives up sending after TCP_USER_TIMEOUT_MS
+            pass  # the socket still closes, because the kernel stops retransmitting after TCP_USER_TIMEOUT_MS
         finally:
-            self._writer.cancel()  # not earlier: both may wait for the same buffer to drain, by one future of aiohttp
+            # Cancel the writer only now. It and `close` may be waiting on the same aiohttp future for the buffer to
+            # drain, and cancelling the writer would cancel that future for both.
+            self._writer.cancel()
             await asyncio.wait([self._writer])
 
     async def _write(self) -> None:
@@ -146,12 +157,12 @@ class PeerWebSocket:
             await self._write_requested.wait()
 
     async def _write_frame(self, frame: bytes | bytearray) -> bool:
-        """Returns `False` if the socket is closed; the reader notices that, too."""
+        """Send one frame. Return `False` if the socket is closed, which the reading task detects on its own."""
         try:
             await self._websocket.send_bytes(frame)  # type: ignore[arg-type]
         except ConnectionError:
             return False
-        except Exception as error:  # like in `receive`; the reader may not have noticed
+        except Exception as error:  # fail only this connection, and close it so that the reading task notices
             logger.error("a connection failed", exc_info=error)
             with contextlib.suppress(Exception):
                 await self._websocket.close(code=CloseCode.INTERNAL_ERROR)
@@ -163,7 +174,7 @@ def _set_socket_options(websocket: WebSocket) -> None:
     sock = websocket.get_extra_info("socket")
     if sock is None:  # closed already: the first read reports it
         return
-    with contextlib.suppress(OSError, ValueError):  # closed; uvloop then uses a negative descriptor
+    with contextlib.suppress(OSError, ValueError):  # a closed socket has a negative descriptor under uvloop
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if hasattr(socket, "TCP_USER_TIMEOUT"):  # on Linux; elsewhere pings alone find a half-open connection
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, TCP_USER_TIMEOUT_MS)

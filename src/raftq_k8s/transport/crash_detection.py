@@ -1,13 +1,15 @@
-"""Crash detection: finds out from the kernel of a peer's node that the peer's process no longer runs.
+"""Detects that a peer's process has exited, from the way the kernel on the peer's machine handles connections.
 
-When a process ends, its kernel closes its connections and refuses new ones (ECONNREFUSED). Both together are evidence:
-the last connection to a process ended, and a dial is refused at an address where this very process had answered this
-node's own dial. Pods reuse addresses, so the name of the member is not enough. A node that was dialed by the peer
-therefore dials the peer once as well, reads its hello, and closes that connection again.
+When a process exits, the kernel closes its connections and refuses new ones (ECONNREFUSED). The two observations
+together are evidence of a crash: the last connection to a process closed, and a new connection is refused at an address
+where that same process had answered a dial from this node. The member's name is not enough, because pods reuse IP
+addresses. A node that was dialed by a peer therefore also dials that peer once, reads its hello, and closes the extra
+connection.
 
-Nothing else is evidence: no timeout, no reset, no unreachable host, no unresolved name, no other process that answers.
-A firewall or a proxy may refuse connections for a process that runs. `raft.crash_evidence` says what evidence ends, and
-why that is safe even if it is false.
+Nothing else counts as evidence: not a timeout, a reset, an unreachable host, an unresolved name, or an answer from
+another process. The evidence can be false, because a firewall or a proxy may refuse connections to a running process.
+`raft.crash_evidence` explains which vote refusal periods the evidence cuts short, and why that is safe even if the
+evidence is false.
 """
 
 import asyncio
@@ -20,25 +22,28 @@ from raftq_k8s.raft.membership import Identity
 from raftq_k8s.transport.dialer import HostPort
 
 CHECK_TIMEOUT_S = 1.0
-"""How long to wait for a refusal. A process that ends closes its listener within milliseconds of its connections. Later
-evidence is of little use, as followers then start an election without it."""
+"""Seconds to wait for a connection to be refused.
+
+An exiting process closes its listening socket within milliseconds of its connections. Later evidence is of little use,
+because by then the followers start an election without it.
+"""
 
 
 class AnsweredDial(NamedTuple):
-    """A process that answered this node's own dial, and the address at which it did."""
+    """A process that answered a dial from this node, and the address at which it answered."""
 
     address: HostPort
     process: Identity
 
 
 async def is_refused_soon(address: HostPort) -> bool:
-    """Whether the kernel refuses a connection to an IP address within `CHECK_TIMEOUT_S`.
+    """Return whether a connection to `address`, an IP address and port, is refused within `CHECK_TIMEOUT_S`.
 
-    It may accept one at first: while a process ends, its sockets are closed one after another. That connection is reset
-    together with the listener, which is the time to dial again.
+    The kernel may accept a connection at first, because the sockets of an exiting process are closed one after another.
+    Such a connection is reset when the listening socket closes, and this function then connects again.
     """
     delay_s = 0.0
-    with contextlib.suppress(OSError):  # the timeout, or no descriptor is left
+    with contextlib.suppress(OSError):  # includes the timeout and a lack of file descriptors
         async with asyncio.timeout(CHECK_TIMEOUT_S):
             while await _connect_until_closed(address) != errno.ECONNREFUSED:
                 await asyncio.sleep(delay_s)
@@ -48,9 +53,10 @@ async def is_refused_soon(address: HostPort) -> bool:
 
 
 async def _connect_until_closed(address: HostPort) -> int:
-    """Open a connection and wait for its end. Returns the error number if it cannot be opened, otherwise 0.
+    """Connect and wait until the peer closes or sends data. Return the errno if connecting fails, and 0 otherwise.
 
-    Not by `loop.sock_connect`: uvloop looks up even an IP address in a thread, which takes milliseconds the first time.
+    This avoids `loop.sock_connect` because uvloop resolves even an IP address in a thread, which takes milliseconds the
+    first time.
     """
     loop, writable = asyncio.get_running_loop(), asyncio.Event()
     with socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET) as sock:

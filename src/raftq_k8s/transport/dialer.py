@@ -1,12 +1,12 @@
-"""Dialing a peer: its addresses, a race between them, and the delay before the next attempt.
+"""Dials a peer: resolves its addresses, races connections to them, and computes the delay before the next attempt.
 
-Discovery names a host, mostly by a DNS name that outlives the pod's address. The name is resolved for each dial and
-never cached, as all pods may return with new addresses at once. In addition known addresses are tried: the last one at
-which the member answered, which keeps a pair connected while DNS is down, and the one from which it is connected, as
-DNS may still have the previous address of a restarted pod.
+Discovery provides a host, usually a DNS name that outlives the pod's IP address. The name is resolved for each dial and
+never cached, because all pods may restart with new addresses at the same time. Two known addresses are tried as well.
+The address at which the member last answered keeps a pair connected while DNS is down. The address from which the
+member is currently connected helps while DNS still returns the previous address of a restarted pod.
 
-All addresses are dialed at the same time, and the first at which the member answers wins (like Happy Eyeballs, RFC
-8305). What counts as an answer is the caller's decision: a websocket and a hello with the right name.
+All addresses are dialed concurrently, and the first at which the member answers wins (like Happy Eyeballs, RFC 8305).
+The caller decides what counts as an answer: the transport requires a websocket and a hello with the expected name.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ MAX_ADDRESSES = 4
 MIN_DELAY_S = 0.05
 MAX_DELAY_S = 2.0
 REDIAL_INTERVAL_S = 0.25
-"""Known addresses that do not answer are tried again after this time while the name is still being resolved."""
+"""Seconds after which known addresses that did not answer are retried while the name is still being resolved."""
 
 T = TypeVar("T")
 
@@ -39,7 +39,10 @@ class HostPort(NamedTuple):
 
 
 async def resolve_address(address: HostPort, resolver: AbstractResolver) -> list[HostPort]:
-    """IP addresses of a host; empty if its name cannot be resolved within `RESOLVE_TIMEOUT_S`."""
+    """Return up to `MAX_ADDRESSES` IP addresses of a host.
+
+    The list is empty if resolution fails or takes longer than `RESOLVE_TIMEOUT_S`.
+    """
     if _is_ip_address(address.host):
         return [address]
     try:
@@ -60,9 +63,9 @@ def _is_ip_address(host: str) -> bool:
 
 
 class UncachedResolver(AbstractResolver):
-    """aiodns with a new channel for each query, which takes about a millisecond.
+    """An aiodns resolver that bypasses the DNS cache by creating a channel for each query (about a millisecond).
 
-    c-ares caches answers, also negative ones, for their time to live, and its Python binding has no option against it.
+    c-ares caches answers, including negative ones, for their TTL, and its Python binding cannot disable the cache.
     """
 
     async def resolve(
@@ -75,31 +78,33 @@ class UncachedResolver(AbstractResolver):
             await resolver.close()
 
     async def close(self) -> None:
-        """Nothing is kept between queries."""
+        """Do nothing, because no resources are kept between queries."""
 
 
 def dial_delay_s(dials: int) -> float:
-    """Delay after this number of dials: none before the first, then 50 ms, doubled each time up to 2 s.
+    """Return the seconds to wait before the next dial, given the number of dials so far.
 
-    A random part keeps the two sides of a pair from dialing each other at the same times.
+    The first dial has no delay. After that, the delay starts at 50 ms and doubles up to 2 s. It is multiplied by a
+    random factor between 0.5 and 1, so that two peers do not keep dialing each other simultaneously.
     """
     return backoff(dials, MIN_DELAY_S, MAX_DELAY_S) * random.uniform(0.5, 1.0) if dials else 0.0
 
 
 class Spawn(Protocol):
-    """Creates a task that its owner keeps and awaits in the end."""
+    """A function that starts a task, which the function's owner tracks and awaits on shutdown."""
 
     def __call__(self, work: Coroutine[Any, Any, T], /) -> asyncio.Task[T]: ...
 
 
 class AddressRace(Generic[T]):
-    """One dial to all addresses of a peer.
+    """One dial of a peer, which tries all of the peer's addresses concurrently.
 
-    Known addresses are tried at once. Those that `resolve` returns join, and `resolve` is called again if the peer is
-    discovered meanwhile: an attempt at an old address may hang until its timeout. Without DNS, `resolve` takes seconds;
-    known addresses are tried repeatedly until then, as a restarted peer soon listens there again.
+    Known addresses are tried immediately, and the addresses from `resolve` are added when it returns. If the peer is
+    rediscovered in the meantime, `resolve` is called again, because an attempt at an old address may hang until it
+    times out. When DNS is down, `resolve` takes seconds. Known addresses are retried during that time, because a
+    restarted peer will soon listen there again.
 
-    `connect` must clean up after itself when it is cancelled. The result of one that finished too late is passed to
+    `connect` must clean up when it is cancelled. If an attempt succeeds but loses the race, its result is passed to
     `discard`.
     """
 
@@ -119,7 +124,7 @@ class AddressRace(Generic[T]):
     async def run(
         self, known: Callable[[], list[HostPort]], address_changed: asyncio.Event
     ) -> tuple[T, HostPort] | None:
-        """First result and its address, or `None` if all attempts failed."""
+        """Run the race. Return the first successful result and its address, or `None` if all attempts failed."""
         self._start_attempts(known())
         resolving: asyncio.Task[list[HostPort]] | None = self._spawn(self._resolve())
         changed = self._spawn(address_changed.wait())
@@ -156,7 +161,7 @@ class AddressRace(Generic[T]):
                 self._attempts[self._spawn(self._connect(address))] = address
 
     def _take_winner(self) -> tuple[T, HostPort] | None:
-        """Remove completed attempts up to the first successful one, and return that."""
+        """Remove completed attempts up to the first successful one, and return its result and address, if any."""
         for attempt in [attempt for attempt in self._attempts if attempt.done()]:
             address = self._attempts.pop(attempt)
             if (result := attempt.result()) is not None:

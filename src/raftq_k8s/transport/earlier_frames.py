@@ -1,9 +1,9 @@
-"""Frames between this release and members of 8fbebe1, while a cluster is upgraded from it.
+"""Translates frames for peers that run the first 0.1.0 release (volume format 1), during an upgrade from it.
 
-Both have the same messages. But 8fbebe1 gives other tags to the results of forwarded commands
-(`state/earlier_tags.py`), and cannot decode a frame with today's. It has the same protocol version as 530d61d, so it is
-recognised by its votes and acknowledgements, which lack the last field. Every peer that forwards commands to this node
-as the leader sends such.
+That release, called the *legacy release* below, has the same messages as this one. However, it uses different tags for
+the results of forwarded commands (see `state/earlier_tags.py`), and cannot decode a frame with the current tags. It
+reports the same protocol version as the second 0.1.0 release, so it is recognized by its vote and append responses,
+which lack the last field. Every peer that forwards commands to this node as the leader also sends it such responses.
 """
 
 from collections.abc import Sequence
@@ -16,11 +16,11 @@ from raftq_k8s.raft.messages import AppendResponse, VoteResponse
 from raftq_k8s.state.earlier_tags import EARLIER_TAGS, TODAYS_TAGS, retagged
 
 _LENGTHS: Final = {"append!": 10, "vote!": 7}
-"""Fields of a response of 8fbebe1, with its tag."""
+"""Number of array elements, including the tag, in each kind of response from the legacy release."""
 
 
 class EarlierForwardResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="forward!"):
-    """A `ForwardResponse` for 8fbebe1."""
+    """A `ForwardResponse` whose outcome has the tags of the legacy release."""
 
     source: str
     destination: str
@@ -29,12 +29,12 @@ class EarlierForwardResponse(msgspec.Struct, frozen=True, array_like=True, gc=Fa
 
 
 def shows_release(frame: Sequence[object]) -> bool:
-    """Whether `is_of_8fbebe1` can tell by this decoded frame."""
+    """Return whether a decoded frame starts with a vote or append response, which identifies the sender's release."""
     return len(frame) > 0 and isinstance(frame[0], AppendResponse | VoteResponse)
 
 
 def is_of_8fbebe1(frame: bytes) -> bool:
-    """Whether the first message of the frame, a response, has the length that it has in 8fbebe1."""
+    """Return whether an encoded frame comes from the legacy release. `shows_release` must be true for the frame."""
     first = msgspec.msgpack.decode(frame)[0]
     return len(first) == _LENGTHS[first[0]]
 
@@ -49,7 +49,10 @@ def _with_earlier_tag(response: ForwardResponse) -> EarlierForwardResponse:
 
 
 def with_todays_tags(frame: bytes) -> bytes:
-    """A frame whose results of forwarded commands get today's tags. Raises `ValueError` or `TypeError`."""
+    """Re-encode a frame with the current tags in the results of forwarded commands.
+
+    Raises `ValueError`, `TypeError` or `LookupError` if the frame is malformed.
+    """
     messages = msgspec.msgpack.decode(frame, type=list[list[Any]])
     for message in messages:
         if message[0] == "forward!":

@@ -1,8 +1,9 @@
-"""Frames between members: each is a msgpack list of messages in the order sent.
+"""Encodes and decodes the frames between members, and defines the size limits that both sides apply.
 
-A connection begins with a hello in each direction, alone in its frame. An empty frame follows when the other side's
-handshake was accepted, so that both know the connection is good. Another hello, again alone, is sent when the sender's
-identity has changed. This module has the encoder, the decoder and the limits that hold on both sides.
+Each frame is a msgpack list of messages in the order in which they were sent. A connection begins with a hello in each
+direction, alone in its frame. Each side sends an empty frame once it has accepted the other side's handshake, so that
+both know that the connection is usable. When the sender's identity changes, it sends another hello, again alone in its
+frame.
 """
 
 import struct
@@ -19,7 +20,7 @@ from raftq_k8s.transport.earlier_frames import EarlierForwardResponse, with_toda
 
 MAX_MESSAGE_BYTES = 4 << 20
 TARGET_FRAME_BYTES = 256 << 10
-"""Size at which a frame is complete. Decoding a longer one would block the peer's event loop."""
+"""Size at which no more messages are added to a frame. Decoding a larger frame would block the peer's event loop."""
 MAX_FRAME_BYTES = MAX_MESSAGE_BYTES + TARGET_FRAME_BYTES + 1024
 
 MAX_QUEUE_BYTES = 16 << 20
@@ -63,7 +64,7 @@ def decode(frame: bytes) -> Frame:
 
 
 def check_protocol_version(theirs: Hello, mine: Hello) -> Rejection | None:
-    """Rejection if the two sides have no protocol version in common."""
+    """Return a rejection if the two sides have no protocol version in common, and `None` otherwise."""
     if theirs.protocol_min <= mine.protocol_max and mine.protocol_min <= theirs.protocol_max:
         return None
     return Rejection(
@@ -93,12 +94,12 @@ class SendQueue:
         return sum(not self._put(message) for message in messages)
 
     def put_hello_frame(self, messages: Sequence[Hello]) -> None:
-        """Append a frame with one hello, or an empty one. They are few and small, so the limits are not applied."""
+        """Append a frame with one hello, or an empty frame. These are few and small, so the limits do not apply."""
         self._finish_frame()
         self._append_finished(_encoder.encode(messages), len(messages))
 
     def take(self) -> bytes | bytearray | None:
-        """Remove the oldest frame; `None` if there is none."""
+        """Remove and return the oldest frame, or return `None` if the queue is empty."""
         if not self._finished:
             self._finish_frame()
         if not self._finished:

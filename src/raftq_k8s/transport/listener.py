@@ -1,10 +1,10 @@
-"""The port for members: accepts connections and limits those whose handshake is not finished.
+"""Listens on the peer port, and limits *pending* connections, which have not finished their handshake.
 
-A connection must finish its TLS and Raft handshakes within a few seconds, whatever it does meanwhile: sends nothing,
-half a request, or opens a websocket without a hello. The number of such pending connections is limited; beyond it the
-oldest is closed. A member needs milliseconds, so many other clients do not keep it out. Until the handshake is
-accepted no more is read than a hello needs. The rest waits in the socket, as a member may send on while its handshake
-is processed.
+A connection must finish its TLS and Raft handshakes within a few seconds. This also closes clients that send nothing,
+send half a request, or open a websocket without sending a hello. When the number of pending connections reaches its
+limit, the oldest is closed. A member needs only milliseconds for its handshake, so even many other clients cannot lock
+it out. Reading from a pending connection pauses after `MAX_HANDSHAKE_BYTES`. Further data waits in the socket rather
+than being rejected, because a member may keep sending while its handshake is being processed.
 """
 
 import asyncio
@@ -24,10 +24,12 @@ MAX_HANDSHAKE_BYTES = 64 << 10
 SHUTDOWN_TIMEOUT_S = 0.5
 
 _LOWER_DESCRIPTORS = 64
-"""File descriptors kept free below the listener's, for connections to members.
+"""Number of file descriptors left free below the listening socket's descriptor, for connections to members.
 
-When a process is killed, Linux closes its files from the highest descriptor down. So the listener is closed before the
-connections, and peers that lose theirs find out at once that the process has ended (see `crash_detection`)."""
+When a process is killed, Linux closes its files from the highest descriptor down. The listening socket is therefore
+closed before the connections, so a peer that loses its connection can immediately detect that the process has exited
+(see `crash_detection`).
+"""
 
 logger = logging.getLogger(__name__)
 
@@ -46,7 +48,7 @@ class IncomingConnection(web.RequestHandler):
     """One connection in aiohttp's server."""
 
     def __init__(self, server: web.Server, listener: "PeerListener", loop: asyncio.AbstractEventLoop) -> None:
-        no_log: Any = None  # aiohttp accepts it, its annotation does not
+        no_log: Any = None  # aiohttp accepts `None` here, although its type annotation does not
         super().__init__(server, loop=loop, access_log=no_log, logger=_silent, lingering_time=0.0)
         self._listener = listener
         self._read_bytes = 0
@@ -65,7 +67,8 @@ class IncomingConnection(web.RequestHandler):
             self._read_bytes += len(data)
             if self._read_bytes > MAX_HANDSHAKE_BYTES and self.transport is not None:
                 with contextlib.suppress(RuntimeError):  # closed already
-                    self.transport.pause_reading()  # not `self`: a failed parser of aiohttp cannot be paused
+                    # Pause the transport directly, because `self.pause_reading` fails after an aiohttp parser error.
+                    self.transport.pause_reading()
 
     def handle_error(
         self, request: web.BaseRequest, status: int = 500, exc: BaseException | None = None, message: str | None = None
@@ -119,9 +122,9 @@ class TlsHandshake(asyncio.Protocol):
 
 
 class _StartedCoroutine(Generic[_T]):
-    """A coroutine that already runs until its first wait when it is created.
+    """An awaitable that starts a coroutine eagerly: the constructor runs it up to its first suspension.
 
-    A task would start it later. By then uvloop may have read the first bytes of the peer, and they would be lost.
+    A task would start the coroutine later. By then uvloop may have read the peer's first bytes, which would be lost.
     """
 
     def __init__(self, coroutine: Coroutine[Any, Any, _T]) -> None:
@@ -143,7 +146,7 @@ class _StartedCoroutine(Generic[_T]):
 
 
 class _EarlyData(asyncio.Protocol):
-    """Keeps data that arrives together with the end of the TLS handshake."""
+    """Buffers data that arrives together with the last message of the TLS handshake."""
 
     def __init__(self) -> None:
         self.data: list[bytes] = []
@@ -168,7 +171,7 @@ class PeerListener:
         self._sockets: asyncio.Server | None = None
 
     async def open(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> int:
-        """Listen, and return the port. Raises `OSError` if it is in use."""
+        """Start listening, and return the bound port. Raises `OSError` if the port cannot be bound."""
         loop = asyncio.get_running_loop()
         http = web.Server(self._answer)
 
@@ -194,7 +197,7 @@ class PeerListener:
         return connection in self._pending
 
     def accepted(self, connection: web.RequestHandler) -> None:
-        """Treat the connection as a member's from now on: lift the limits of pending ones."""
+        """Mark a connection as belonging to an accepted member, which lifts the limits on pending connections."""
         self.remove_pending(connection)
         connection.resume_reading()
 
@@ -209,7 +212,7 @@ class PeerListener:
         return task
 
     def _handshake_done(self, task: "asyncio.Task[None]") -> None:
-        """Log errors and go on: any client may cause them, and must not end the node."""
+        """Log the error of a failed handshake task. Any client can cause one, so it must not stop the node."""
         self._handshakes.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             logger.error("a handshake failed", exc_info=error)

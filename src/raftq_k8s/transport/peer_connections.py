@@ -1,13 +1,17 @@
 """Connections to one peer: which one is used for sending, and which duplicates this side closes.
 
-Both sides dial, so a pair often has two connections, and both must keep the same one. Four rules, strongest first:
+Both sides dial, so a pair of members often has two connections, and both sides must keep the same one. Four rules
+decide, in order of precedence:
 
-- Of two volumes with one member name, the one whose handshake was accepted last counts.
-- A newer process of the peer replaces an older one. Its handshake was accepted, so the older one is fenced already.
-- Of two connections dialed by the same side the later one counts: a side dials again only when it has lost the earlier.
-- Otherwise both keep the one dialed by the member with the lower name. The other one is closed by the side that dialed
-  it, and only when the peer is known to have accepted the one that stays. So neither side closes what the other needs,
-  the two never close different connections, and the pair is never without one.
+- If two volumes (incarnations) use the same member name, the one whose handshake was accepted last wins.
+- A newer process of the peer replaces an older one. The newer process's handshake was accepted, so the older process is
+  already fenced.
+- If the same side dialed both connections, the later one wins, because a side dials again only after it has lost the
+  earlier connection.
+- Otherwise both sides keep the connection dialed by the member whose name sorts first. The other connection is closed
+  by the side that dialed it, and only once the peer is known to have accepted the connection that is kept. As a result,
+  neither side closes a connection that the other needs, the two sides never close different connections, and the pair
+  is never left without a connection.
 """
 
 import asyncio
@@ -39,18 +43,25 @@ class PeerState:
         self.address: HostPort | None = None
         """Discovered address; `None` if the peer is not to be dialed."""
         self.answered: AnsweredDial | None = None
-        """Last dial that the peer answered."""
+        """The most recent dial that the peer answered, or `None` if there is none."""
         self.connections: list[PeerConnection] = []
         self.preferred: PeerConnection | None = None
         self.connected_since = 0.0
         self.dial_needed = asyncio.Event()
-        """Set while the peer is not connected, and then until one more dial if the process never answered any."""
+        """Event that is set while the peer should be dialed.
+
+        It is set while the peer is disconnected. If the connected process has never answered a dial from this node, it
+        stays set for one more dial, because crash detection needs the address at which the process answers.
+        """
         self.dial_needed.set()
         self.address_changed = asyncio.Event()
         self.dials = 0
         """Number of dials since the last stable connection, or since the peer was discovered."""
         self.dialer_label = DIALER
-        """What the listener of the peer wants in the proof of the shared secret. 8fbebe1 wants another label."""
+        """The label that the peer's listener expects in this node's proof of the shared secret.
+
+        The first 0.1.0 release (volume format 1) expects a different label than later releases.
+        """
         self.last_rejection: str | None = None
         """Reason for which the peer last rejected this node."""
         self.dialer: asyncio.Task[None] | None = None
@@ -63,15 +74,16 @@ class PeerState:
             self.dial_needed.clear()
 
     def address_of(self, process: Identity) -> HostPort | None:
-        """Address at which this very process answered the last dial; `None` if another one did."""
+        """Return the address of the last answered dial if `process` answered it, and `None` otherwise."""
         answered = self.answered
         return answered.address if answered is not None and answered.process.is_same_process(process) else None
 
     @property
     def answered_host(self) -> str | None:
-        """IP address at which the peer answered the last dial, also while it is not connected.
+        """The IP address at which the peer last answered a dial, even if the peer is currently disconnected.
 
-        `None` if its pod is gone, or if a later process is connected and did not answer there: it has another address.
+        It is `None` if no dial was answered or the peer's pod is gone. It is also `None` if a newer process is
+        connected and did not answer at that address, which means that the peer has moved.
         """
         if self.answered is None or self.address is None:
             return None
@@ -83,7 +95,7 @@ class PeerState:
         return None if has_moved else self.answered.address.host
 
     def known_addresses(self) -> list[HostPort]:
-        """Where the peer answered the last dial, and where it is connected from."""
+        """Return the address at which the peer last answered a dial, and the one it is connected from, if known."""
         known = [self.answered.address] if self.answered else []
         if self.address is not None and self.preferred is not None and (host := self.preferred.websocket.remote_host):
             known.append(HostPort(host, self.address.port))
@@ -99,13 +111,13 @@ class PeerState:
 
 
 def preferred_connection(connections: Sequence[PeerConnection], this_side: MemberId) -> PeerConnection | None:
-    """The connection to send on. `connections` are in the order in which they were accepted."""
+    """Return the connection to send on, if any. `connections` must be in the order in which they were accepted."""
     present = [each for each in connections if each.identity.incarnation == connections[-1].identity.incarnation]
     return max(reversed(present), key=lambda connection: _rank(connection, this_side), default=None)
 
 
 def connections_to_close(connections: Sequence[PeerConnection], this_side: MemberId) -> list[PeerConnection]:
-    """The duplicates that this side closes now."""
+    """Return the duplicate connections that this side should close now."""
     kept = preferred_connection(connections, this_side)
     if kept is None:
         return []

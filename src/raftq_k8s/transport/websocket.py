@@ -1,9 +1,9 @@
-"""Transport between members: one websocket per peer, dialed again whenever it is lost.
+"""Transport between members: one websocket per peer, which is redialed whenever it is lost.
 
 Every member listens, and dials the discovered members that it is not connected to. Each side first sends a hello and
-asks its node whether to accept the other's; messages flow after that. The decisions are made elsewhere: which peers are
-accepted in `raft`, which of two connections stays in `peer_connections.py`, what a frame may contain in
-`frames.py`.
+asks its node whether to accept the other side's hello. Messages flow after that. The decisions are made elsewhere:
+`raft` decides which peers are accepted, `peer_connections.py` which of two connections is kept, and `frames.py` what a
+frame may contain.
 """
 
 import asyncio
@@ -47,15 +47,19 @@ from raftq_k8s.uvloop_workaround import create_client_socket
 
 PATH = "/raft"
 DIAL_TIMEOUT_S = 1.5
-"""Time to connect and upgrade, and again to receive a hello. Enough for one lost SYN, short enough to try other
-addresses soon."""
+"""Timeout in seconds for connecting and upgrading to a websocket, and separately for receiving the hello.
+
+It is long enough to survive one lost SYN, and short enough that other addresses are tried soon.
+"""
 LOG_INTERVAL_S = 60.0
-"""Failed authentications of one kind are logged at most this often."""
+"""Minimum number of seconds between two log messages about the same kind of authentication failure."""
 STABLE_CONNECTION_S = 1.0
-"""A peer that was connected for this time is dialed again at once when it is lost, unless it has crashed."""
+"""Seconds after which a connection is stable. Losing it then causes an immediate redial, unless the peer crashed."""
 DIALS_AFTER_CRASH = 4
-"""Dials that a crashed peer is taken to have had, so that the next one waits: the peer dials this node itself when it
-has started again, and this node has an election to run."""
+"""Minimum value of a peer's dial counter after it has crashed, so that the next dial is delayed by the backoff.
+
+There is no hurry: the peer dials this node when it restarts, and this node may have an election to run.
+"""
 
 _PEER_PORT_MARKER = "This port is for members"
 """Start of the response to a client that is not a member. It is part of the protocol and must not be reworded: clients,
@@ -67,7 +71,7 @@ T = TypeVar("T")
 
 
 class HandshakeRejected(Exception):
-    """The peer's hello is rejected; it is told the reason."""
+    """This node rejects the peer's hello. The reason is sent to the peer when the connection is closed."""
 
     def __init__(self, kind: str, reason: str) -> None:
         super().__init__(reason)
@@ -94,15 +98,15 @@ class WebsocketTransport:
         tls: PeerTls | None = None,
         secret: SharedSecret | None = None,
     ) -> None:
-        """With `tls`, a `secret` or both, only peers that authenticate by them are accepted."""
+        """Create the transport. If `tls`, `secret` or both are given, peers must authenticate with each one given."""
         self.invalid_frames: dict[str, int] = defaultdict(int)
-        """Number of connections closed for what they sent or failed to prove, by kind."""
+        """Number of connections closed because of invalid data or failed authentication, by kind of failure."""
         self.dropped_messages: dict[str, int] = defaultdict(int)
         """Number of messages dropped, by reason: `unconnected` or `full`."""
         self._member = member
         self._host = host
         self.port = port
-        """Port on which it listens. If 0 was given, the actual one after `start`."""
+        """The port to listen on. If it is 0, `start` replaces it with the port that was bound."""
         self._tls = tls
         self._secret = secret
         self._next_log: dict[str, float] = {}
@@ -117,7 +121,7 @@ class WebsocketTransport:
 
     @property
     def certificate_expires_at(self) -> float | None:
-        """End of this member's certificate in seconds since the epoch; `None` without TLS."""
+        """Expiry time of this member's certificate in seconds since the epoch, or `None` without TLS."""
         return self._tls.expires_at if self._tls else None
 
     async def start(self, receiver: Receiver) -> None:
@@ -143,7 +147,7 @@ class WebsocketTransport:
         self._dial(member)
 
     def peer_away(self, member: MemberId) -> None:
-        """Do not dial `member` until it is discovered again. An open connection stays."""
+        """Stop dialing `member` until it is discovered again. An existing connection stays open."""
         peer = self._peers.get(member)
         if peer is None:
             return
@@ -164,14 +168,15 @@ class WebsocketTransport:
         return peer in self._peers and self._peers[peer].preferred is not None
 
     def remote_host(self, peer: MemberId) -> str | None:
-        """IP address at which a peer has answered a dial of this member; `None` if none is known.
+        """Return the IP address at which a peer answered a dial from this member, or `None` if none is known.
 
-        Never where an accepted connection comes from: behind a service mesh that is the proxy of this pod.
+        The source address of an incoming connection is never used, because behind a service mesh it is the address of
+        this pod's own proxy.
         """
         return self._peers[peer].answered_host if peer in self._peers else None
 
     def disconnect(self, process: Identity, rejection: Rejection) -> None:
-        """Close the connections to a process that was accepted before."""
+        """Close the connections to a previously accepted process, sending `rejection` as the reason."""
         for connection in self._peers[process.member].connections if process.member in self._peers else ():
             if connection.identity.is_same_process(process):
                 self._spawn(connection.websocket.reject(rejection))
@@ -243,9 +248,10 @@ class WebsocketTransport:
         return await resolve_address(peer.address, self._resolver) if peer.address else []
 
     async def _connect(self, session: aiohttp.ClientSession, member: MemberId, address: HostPort) -> DialResult | None:
-        """Open a websocket and wait for the hello of `member`; `None` if that fails.
+        """Open a websocket and wait for the hello of `member`. Return `None` if that fails.
 
-        The listener speaks first, so that it does not count this node as a peer before the race is decided.
+        The listener sends its hello first, so that it does not count this node as a peer before the race between
+        addresses is decided.
         """
         challenge = authentication.new_challenge() if self._secret else ""
         try:
@@ -261,7 +267,7 @@ class WebsocketTransport:
         except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:  # ValueError: an invalid redirect
             logger.debug("%s does not answer at %s: %r", member, address, error)
             return None
-        except Exception as error:  # of aiohttp or the loop: the other side may cause it, and must not end the node
+        except Exception as error:  # a peer can trigger errors in aiohttp or the loop; they must not stop the node
             self._unexpected_error(f"dialing {member} at {address.host}", error)
             return None
         websocket, peer = PeerWebSocket(response, self._task_done), self._peers[member]
@@ -288,7 +294,7 @@ class WebsocketTransport:
                 peer.dialer_label = DIALER if peer.dialer_label == DIALER_OF_8FBEBE1 else DIALER_OF_8FBEBE1
         except (ConnectionError, TimeoutError):
             pass
-        except Exception as error:  # likewise
+        except Exception as error:  # the peer may have caused it, so it must not stop the node
             self._unexpected_error(f"the handshake with {member} at {address.host}", error)
         except asyncio.CancelledError:
             self._close_soon(websocket, CloseCode.GOING_AWAY, "another address was faster")
@@ -310,7 +316,7 @@ class WebsocketTransport:
         )
 
     async def _accept(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Serve one connection of the listener."""
+        """Handle an incoming request: upgrade it to a websocket, authenticate the peer and run the connection."""
         websocket = web.WebSocketResponse(
             heartbeat=PING_INTERVAL_S, compress=False, max_msg_size=frames.MAX_FRAME_BYTES, timeout=2 * CLOSE_TIMEOUT_S
         )
@@ -330,12 +336,12 @@ class WebsocketTransport:
             if await self._authenticate(request, websocket, challenge):
                 connection = PeerWebSocket(websocket, self._task_done)
                 await self._run_connection(connection, None, None, lambda: self._listener.accepted(request.protocol))
-        except Exception as error:  # aiohttp would answer it with status 500 and go on
+        except Exception as error:  # report it to the node, because aiohttp would only respond with status 500
             self._node.failed(error)
         return websocket
 
     async def _authenticate(self, request: web.BaseRequest, websocket: web.WebSocketResponse, challenge: str) -> bool:
-        """Whether the dialer knows the shared secret, if there is one."""
+        """Return whether the dialer proved that it knows the shared secret, or `True` if no secret is configured."""
         if self._secret is None:
             return True
         try:
@@ -346,7 +352,7 @@ class WebsocketTransport:
             return False
         except ConnectionError:
             return False
-        except Exception as error:  # any client may cause it, and must not end the node
+        except Exception as error:  # any client can cause this, so it must not stop the node
             self._unexpected_error(f"the authentication of {request.remote}", error)
             return False
         return True
@@ -354,8 +360,9 @@ class WebsocketTransport:
     async def _run_connection(
         self, websocket: PeerWebSocket, hello: Hello | None, dialed_by: MemberId | None, accepted: Callable[[], None]
     ) -> None:
-        """Handshake and messages of one connection until its end. `accepted` is called after the handshake."""
-        self._websockets.add(websocket)  # in one step with our hello, or `hello_changed` would miss it
+        """Perform the handshake, call `accepted`, and then handle frames until the connection closes."""
+        # Do not await between the next two lines, or the peer could miss a hello sent by `hello_changed`.
+        self._websockets.add(websocket)
         websocket.send_hello(self._node.hello())
         connection: PeerConnection | None = None
         code, reason = CloseCode.INTERNAL_ERROR, "internal error"
@@ -382,7 +389,7 @@ class WebsocketTransport:
             await websocket.close(code, reason)
 
     async def _handshake(self, websocket: PeerWebSocket, hello: Hello) -> None:
-        """Return when the node accepts the process that sent `hello`. Raises `HandshakeRejected`."""
+        """Validate `hello`, and wait until the node accepts the process that sent it. Raises `HandshakeRejected`."""
         peer = hello.identity.member
         if (rejection := frames.check_protocol_version(hello, self._node.hello())) is not None:
             raise HandshakeRejected(rejection.kind, rejection.reason)
@@ -458,7 +465,7 @@ class WebsocketTransport:
             peer.crash_check = self._spawn(self._check_crash(peer, connection.identity, address))
 
     async def _check_crash(self, peer: PeerState, process: Identity, address: HostPort) -> None:
-        """Tell the node if `process`, whose last connection ended, no longer runs."""
+        """Check whether `process` has exited after its last connection closed, and notify the node if it has."""
         if await is_refused_soon(address) and peer.address_of(process) == address:
             peer.dials = max(peer.dials, DIALS_AFTER_CRASH)
             self._node.peer_crashed(process)
@@ -481,12 +488,12 @@ class WebsocketTransport:
             logger.warning("rejected a connection between members (%s): %s", kind, reason)
 
     def _unexpected_error(self, action: str, error: Exception) -> None:
-        """Count and log an error that any client may have caused. It does not end the node."""
+        """Count and log an error without stopping the node, because any client could have caused it."""
         self._count_invalid("failed")
         logger.error("%s failed", action, exc_info=error)
 
     def _rejected_by(self, by: Identity, rejection: Rejection) -> None:
-        """Tell the node, and log the reason once: the peer is dialed again and again."""
+        """Notify the node that a peer rejected it. Log the reason only when it changes, as every redial repeats it."""
         peer = self._peers[by.member]
         if rejection.reason != peer.last_rejection:
             peer.last_rejection = rejection.reason
