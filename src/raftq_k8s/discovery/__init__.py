@@ -1,1 +1,1 @@
-"""Discovery of peers: hints where members may be dialed, never a proof that they run."""
+"""Peer discovery, which provides addresses at which to dial members. It never proves that a member is running."""

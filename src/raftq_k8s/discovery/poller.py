@@ -1,12 +1,14 @@
-"""Polls a source of peers, and passes them to the transport's address book and as `ackNode` to the node's event bus.
+"""Polls a source of peers, passes their addresses to the transport, and dispatches an `ackNode` event for each peer.
 
-The interval is 1 s while an expected peer is not connected or a new pod is not found yet, and 15 s otherwise. Failures,
-timeouts and answers that lack a peer leave known peers as they are, since no absence in DNS proves that a pod is gone.
-Only the list of pods of the Kubernetes API does: then the peer is away. Known peers are passed on again each time; the
-receivers compare.
+The source is polled every second while an expected peer is disconnected or a new pod has not been discovered yet, and
+every 15 s otherwise. Failures, timeouts and answers that omit a peer leave the known peers unchanged, because a missing
+DNS record does not prove that a pod is gone. Only the pod list from the Kubernetes API proves that, and the peer is
+then reported as unavailable. Every poll passes on all the peers that it finds, so the receivers must detect changes
+themselves.
 
-A process that starts while DNS is away finds nobody, but its peers still know its address and connect to it. So that it
-dials them back, and learns where they are, the transport is then told of the configured peers by their names.
+A process that starts during a DNS outage discovers no peers, but its peers still know its address and connect to it. In
+that case, the transport is given the DNS names of the configured peers, so that it dials them back and learns their
+addresses.
 """
 
 import asyncio
@@ -26,7 +28,7 @@ logger = logging.getLogger(__name__)
 
 
 class DiscoveryPoller:
-    """Keeps the node informed of its peers. `run` goes on until it is cancelled."""
+    """Keeps the node informed of its peers. `run` polls until it is cancelled."""
 
     def __init__(
         self,
@@ -41,7 +43,11 @@ class DiscoveryPoller:
         wall_clock: Callable[[], float] = time.time,
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
     ) -> None:
-        """`all_connected` returns whether every expected peer is connected. Clocks and `sleep` use seconds."""
+        """Create a poller for the node `member`.
+
+        `on_discovered` receives a peer's name, host and port. `on_away` receives the name of a peer whose pod is gone.
+        `all_connected` returns whether every expected peer is connected. The clocks and `sleep` use seconds.
+        """
         self._source = source
         self._member = member
         self._on_discovered = on_discovered
@@ -54,18 +60,18 @@ class DiscoveryPoller:
         self._last_poll: float | None = None
         self._last_message = ""
         self._found: set[MemberId] = set()
-        """Peers that the source has returned since their pods were last gone."""
+        """Peers that the source has returned. A peer is removed when a pod list shows that its pod is gone."""
         self._passed_on: set[MemberId] = set()
-        """Peers that the transport has ever been told of."""
+        """Peers whose addresses have been passed to the transport at least once."""
         self._new_pods: set[MemberId] = set()
-        """Pods that the source has not returned yet."""
+        """Pods that the Kubernetes API has listed but that the source has not returned yet."""
         self._listed: set[MemberId] | None = None
-        """Pods of a list that was not compared with the peers yet."""
+        """Names in the latest pod list, or `None` if no list is waiting to be compared with the discovered peers."""
         self.peer_counts: dict[str, int] = {}
-        """Number of other members in the last answer of each source. The list of pods is `kubernetes`."""
+        """Number of other members in the latest answer of each source. The pod list has the key `kubernetes`."""
 
     def pods_listed(self, names: Collection[MemberId]) -> None:
-        """The Kubernetes API has listed the pods of this cluster."""
+        """Record the cluster's pods as listed by the Kubernetes API, for `run` to compare with the discovered peers."""
         self._listed = set(names) - {self._member}
         self.peer_counts["kubernetes"] = len(self._listed)
 
@@ -76,7 +82,7 @@ class DiscoveryPoller:
                     await self._compare_with_pods(self._listed)
                 if self._due():
                     await self._poll()
-            except Exception:  # errors of a source or a listener must not end discovery
+            except Exception:  # an error in a source or an event listener must not stop discovery
                 logger.exception(log_markers.DISCOVERY_FAILED)
             await self._sleep(POLL_INTERVAL_S)
 
@@ -86,7 +92,7 @@ class DiscoveryPoller:
         return self._clock() - self._last_poll >= CONNECTED_POLL_INTERVAL_S
 
     async def _compare_with_pods(self, pods: set[MemberId]) -> None:
-        self._listed = None  # an old list proves nothing against later answers of the source
+        self._listed = None  # use each list only once, because later answers of the source are more recent
         gone = self._found - pods
         self._found -= gone
         self._new_pods = pods - self._found
@@ -121,7 +127,10 @@ class DiscoveryPoller:
         self._on_discovered(peer.member, peer.host, peer.port)
 
     async def _acknowledge(self, member: MemberId, time_ms: int) -> None:
-        """`time_ms`: when the peer was seen; 0 if it is away."""
+        """Dispatch an `ackNode` event for `member`, and wait at most `DISPATCH_TIMEOUT_S` for the listeners.
+
+        `time_ms` is when the peer was discovered, in milliseconds since the epoch, or 0 if its pod is gone.
+        """
         try:
             async with asyncio.timeout(DISPATCH_TIMEOUT_S):
                 await self._dispatch("ackNode", {"id": member, "time": time_ms})
@@ -129,7 +138,7 @@ class DiscoveryPoller:
             logger.warning("a listener of ackNode did not return within %s s", DISPATCH_TIMEOUT_S)
 
     def _log_once(self, level: int, message: str) -> None:
-        """Log the message unless it was the last one."""
+        """Log `message` unless it is the same as the previous message."""
         if message != self._last_message:
             self._last_message = message
             logger.log(level, message)

@@ -1,8 +1,9 @@
 """Sources of discovered peers: the DNS of a headless Service, or a fixed list.
 
-One SRV query names all pods of the Service and their Raft ports. An expected member that is missing there is looked up
-by its own name. A discovered peer is a *name*, not an address: it is resolved again for each dial, so that pods may
-return with other addresses. All names are queried with a final dot, so that no search list multiplies the queries.
+One SRV query returns all pods of the Service and their Raft ports. An expected member that is missing from the answer
+is looked up by its own DNS name. A discovered peer is a *name*, not an IP address: the name is resolved again for each
+dial, so that pods can restart with different addresses. All names are queried with a trailing dot, so that the
+resolver's search list does not multiply the queries.
 
 A negative answer and a failure are different results. Neither removes a peer: see `poller.py`.
 """
@@ -26,7 +27,10 @@ DEFAULT_RAFT_PORT = 7400
 QUERY_TIMEOUT_S = 0.4
 QUERY_TRIES = 2
 QUERY_DEADLINE_S = 1.25
-"""Covers both tries: c-ares doubles the second timeout. With two queries in a row `discover` takes 2.5 s at most."""
+"""Deadline in seconds for one query. It covers both tries, given that c-ares doubles the timeout for the second.
+
+`discover` makes two rounds of queries in sequence, so it takes at most 2.5 s.
+"""
 
 _NEGATIVE = frozenset({pycares.errno.ARES_ENOTFOUND, pycares.errno.ARES_ENODATA})
 
@@ -40,21 +44,21 @@ class DiscoveredPeer(msgspec.Struct, frozen=True):
 
 
 class DiscoveryFailed(Exception):
-    """The source could not answer. Known peers remain."""
+    """The source could not determine the peers. Previously discovered peers remain valid."""
 
     def __init__(self, reason: str, configured: Sequence[DiscoveredPeer] = ()) -> None:
         super().__init__(reason)
         self.configured = configured
-        """Peers that should exist. Nothing shows that they do."""
+        """Peers that are expected from the configuration, but whose existence has not been confirmed."""
 
 
 class PeerSource(Protocol):
     @property
     def name(self) -> str:
-        """Used in metrics."""
+        """Name of the source, as used in metrics."""
 
     async def discover(self) -> Sequence[DiscoveredPeer]:
-        """All peers known to this source, within a few seconds. Raises `DiscoveryFailed` if it cannot tell."""
+        """Return all peers known to this source, within a few seconds. Raises `DiscoveryFailed` if the lookup fails."""
 
 
 class StaticSource:
@@ -91,8 +95,11 @@ class DnsSource:
         port: int = DEFAULT_RAFT_PORT,
         nameservers: Sequence[str] | None = None,
     ) -> None:
-        """`port` is used for peers that only their own name finds. `nameservers` (`host:port`) replace
-        resolv.conf's."""
+        """Create a source for the headless Service `service`.
+
+        `port` is used for peers that are missing from the SRV answer and are found by their own DNS names.
+        `nameservers` (each `host:port`) overrides the name servers in resolv.conf.
+        """
         self._zone = f"{service}.{namespace}.svc.{domain}.".lower()
         self._srv_name = f"_{port_name}._tcp.{self._zone}"
         self._expected = tuple(expected)
@@ -101,9 +108,9 @@ class DnsSource:
         self._nameservers = nameservers
 
     async def discover(self) -> tuple[DiscoveredPeer, ...]:
-        # A new resolver each time: c-ares caches answers, also negative ones, for their time to live (30 s in a
-        # cluster), and pycares has no option against it. A new one takes less than a millisecond and reads resolv.conf
-        # again.
+        # Create a new resolver each time, because c-ares caches answers, including negative ones, for their TTL (30 s
+        # in a cluster), and pycares cannot disable the cache. Creating a resolver takes less than a millisecond, and
+        # also rereads resolv.conf.
         resolver = aiodns.DNSResolver(self._nameservers, timeout=QUERY_TIMEOUT_S, tries=QUERY_TRIES)
         try:
             return await self._discover(resolver)
@@ -144,13 +151,16 @@ class DnsSource:
         return f"{member}.{self._zone}"
 
     def _is_member_name(self, label: str) -> bool:
-        """Whether it names a pod of the StatefulSet, also beyond the expected ones, not another pod of the Service."""
+        """Return whether `label` is the name of a pod of the members' StatefulSet, with any ordinal.
+
+        This accepts pods beyond the expected members, but excludes unrelated pods that the Service selects.
+        """
         group, _, ordinal = label.rpartition("-")
         return group in self._groups and ordinal.isdecimal()
 
 
 async def _has_address(resolver: aiodns.DNSResolver, name: str) -> bool | QueryFailure:
-    """Whether `name` has an IPv4 or IPv6 address. A positive answer outweighs a failure of the other query."""
+    """Return whether `name` has an IPv4 or IPv6 address, or a `QueryFailure` if a query failed and none was found."""
     answers = await asyncio.gather(_query(resolver, name, "A"), _query(resolver, name, "AAAA"))
     if any(answer and not isinstance(answer, QueryFailure) for answer in answers):
         return True
@@ -158,7 +168,7 @@ async def _has_address(resolver: aiodns.DNSResolver, name: str) -> bool | QueryF
 
 
 async def _query(resolver: aiodns.DNSResolver, name: str, kind: str) -> list[object] | QueryFailure:
-    """Records of this name and type; empty if there are none."""
+    """Return the DNS records of type `kind` for `name`: an empty list if there are none, or a `QueryFailure`."""
     try:
         async with asyncio.timeout(QUERY_DEADLINE_S):
             result = await resolver.query_dns(name, kind)
@@ -172,7 +182,10 @@ async def _query(resolver: aiodns.DNSResolver, name: str, kind: str) -> list[obj
 
 
 def cluster_domain(resolv_conf: str) -> str:
-    """Domain of the Kubernetes cluster, from the kubelet's search list: `NAMESPACE.svc.DOMAIN svc.DOMAIN DOMAIN`."""
+    """Return the cluster domain found in the text of a resolv.conf file, or `DEFAULT_CLUSTER_DOMAIN` if it has none.
+
+    The kubelet writes the search list as `NAMESPACE.svc.DOMAIN svc.DOMAIN DOMAIN`.
+    """
     search_list: list[str] = []
     for words in map(str.split, resolv_conf.splitlines()):
         if words[:1] == ["search"]:
@@ -184,7 +197,7 @@ def cluster_domain(resolv_conf: str) -> str:
 
 
 def local_cluster_domain(path: Path = RESOLV_CONF) -> str:
-    """Domain of the Kubernetes cluster in which this pod runs."""
+    """Return the domain of the Kubernetes cluster that this pod runs in, or the default if `path` is unreadable."""
     try:
         return cluster_domain(path.read_text(errors="replace"))
     except OSError:
