@@ -1,25 +1,26 @@
-"""Bootstrap: how nodes without a cluster form one, exactly once; and recovery: how one member continues alone.
+"""Bootstrap and recovery: how nodes form a cluster exactly once, and how one member continues alone.
 
-**Bootstrap.** Without a bootstrap record a node takes no part in Raft. One node, the *proposer* (the lowest name),
-writes the record when every expected member is present and has no cluster either. The record names the cluster and each
-member with its incarnation. Every node that it names adopts it. A node that meets a cluster whose record does not name
-it asks to join (`joining`).
+**Bootstrap.** A node without a bootstrap record takes no part in Raft. One node, the *proposer* (the lowest name),
+writes the record when every expected member is present and has no cluster either. The record contains the cluster id
+and each member with its incarnation. Every node listed in the record adopts it. A node that finds a cluster whose
+record does not list it asks to join (`joining`).
 
-One set of nodes cannot form two clusters: only the proposer writes, and not while an expected member is missing or
-already belongs to a cluster. A quorum of blank nodes would not be enough, as the data may be on the volume of a late
-one.
+One set of nodes cannot form two clusters: only the proposer writes a record, and it does not do so while an expected
+member is missing or already belongs to a cluster. A quorum of blank nodes (nodes with empty volumes) would not be
+enough, because the data may be on the volume of a node that starts late.
 
-**External record.** If all volumes are lost together, no node knows that there was a cluster. In Kubernetes a ConfigMap
-remembers it. There the proposal is only a candidate: it is written to the ConfigMap by compare-and-swap, and counts
-once it is read back (`record_looked_up`), for its author as for every other member. So a write that fails halfway,
-arrives late or has an unknown outcome needs no special treatment. If the ConfigMap names a cluster and all volumes are
-blank, nothing is bootstrapped: accepting the loss of data is a person's decision.
+**External record.** If all volumes are lost together, no node knows that there was a cluster. In Kubernetes, a
+ConfigMap keeps the record for this case. The proposal is then only a candidate: it is written to the ConfigMap by
+compare-and-swap, and takes effect once it is read back (`record_looked_up`), for the proposer as for every other
+member. So a write that fails halfway, arrives late or has an unknown outcome needs no special treatment. If the
+ConfigMap records a cluster and all volumes are blank, nothing is bootstrapped, because only an administrator may accept
+the loss of data.
 
-**Recovery.** When a majority of the voters is lost for good, nothing can be committed, and no algorithm can tell a lost
-majority from a partition. A person decides, with one command on a stopped node: the volume becomes that of a new
-cluster with this member alone and everything in its log. What only the lost majority had is gone. The new cluster
-starts well above all terms and indices that clients may have seen, so that no fencing token or revision is used twice.
-Restoring a backup on an empty volume works the same way.
+**Recovery.** When a majority of the voters is permanently lost, nothing can be committed, and no algorithm can tell a
+lost majority from a partition. An administrator decides, by running one command on a stopped node. The command converts
+the volume into a new cluster that has only this member and everything in its log. Entries that only the lost majority
+had are gone. The new cluster starts well above all terms and indices that clients may have seen, so that no fencing
+token or revision is used twice. Restoring a backup on an empty volume works the same way.
 """
 
 from typing import TypeAlias
@@ -39,40 +40,40 @@ JOIN_RETRY_INTERVAL: Milliseconds = 200.0
 
 
 class BootstrapRule(msgspec.Struct, frozen=True):
-    """Who may form a cluster. Equal on all members, apart from nodes that only join."""
+    """Which nodes may form a cluster. The rule is the same on all members, except on nodes that only join."""
 
     expected: tuple[MemberId, ...]
     """All initial members."""
     proposer: MemberId | None
-    """Writes the record. `None` on a node that only joins an existing cluster."""
+    """The member that writes the bootstrap record. `None` on a node that only joins an existing cluster."""
     only_cluster: ClusterId | None = None
-    """The only cluster that this node may join, if a person has chosen one."""
+    """The only cluster that this node may join, if an administrator has chosen one."""
     external_record: bool = False
-    """A record outside of the volumes decides, not the proposer alone."""
+    """Whether a record outside of the volumes decides the bootstrap, instead of the proposer alone."""
 
 
 def lowest_name_rule(expected: tuple[MemberId, ...], *, external_record: bool = False) -> BootstrapRule:
-    """The first of the expected members proposes. Pass them in the order of their ordinals."""
+    """Return the rule under which the first of `expected` is the proposer. Pass the members in ordinal order."""
     return BootstrapRule(expected, expected[0], external_record=external_record)
 
 
 class NoRecord(msgspec.Struct, frozen=True, tag="none"):
-    """The external record names no cluster."""
+    """Result of a lookup: the external record contains no cluster."""
 
     highest_term: Term = NO_TERM
     """Highest term found outside of the volumes. The first term of a new cluster is higher."""
 
 
 class RecordFound(msgspec.Struct, frozen=True, tag="found"):
-    """A cluster was bootstrapped earlier, or just now."""
+    """Result of a lookup: the external record contains a cluster, which was bootstrapped earlier or just now."""
 
     record: BootstrapRecord
     advice: str
-    """What to do if all expected members are blank nevertheless. A sentence for people."""
+    """Human-readable advice for the case that all expected members are blank although the record exists."""
 
 
 class RecordUnavailable(msgspec.Struct, frozen=True, tag="unavailable"):
-    """The external record cannot be read. Nothing is bootstrapped meanwhile."""
+    """Result of a lookup: the external record cannot be read. Nothing is bootstrapped until it can."""
 
     reason: str
 
@@ -81,7 +82,10 @@ RecordLookup: TypeAlias = NoRecord | RecordFound | RecordUnavailable
 
 
 class Bootstrap:
-    """A node without a cluster. `cluster` and `first_term` are the values for a record that this node would write."""
+    """State of a node that belongs to no cluster yet.
+
+    `cluster` and `first_term` are the values for the bootstrap record that this node would write as the proposer.
+    """
 
     def __init__(self, identity: Identity, rule: BootstrapRule, cluster: ClusterId, first_term: Term) -> None:
         self._identity = identity
@@ -97,7 +101,11 @@ class Bootstrap:
         self._decide_without_external_record()
 
     def handshake(self, hello: Hello) -> Rejection | None:
-        """Process the hello of a peer. Everyone is accepted, except a node with this node's own name."""
+        """Process the hello of a peer. Return `None` to accept the peer, or the reason for rejecting it.
+
+        A peer is rejected if it has this node's own name, has an invalid bootstrap record, or belongs to a cluster
+        other than `BootstrapRule.only_cluster`.
+        """
         identity, record = hello.identity, hello.bootstrap_record
         name = identity.member
         if name == self._identity.member:
@@ -125,12 +133,12 @@ class Bootstrap:
         return None
 
     def peer_lost(self, peer: MemberId) -> None:
-        """The connection to a peer broke: it is not present. The cluster to which it belongs is remembered."""
+        """Mark a peer as absent because its connection broke. The cluster to which it belongs is remembered."""
         self._blank.pop(peer, None)
         self._join.peer_lost(peer)
 
     def join_requests(self, now: Instant) -> list[JoinRequest]:
-        """Requests to join an existing cluster. Call this at `wake_at`."""
+        """Return the requests to join an existing cluster that are due. Call this at `wake_at`."""
         return [] if self.record is not None else self._join.next_requests(now)
 
     def on_join_response(self, response: JoinResponse) -> None:
@@ -153,7 +161,7 @@ class Bootstrap:
         return BootstrapRecord(self._cluster, members, self._first_term)
 
     def record_looked_up(self, lookup: RecordLookup) -> None:
-        """Process what the external record shows. Adopt it if it names this node."""
+        """Process the result of reading the external record. Adopt the record if it lists this node."""
         self._lookup = lookup
         match lookup:
             case RecordFound(record=record):
@@ -178,7 +186,7 @@ class Bootstrap:
 
     @property
     def waiting_for(self) -> str:
-        """What has to happen before this node takes part. A sentence for people."""
+        """Human-readable description of what must happen before this node takes part in Raft."""
         if self._join.has_found_cluster:
             return self._join.waiting_for
         if self._rule.only_cluster is not None:
@@ -203,18 +211,18 @@ class Bootstrap:
 
 
 TERM_MARGIN = 1000
-"""The lost members may have seen this many terms since the survivor last heard of one."""
+"""Number of terms by which the lost members may be ahead of the surviving member."""
 
 TERM_SPREAD = 1 << 20
-"""The first terms of two clusters that continue the same one differ by up to this many, so that their fencing tokens
-are not equal by accident."""
+"""Maximum difference between the first terms of two clusters recovered from the same cluster. The difference keeps
+their fencing tokens from being equal by accident."""
 
 INDEX_MARGIN = 1 << 24
-"""The lost members may have committed this many entries since then."""
+"""Number of committed entries by which the lost members may be ahead of the surviving member."""
 
 
 class VolumeNotRecoverable(ValueError):
-    """The volume or backup cannot become a cluster of its own."""
+    """The volume or backup cannot be converted into a new cluster."""
 
 
 class NewClusterVolume(msgspec.Struct, frozen=True):
@@ -227,7 +235,7 @@ class NewClusterVolume(msgspec.Struct, frozen=True):
     longest_refusal_period: Milliseconds
 
     def write(self, size: int, checksum: int) -> Write:
-        """The write that converts a volume on which all chunks of the snapshot were received."""
+        """Return the write that converts the volume. Storage must already have all chunks of the snapshot."""
         term = self.bootstrap_record.first_term
         return Write(
             bootstrap_record=self.bootstrap_record,
@@ -238,7 +246,10 @@ class NewClusterVolume(msgspec.Struct, frozen=True):
 
 
 def recover_single_member(restored: Restored, old: ClusterId, new: ClusterId) -> NewClusterVolume:
-    """Continue a member of cluster `old` alone as cluster `new`. Raises `VolumeNotRecoverable`."""
+    """Return the volume with which a member of cluster `old` continues alone as cluster `new`.
+
+    Raises `VolumeNotRecoverable` if the volume does not belong to `old`, or if its term is too high.
+    """
     record = restored.bootstrap_record
     if record is None:
         raise VolumeNotRecoverable(f"the volume of {restored.member} belongs to no cluster: nothing to recover")
@@ -259,8 +270,10 @@ def recover_single_member(restored: Restored, old: ClusterId, new: ClusterId) ->
 
 
 def restore_from_snapshot(member: Member, cluster: ClusterId, index: Index, term: Term) -> NewClusterVolume:
-    """Start a new cluster with `member` alone and a backup taken at (`index`, `term`). Raises
-    `VolumeNotRecoverable`."""
+    """Return the volume of a new cluster that has only `member` and starts from a backup taken at (`index`, `term`).
+
+    Raises `VolumeNotRecoverable` if the term is too high.
+    """
     return NewClusterVolume(
         bootstrap_record=_single_member_record(cluster, member, term),
         membership=Membership(voters=(member,)),

@@ -1,10 +1,11 @@
-"""Configuration of one Raft member: timing, limits and supported versions; and the generator behind random timeouts.
+"""Configuration of one Raft member (timing, limits and supported versions), and the generator of random timeouts.
 
 **Versions.** A release supports several protocol versions, so that a cluster can be upgraded one member at a time, and
-downgraded again. Two members can talk if their ranges overlap. Commands and formats that an earlier release does not
-support stay unused until the *cluster version* allows them: the leader raises it through the log once every member
-supports it. After that no member can return to a release that does not. So the leader raises it above
-`automatic_version` only when something that needs it is used for the first time.
+downgraded again. Two members can communicate if their version ranges overlap. Commands and formats that an earlier
+release does not support stay unused until the *cluster version* allows them. The leader raises the cluster version
+through the log once every member supports the new version. After that, no member can be downgraded to a release that
+does not support it. For this reason, the leader raises the cluster version above `automatic_version` only when a
+feature that needs it is first used.
 """
 
 import msgspec
@@ -13,7 +14,7 @@ from raftq_k8s.raft.types import Milliseconds
 
 
 class VersionRange(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """From the oldest to the newest version, both included."""
+    """An inclusive range of protocol versions."""
 
     oldest: int
     newest: int
@@ -25,46 +26,50 @@ class VersionRange(msgspec.Struct, frozen=True, array_like=True, gc=False):
 SUPPORTED_VERSIONS = VersionRange(1, 3)
 
 UPLOAD_VERSION = 2
-"""Cluster version from which the log may hold uploads of large documents."""
+"""Lowest cluster version at which the log may contain uploads of large documents."""
 
 ELECTION_VERSION = 3
-"""Cluster version from which the log may name programs that run once."""
+"""Lowest cluster version at which the log may contain commands for singletons."""
 
 
 class RaftConfig(msgspec.Struct, frozen=True):
-    """Times in milliseconds, sizes in bytes. Raises `ValueError` if a healthy leader could not stay in office."""
+    """Timing and limits of one member. Times are in milliseconds, and sizes are in bytes.
+
+    Raises `ValueError` if a value is out of range, or if the timing would not let a healthy leader keep its leadership.
+    """
 
     heartbeat: Milliseconds = 100.0
     """Interval of heartbeats, unless `round_interval` is shorter."""
     minimum_election_timeout: Milliseconds = 200.0
-    """Also the vote refusal period: a voter refuses votes for this long after it heard a leader."""
+    """Lower bound of the random election timeout. It is also the vote refusal period: a voter refuses votes for this
+    long after it last heard from a leader."""
     maximum_election_timeout: Milliseconds = 800.0
     max_append_bytes: int = 1 << 18
     """Maximum size of the entries in one append. A larger entry is sent alone."""
     max_inflight: int = 64
     """Maximum number of unanswered appends to a peer. Use 1 for a transport that reorders messages."""
     max_uncommitted_bytes: int = 1 << 26
-    """Proposals are rejected while more than this is uncommitted."""
+    """Maximum size of the uncommitted entries. Proposals are rejected while it is exceeded."""
     max_inflight_bytes: int = 1 << 22
-    """Limit of unanswered entries sent to a peer. The last append may exceed it."""
+    """Maximum size of the unacknowledged entries sent to a peer. The last append may exceed it."""
     max_chunk_bytes: int = 1 << 16
     """Size of a snapshot chunk."""
     cached_log_bytes: int = 1 << 22
     """Size of the applied entries kept in memory for slow peers. Older ones are loaded from storage."""
     entries_kept_behind_snapshot: int = 1024
     """Number of entries that stay in the log although a snapshot covers them, so that a slow peer needs no snapshot.
-    Fewer if they are large: those that left the memory (`cached_log_bytes`) are deleted."""
+    Fewer stay if they are large, because entries evicted from memory (`cached_log_bytes`) are deleted."""
     max_voters: int = 5
-    """Further members stay learners."""
+    """Maximum number of voters. Additional members remain learners."""
     replace_incarnation_after: Milliseconds = 10_000.0
-    """A member must have been silent for this long before a process with its name and an empty volume replaces it."""
+    """How long a member must be silent before a process with its name and an empty volume may replace it."""
     replace_dead_after: Milliseconds | None = None
-    """Replace a voter by a caught-up learner when it has been silent for this long. `None`: never."""
+    """How long a voter must be silent before a caught-up learner replaces it. `None` disables the replacement."""
     lease_reads: bool = False
-    """Whether this member supports reads by the leader lease. Its voter then ignores evidence of a crash."""
+    """Whether this member supports reads under the leader lease. If so, it ignores crash evidence as a voter."""
     supported_versions: VersionRange = SUPPORTED_VERSIONS
     automatic_version: int = 1
-    """The leader raises the cluster version up to this one without a request."""
+    """Highest version to which the leader raises the cluster version without a request."""
 
     def __post_init__(self) -> None:
         if self.heartbeat <= 0:
@@ -99,7 +104,7 @@ class RaftConfig(msgspec.Struct, frozen=True):
 
     @property
     def vote_refusal_period(self) -> Milliseconds:
-        """How long a voter refuses votes after it heard a leader (dissertation §4.2.3)."""
+        """How long a voter refuses votes after it last heard from a leader (dissertation §4.2.3)."""
         return self.minimum_election_timeout
 
     @property

@@ -1,14 +1,14 @@
 """Entry points of the Raft core.
 
-Deterministic: equal calls give equal outputs, bit for bit. After each call `take_output` returns what to do, and
-`wake_at` when to call `tick` at the latest. A late caller does no harm, because every entry point first checks the
-deadlines that have passed.
+The core is deterministic: equal calls give equal outputs, bit for bit. After each call, `take_output` returns what the
+caller must do, and `wake_at` is the latest time at which to call `tick`. A late call is safe, because every entry point
+first checks the deadlines that have passed.
 
 | module | rules |
 | --- | --- |
 | `election` | who asks for votes, and who gets them |
 | `lease` | vote refusal periods; until when a leader may act |
-| `crash_evidence` | a leader whose process no longer runs is replaced at once |
+| `crash_evidence` | immediate replacement of a leader whose process has exited |
 | `replication` | how followers get the log; what is committed |
 | `snapshots` | snapshot transfer to peers that need compacted entries |
 | `reads` | linearizable reads |
@@ -16,7 +16,7 @@ deadlines that have passed.
 | `reconfiguration` | membership changes |
 | `joining` | joining and leaving; automatic membership changes |
 | `handshake` | which processes a member talks to |
-| `other_clusters` | no election while it is open which of two clusters counts |
+| `other_clusters` | no election while the peers belong to two conflicting clusters |
 | `bootstrap` | first configuration of a cluster; recovery |
 | `quorum`, `log`, `progress` | counting; entries; state of roles and peers |
 | `state`, `output`, `persistence` | shared state; what the caller has to do; what storage holds |
@@ -67,7 +67,8 @@ from raftq_k8s.raft.types import MAX_TERM_JUMP, NEVER, NO_INDEX, Index, Instant,
 from raftq_k8s.renamed import keep_earlier_names
 
 MAX_UNSYNCED_ENTRIES = 1 << 16
-"""Proposals are rejected while this many entries wait for the leader's disk. A quorum may commit without it."""
+"""Number of unsynced entries on the leader above which proposals are rejected. The limit is needed because a quorum can
+commit entries without the leader's disk."""
 
 _FROM_NON_MEMBERS = AppendEntries | VoteRequest | TimeoutNow | SnapshotChunk | JoinRequest | JoinResponse
 
@@ -97,10 +98,11 @@ class Overloaded(Exception):
 
 
 class Consensus:
-    """One member of one cluster.
+    """The Raft state machine of one member of one cluster.
 
-    `restored` is the content of its volume. `now` is milliseconds on a monotonic clock that continues while the machine
-    sleeps. Raises `ValueError` if the volume has no bootstrap record, or that of another cluster.
+    `restored` is the content of the member's volume. `now` is in milliseconds, on a monotonic clock that keeps running
+    while the machine is suspended. Raises `ValueError` if the volume's bootstrap record is missing, invalid or that of
+    another cluster, or if no snapshot covers the compacted part of the log.
     """
 
     def __init__(self, identity: Identity, restored: Restored, config: RaftConfig, seed: int, now: Instant) -> None:
@@ -128,7 +130,7 @@ class Consensus:
             config,
             SplitMix64(seed),
         )
-        """For callers to read. Only the modules of this package change it."""
+        """State of this member. Callers may read it, but only the modules of this package change it."""
         self.state.now = now
         lease.refuse_votes_after_restart(self.state, now)
         me = Member(identity.member, identity.incarnation)
@@ -194,8 +196,11 @@ class Consensus:
             self.peer_crashed(previous, now)
 
     def _is_accepted_sender(self, message: Message) -> bool:
-        """Whether to process a message. Any accepted process may be the leader, as this node's configuration may be out
-        of date, or may ask to join. Everything else counts only from members."""
+        """Return whether messages of this type are processed from this sender.
+
+        Any accepted process may ask to join, and may be the leader or a candidate, because this node's configuration
+        may be out of date. All other messages are processed only from members.
+        """
         if isinstance(message, _FROM_NON_MEMBERS):
             return message.source in self.state.accepted
         return self.state.is_current_member(message.source)
@@ -205,7 +210,7 @@ class Consensus:
         handshake.record_acknowledgement(self.state, peer, term)
 
     def _on_log_progress(self, now: Instant) -> None:
-        """Continue what waits for acknowledgements or for the commit index."""
+        """Continue the operations that wait for acknowledgements or for the commit index."""
         reconfiguration.on_commit_advanced(self.state, now)
         transfer.send_timeout_now(self.state)
         reads.confirm_reads(self.state, now)
@@ -230,26 +235,32 @@ class Consensus:
         transfer.cancel_if_expired(self.state, now)
 
     def peer_lost(self, peer: MemberId, now: Instant) -> None:
-        """The connection to a peer broke: a hint that it failed, never a proof."""
+        """Handle a broken connection to a peer. This is a hint that the peer failed, never a proof."""
         self._check_deadlines(now)
         handshake.peer_lost(self.state, peer)
         election.leader_connection_lost(self.state, peer, now)
 
     def peer_crashed(self, process: Identity, now: Instant) -> None:
-        """The process provably no longer runs: its connection ended, and its kernel refuses a dial to the address where
-        it answered before. If it led, this node does not wait for its silence to last."""
+        """Handle evidence that a process has exited. If it was the leader, do not wait for the election timeout.
+
+        The evidence is that its connection closed, and that its kernel refuses a new connection to the address at which
+        the process answered before.
+        """
         self._check_deadlines(now)
         if crash_evidence.accept(self.state, process, now):
             election.leader_crashed(self.state, process.member, now)
 
     def rejected_by(self, peer: Identity, rejection: Rejection, now: Instant) -> None:
-        """A peer rejected this process. If it is out of date, it stops taking part."""
+        """Handle a peer's rejection of this process. If this process is out of date, it stops taking part in Raft."""
         self._check_deadlines(now)
         handshake.rejected_by(self.state, peer, rejection, now)
 
     def observe_term(self, term: Term, now: Instant) -> None:
-        """A higher term was seen outside of Raft, for example in a pod annotation. Step down, so that the next election
-        is above it."""
+        """Handle a term that was seen outside of Raft, for example in a pod annotation.
+
+        If the term is higher than the current one, adopt it and step down, so that the next election uses a term above
+        it. A term that is more than `MAX_TERM_JUMP` ahead is ignored.
+        """
         self._check_deadlines(now)
         if term > self.state.term + MAX_TERM_JUMP:
             self.state.count_ignored("invalid-message")
@@ -278,14 +289,19 @@ class Consensus:
         return state.term, replication.append_commands(state, leader, commands)
 
     def read(self, context: ReadContext, now: Instant) -> None:
-        """Start a linearizable read. A later output returns `context` in `reads`, with the index that a state must have
-        applied to answer, or in `failed_reads`."""
+        """Start a linearizable read.
+
+        A later output returns `context` either in `reads`, with the index that the state machine must have applied
+        before it answers, or in `failed_reads`.
+        """
         self._check_deadlines(now)
         reads.start_read(self.state, context, now)
 
     def lease_read(self, now: Instant) -> Index | None:
-        """Index that a state must have applied to answer a read at once, by the leader lease. `None` without a lease.
-        Relies on bounded clock drift."""
+        """Return the read index under the leader lease, or `None` if this node has no lease.
+
+        A state machine that has applied this index may answer a read immediately. This relies on bounded clock drift.
+        """
         self._check_deadlines(now)
         return reads.lease_read_index(self.state, now)
 
@@ -308,7 +324,10 @@ class Consensus:
         joining.request_removal(self.state, name, now)
 
     def request_version(self, version: int, now: Instant) -> None:
-        """Raise the cluster version as soon as every member supports it, if this node leads."""
+        """Request a higher cluster version.
+
+        While this node leads, it raises the version once all members support it.
+        """
         self._check_deadlines(now)
         self.state.wanted_version = max(self.state.wanted_version, version)
         joining.manage_members(self.state, now)
@@ -318,9 +337,11 @@ class Consensus:
         self.state.paused = paused
 
     def transfer(self, target: MemberId, now: Instant) -> None:
-        """Transfer leadership to a voter. Cancels a transfer to another one. Until it ends, at the latest after the
-        maximum election timeout, proposals are rejected and there is no lease. Raises `NotLeader` or
-        `InvalidTransferTarget`."""
+        """Start a leadership transfer to a voter, and cancel any transfer to a different voter.
+
+        During the transfer, which lasts at most the maximum election timeout, proposals are rejected and there is no
+        leader lease. Raises `NotLeader` or `InvalidTransferTarget`.
+        """
         self._check_deadlines(now)
         state = self.state
         if not isinstance(state.role, Leader):
@@ -335,8 +356,10 @@ class Consensus:
             transfer.cancel(self.state, self.state.role, now)
 
     def best_transfer_target(self, candidates: Collection[MemberId], now: Instant) -> MemberId | None:
-        """The candidate to which this leader should transfer leadership. `None` if it does not lead, or none is a
-        voter."""
+        """Return the best target for a leadership transfer among `candidates`.
+
+        Return `None` if this node is not the leader, or if no candidate is another voter.
+        """
         self._check_deadlines(now)
         role = self.state.role
         return transfer.best_target(self.state, role, candidates) if isinstance(role, Leader) else None
@@ -349,12 +372,14 @@ class Consensus:
     # ------------------------------------------------------------------------------------------- output and its results
 
     def take_output(self) -> Output:
-        """What to do now. Each item is returned once."""
+        """Return what the caller must do now. Each item is returned only once."""
         return self.state.take_output()
 
     def persisted(self, receipt: Receipt, now: Instant) -> None:
-        """The write of `receipt` and all earlier ones are on stable storage. May come late, or never. Raises
-        `ValueError` for a receipt that was never issued."""
+        """Record that the write of `receipt` and all earlier writes are on stable storage.
+
+        It is safe to call this late, or never. Raises `ValueError` for a receipt that was never issued.
+        """
         self._check_deadlines(now)
         state = self.state
         state.persisted(receipt)
@@ -366,23 +391,23 @@ class Consensus:
         reads.confirm_reads(state, now)
 
     def applied(self, index: Index) -> None:
-        """The state machine has applied everything up to `index`."""
+        """Record that the state machine has applied all entries up to `index`."""
         state = self.state
         state.applied = max(state.applied, index)
         state.log.trim(state.applied, state.config.cached_log_bytes)
 
     def entries_loaded(self, request: LoadEntries, entries: tuple[Entry, ...], now: Instant) -> None:
-        """Result of a load request. Empty if the entries were compacted meanwhile."""
+        """Process the result of a `LoadEntries` request. `entries` is empty if they were compacted meanwhile."""
         self._check_deadlines(now)
         replication.send_loaded_entries(self.state, request, self.state.entries_loaded(request, entries))
 
     def snapshot_chunk_loaded(self, request: LoadChunk, data: bytes | None, now: Instant) -> None:
-        """Result of a load request. `None` if storage has another snapshot by now."""
+        """Process the result of a `LoadChunk` request. `data` is `None` if storage has replaced that snapshot."""
         self._check_deadlines(now)
         snapshots.send_chunk(self.state, request, data, now)
 
     def snapshot_saved(self, metadata: SnapshotMetadata) -> None:
-        """Storage has finalized a snapshot of this node's state: the entries that it covers may be deleted."""
+        """Record that storage has finalized a local snapshot, so the entries that it covers may be deleted."""
         if self.state.snapshot is None or self.state.snapshot.index < metadata.index:
             self.state.snapshot_saved(metadata)
 
@@ -409,7 +434,7 @@ class Consensus:
 
     @property
     def lease_until(self) -> Instant | None:
-        """End of the leader lease: no other leader can be elected before. `None` without a lease."""
+        """When the leader lease expires, or `None` without a lease. No other leader can be elected before then."""
         role = self.state.role
         if not isinstance(role, Leader):
             return None
@@ -435,18 +460,20 @@ class Consensus:
         }
 
     def is_current_process(self, sender: Identity) -> bool:
-        """Whether messages of that process are accepted: it completed the handshake, and no later process of the member
-        has since."""
+        """Return whether `sender` completed the handshake and was not replaced by a later process since."""
         accepted = self.state.accepted.get(sender.member)
         return accepted is not None and accepted.is_same_process(sender)
 
     def is_sending_snapshot(self, now: Instant) -> bool:
-        """Whether a peer makes progress with this volume's snapshot. Do not replace the snapshot meanwhile."""
+        """Return whether a peer is making progress in receiving this volume's snapshot.
+
+        Do not replace the snapshot while this is true.
+        """
         return snapshots.is_sending(self.state, now)
 
     @property
     def is_receiving_snapshot(self) -> bool:
-        """Whether this node receives a snapshot. Storage holds only one unfinished snapshot."""
+        """Whether this node is receiving a snapshot. Storage holds only one unfinished snapshot."""
         return snapshots.is_receiving(self.state)
 
 

@@ -1,20 +1,22 @@
-"""Crash evidence: a leader whose process provably no longer runs is replaced at once.
+"""Crash evidence: a leader whose process has provably exited is replaced immediately.
 
-A voter refuses votes for a while after it heard a leader (`lease`), because silence may be the network's. Most leaders
-die by a crash of their process, though, and then a kernel says so: the connection ends, and a new dial to the address
-at which this very process answered before is refused. Another proof is that a later process of the same volume was
-accepted. The caller judges what the network shows, and this module what it ends:
+A voter refuses votes for a while after it last heard from a leader (`lease`), because the network may be the cause of
+the silence. Most leaders fail because their process crashes, though, and then the kernel provides evidence: the
+connection closes, and a new connection to the address at which this very process answered before is refused. It is also
+evidence if a later process on the same volume was accepted. The caller decides whether the network shows a crash. This
+module decides which vote refusal periods the evidence cancels:
 
-- Evidence about a process ends only the refusal period that began with an append of exactly that process. Those that
-  earlier leaders began go on, and so does the refusal after this voter's own start.
+- Evidence about a process cancels only the refusal period that began with an append from exactly that process. Periods
+  that earlier leaders began continue, and so does the period after this voter's own start.
 - A voter with `lease_reads` ignores evidence. It tells the leader that its refusals are *firm*, and the leader lease
-  counts only firm ones. So members may differ in that setting.
-- Evidence can be false: a firewall or a restarted mesh proxy refuses connections, too. If the process is heard again,
-  this voter counts that, and ignores evidence about the process from then on. False evidence at a minority of the
-  voters elects nobody, as the others refuse their votes; at a majority it costs one election.
+  counts only firm refusals. So members may differ in that setting.
+- Evidence can be false, because a firewall or a restarted service mesh proxy also refuses connections. If this voter
+  hears from the process again, it counts the false evidence, and ignores evidence about that process from then on.
+  False evidence at a minority of the voters elects nobody, because the others refuse their votes. At a majority, it
+  costs one election.
 
-Everything but the leader lease is as safe as without refusal periods: votes, commits, linearizable reads, sessions, the
-application lease and the label protocol do not rest on them.
+Only the leader lease depends on refusal periods for its safety. Votes, commits, linearizable reads, sessions, the
+application lease and the label protocol do not.
 """
 
 from raftq_k8s.raft.membership import Identity
@@ -24,7 +26,7 @@ from raftq_k8s.raft.types import Instant
 
 
 def on_leader_contact(state: RaftState, process: Identity) -> None:
-    """Called before an append of `process` begins a vote refusal period."""
+    """Record that `process` is the leader. Call this before its append starts a vote refusal period."""
     evidence = state.crash_evidence
     if evidence.heard is not process:  # a cheap check for the usual case
         if evidence.heard is None or not evidence.heard.is_same_process(process):
@@ -38,7 +40,7 @@ def on_leader_contact(state: RaftState, process: Identity) -> None:
 
 
 def accept(state: RaftState, process: Identity, now: Instant) -> bool:
-    """End the vote refusal period that began with an append of `process`. Returns whether there was one to end."""
+    """Cancel the vote refusal period that began with an append from `process`. Return whether it was cancelled."""
     evidence = state.crash_evidence
     suspected = evidence.wrongly_suspected.get(process.member)
     if (
@@ -56,5 +58,8 @@ def accept(state: RaftState, process: Identity, now: Instant) -> bool:
 
 
 def is_recent(state: RaftState, now: Instant) -> bool:
-    """Whether this node learned of the crash within the maximum election timeout. Later it campaigns as usual."""
+    """Return whether this node learned of the crash within the last maximum election timeout.
+
+    After that time, the node campaigns with the usual timeouts.
+    """
     return now < state.crash_evidence.known_at + state.config.maximum_election_timeout

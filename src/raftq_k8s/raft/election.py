@@ -3,21 +3,22 @@
 **Pre-vote.** A follower whose election timeout expires first asks whether it would win. That changes nothing on other
 members, so a member that returns from a partition does not disturb a healthy leader.
 
-**A voter refuses votes while it hears a leader** (dissertation §4.2.3): for its vote refusal period after the last
-heartbeat it refuses pre-votes and votes, and does not adopt the candidate's term. The response says how long the period
-still lasts, and a pre-candidate asks again at its end instead of after another random timeout.
+**A voter refuses votes while it hears from a leader** (dissertation §4.2.3). For its vote refusal period after the last
+heartbeat, it refuses pre-votes and votes, and does not adopt the candidate's term. The response contains the remaining
+time, and a pre-candidate asks again when that has passed instead of after another random timeout.
 
 **Lost connection.** When the connection to the leader breaks, a follower campaigns as soon as its own vote refusal
-period ends, which is at once if the leader's process has crashed (`crash_evidence`). Followers take turns by rank, so
-that they do not collide. After a crash each gets another turn soon: the first follower may lack entries that another
-one has, or be faster than the other voters' evidence.
+period expires, which is immediately if the leader's process has crashed (`crash_evidence`). Followers take turns by
+rank, so that they do not collide. After a crash, each follower soon gets another turn, because the first one may lack
+entries that another has, or may campaign before the other voters have evidence of the crash.
 
-**Slow disks.** An election needs two writes in a row, the candidate's and a voter's. If both took longer than the
-election timeout, every candidate would be interrupted by the next one. So votes carry the time that the voter's disk
-takes; a candidate waits for them accordingly, and a node that has granted a vote gives the candidate time to win.
+**Slow disks.** An election needs two writes in a row, the candidate's and a voter's. If together they took longer than
+the election timeout, every candidate would be interrupted by the next one. So vote responses carry the sync time of the
+voter's disk. A candidate waits accordingly, and a node that has granted a vote gives the candidate time to win.
 
-**Split votes.** If two nodes asked for pre-votes at the same time, both would get them, and each vote for itself. So a
-node that grants a pre-vote to one with a lower name gives up its own. In slow networks that is the usual case.
+**Split votes.** If two nodes asked for pre-votes at the same time, both would get them, and each would then vote for
+itself. So a node that grants a pre-vote to a node with a lower name abandons its own pre-vote. In slow networks, such
+simultaneous requests are the usual case.
 """
 
 from raftq_k8s.raft import crash_evidence, other_clusters, reconfiguration, replication, transfer
@@ -28,14 +29,14 @@ from raftq_k8s.raft.state import RaftState
 from raftq_k8s.raft.types import NEVER, NO_TRANSFER, Index, Instant, MemberId, Milliseconds, Term, TransferId
 
 TURN: Milliseconds = 10.0
-"""Time between the elections of two followers that lost the same leader. An election on fast disks takes less."""
+"""Delay between the campaigns of two followers that lost the same leader. An election on fast disks takes less time."""
 ELECTION_PATIENCE = 3
-"""After a crash of the leader, an election gets this many times as long as has passed since: at least the time of one
-message."""
+"""After a leader crash, an election may take this multiple of the time since the crash. The time since the crash is at
+least the latency of one message, so the limit grows in a slow network."""
 RANDOM_STAGGER = 0.04
 """Maximum random delay after the end of another voter's refusal period, as a fraction of that period."""
 MAX_DISK_ALLOWANCE: Milliseconds = 10_000.0
-"""Longest time that candidates and voters allow for slow disks."""
+"""Maximum extra time that candidates and voters allow for slow disks."""
 
 
 def campaign_if_due(state: RaftState, now: Instant) -> None:
@@ -51,8 +52,11 @@ def campaign_if_due(state: RaftState, now: Instant) -> None:
 
 
 def _awaits_votes_until(state: RaftState, now: Instant) -> Instant:
-    """End of the time for the writes that this candidate's election needs. It grows while the candidate's own write is
-    under way. Disks of voters were perhaps idle until now, so they count as no faster than this node's."""
+    """Return until when this candidate waits for the disk writes of its election, or `NEVER` for any other role.
+
+    The deadline is extended while the candidate's own write is in progress. The voters' disks may have been idle until
+    now, so they are assumed to be no faster than this node's disk.
+    """
     if not isinstance(state.role, Candidate):
         return NEVER
     own = _own_sync_time(state, now)
@@ -60,14 +64,16 @@ def _awaits_votes_until(state: RaftState, now: Instant) -> Instant:
 
 
 def leader_connection_lost(state: RaftState, peer: MemberId, now: Instant) -> None:
-    """Campaign as soon as the vote refusal period ends. A broken connection is only a hint that the leader failed."""
+    """Campaign as soon as the vote refusal period expires. A broken connection only hints that the leader failed."""
     if isinstance(state.role, Follower) and state.role.leader == peer and state.is_voter:
         _campaign_in_turn(state, peer, now)
 
 
 def leader_crashed(state: RaftState, leader: MemberId, now: Instant) -> None:
-    """Campaign at once, in turn: the vote refusal period of that leader is over. After a leadership transfer its target
-    does already."""
+    """Campaign as soon as it is this node's turn, because the crashed leader's vote refusal period was cancelled.
+
+    Only followers do so. The target of a leadership transfer is already campaigning.
+    """
     if isinstance(state.role, Follower):
         state.become_follower(state.term, None, now)
         if state.is_voter:
@@ -75,13 +81,13 @@ def leader_crashed(state: RaftState, leader: MemberId, now: Instant) -> None:
 
 
 def _campaign_in_turn(state: RaftState, lost: MemberId, now: Instant) -> None:
-    """Voters with slow disks come later."""
+    """Schedule an election for this node's turn, which depends on its rank. Voters with slow disks campaign later."""
     turn = _rank(state, lost) * TURN + _own_sync_time(state, now)
     state.election_at = min(state.election_at, max(now, state.refuse_votes_until) + turn)
 
 
 def _rank(state: RaftState, lost: MemberId) -> int:
-    """Position of this node among the voters that remain."""
+    """Return the position of this node among the voters other than `lost`."""
     return [voter for voter in state.configuration.all_voters if voter != lost].index(state.me)
 
 
@@ -90,8 +96,11 @@ def _own_sync_time(state: RaftState, now: Instant) -> Milliseconds:
 
 
 def _schedule_next_attempt(state: RaftState, now: Instant, patience: int = 1) -> None:
-    """Choose when to try again if this election fails. After a crash of the leader that is soon, but the attempt gets
-    `patience` times as long as has passed since the crash, so that elections succeed in slow networks, too."""
+    """Schedule the next attempt in case this election fails.
+
+    After a leader crash, the next attempt comes soon. The current attempt still gets `patience` times the time since
+    the crash, so that elections also succeed in slow networks.
+    """
     state.reset_election_timer(now)
     evidence = state.crash_evidence
     if evidence.crashed is not None and state.is_voter and crash_evidence.is_recent(state, now):
@@ -108,7 +117,7 @@ def start_pre_vote(state: RaftState, now: Instant) -> None:
 
 
 def on_timeout_now(state: RaftState, message: TimeoutNow, now: Instant) -> None:
-    """Leadership transfer: start an election at once, without pre-vote."""
+    """Start an election immediately, without a pre-vote, as the target of a leadership transfer."""
     if not transfer.may_campaign_now(state, message, now):
         state.count_ignored("timeout-now")
         return
@@ -119,7 +128,7 @@ def on_timeout_now(state: RaftState, message: TimeoutNow, now: Instant) -> None:
 def _start_election(
     state: RaftState, voters_sync_time: Milliseconds, now: Instant, transfer_id: TransferId = NO_TRANSFER
 ) -> None:
-    """`voters_sync_time`: that of the slowest voter whose vote is needed."""
+    """Become a candidate in the next term. `voters_sync_time` is the disk sync time of the slowest voter needed."""
     state.role = Candidate(now, voters_sync_time)
     state.term = Term(state.term + 1)
     state.vote = state.me
@@ -157,7 +166,11 @@ def on_vote_response(state: RaftState, response: VoteResponse, now: Instant) -> 
 
 
 def _is_answer_to_pre_vote(state: RaftState, response: VoteResponse) -> bool:
-    """A granted pre-vote carries the requested term. A refusal carries the voter's, which is not above ours here."""
+    """Return whether the response can belong to the current pre-vote.
+
+    A granted pre-vote carries the requested term. A refusal carries the voter's term, which is not above this node's
+    term here, because the caller has handled higher terms.
+    """
     return response.term == state.term + 1 if response.granted else response.term <= state.term
 
 
@@ -196,7 +209,7 @@ def _become_leader(state: RaftState, now: Instant) -> None:
 
 
 def on_vote_request(state: RaftState, request: VoteRequest, now: Instant) -> None:
-    """Grant or refuse a vote. Refuse it while this node hears a leader."""
+    """Grant or refuse a vote. Refuse it while this node hears from a leader."""
     if request.incarnation != state.identity.incarnation:
         state.count_ignored("incarnation")
         return
@@ -216,7 +229,10 @@ def on_vote_request(state: RaftState, request: VoteRequest, now: Instant) -> Non
 
 
 def _repeats_granted_vote(state: RaftState, request: VoteRequest) -> bool:
-    """Whether this vote was granted before the refusal period began. Only then may it be granted during the period."""
+    """Return whether the request asks for a vote that this node has already granted.
+
+    Only a vote granted before the refusal period began may be granted again during the period.
+    """
     return not request.pre_vote and request.term == state.term and state.vote == request.source
 
 
@@ -237,7 +253,8 @@ def _answer(
     state: RaftState, request: VoteRequest, now: Instant, *, granted: bool, refusal_remaining: Milliseconds = 0.0
 ) -> None:
     sync_time = _own_sync_time(state, now)
-    if granted and not (request.pre_vote and now < state.yield_until):  # one that cannot win must not extend it
+    # A pre-candidate that cannot win must not keep extending `yield_until` with repeated pre-votes.
+    if granted and not (request.pre_vote and now < state.yield_until):
         state.yield_until = now + min(4 * sync_time, MAX_DISK_ALLOWANCE)
     term = request.term if granted and request.pre_vote else state.term
     state.send(VoteResponse(state.me, request.source, term, granted, request.pre_vote, refusal_remaining, sync_time))

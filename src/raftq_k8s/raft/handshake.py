@@ -1,25 +1,28 @@
 """The handshake: which processes a member talks to.
 
-*Accepted* does not mean *counted*. Any process of this cluster may be the leader, as this node's configuration may be
-out of date, and a process without a cluster may ask to join. But votes and acknowledgements count only from the
-incarnation that the configuration names (`RaftState.is_current_member`): a member with an empty volume has forgotten
-its votes.
+An *accepted* process is not necessarily *counted*. Any process of this cluster may be the leader, because this node's
+configuration may be out of date, and a process without a cluster may ask to join. But votes and acknowledgements count
+only from the incarnation in the configuration (`RaftState.is_current_member`), because a member with an empty volume
+has forgotten its votes.
 
-Rejected are (with the kind of the `Rejection`):
+These processes are rejected, with the given kind of `Rejection`:
 
-- members of another cluster (`other-cluster`), processes with this node's own name (`duplicate-name`), and those
-  without a common protocol version (`version`);
-- `removed`: members that a committed configuration removed. They hear no leader, and would disturb with elections;
+- members of another cluster (`other-cluster`), processes with this node's own name (`duplicate-name`), processes
+  without a common protocol version (`version`), and processes with an invalid hello (`malformed`);
+- `removed`: members that a committed configuration removed. They get no heartbeats, and would disrupt the cluster with
+  elections;
 - `stale-process`: of two processes on one volume, the one with the lower generation. The highest generation of each
-  incarnation is synced before the acceptance has an effect, so the older process is fenced by every member that has met
-  the newer one;
+  incarnation is synced before the acceptance takes effect, so the older process is fenced by every member that has
+  accepted the newer one;
 - `rolled-back`: a process whose volume lacks what it granted or acknowledged to this node, such as a restored disk
-  image. That is a lower term; or an equal term with its vote missing or a shorter log than acknowledged; or a log that
-  lacks acknowledged entries which this node knows to be committed. A log that a later leader truncated is none of
-  these;
-- `name-conflict`: a process with the name of a connected member, but another volume. It can join when that has left.
+  image. The signs are a lower term; or an equal term with a missing vote or a shorter log than acknowledged; or a log
+  that lacks acknowledged entries which this node knows to be committed. A log that a later leader truncated shows none
+  of these signs;
+- `name-conflict`: a process with the name of a connected member, but another volume. It can join once that member has
+  disconnected.
 
-A process that was rejected by its own cluster as removed, stale or rolled back is *fenced*: it no longer takes part.
+A process that was rejected by its own cluster as removed, stale or rolled back is *fenced*: it no longer takes part in
+Raft.
 """
 
 from raftq_k8s.raft import other_clusters
@@ -33,15 +36,17 @@ from raftq_k8s.raft.state import RaftState
 from raftq_k8s.raft.types import Instant, MemberId, Term
 
 MAX_KNOWN_NON_MEMBERS = 64
-"""Remembered processes that are not members, so that invented names cannot fill the volume."""
+"""Maximum number of remembered processes that are not members, so that made-up names cannot fill the volume."""
 
 _FENCING_REJECTIONS = frozenset({"removed", "stale-process", "rolled-back"})
 
 
 def on_hello(state: RaftState, hello: Hello) -> bool:
-    """Accept or reject a process, and return which. The answer is part of an output; an acceptance waits until the
-    process is synced. Nothing else waits for that, so a restarted peer does not delay votes and acknowledgements on a
-    slow disk."""
+    """Accept or reject a process, and return whether it was accepted.
+
+    The answer to the peer is part of an output. An acceptance waits until the record of the process is synced. No other
+    message waits for that write, so a restarted peer does not delay votes and acknowledgements on a slow disk.
+    """
     identity = hello.identity
     rejection = _rejection_reason(state, hello)
     if rejection is not None:
@@ -59,14 +64,17 @@ def on_hello(state: RaftState, hello: Hello) -> bool:
     accepted = state.accepted.get(identity.member)
     if state.known_processes_changed or accepted is None or not accepted.is_same_process(identity):
         state.send_after_writes(PeerAccepted(identity))
-    else:  # it reconnects, and is synced since its first handshake
+    else:  # a reconnect: the process was synced at its first handshake
         state.send(PeerAccepted(identity))
     return True
 
 
 def peer_lost(state: RaftState, peer: MemberId) -> None:
-    """The connection to a peer broke. A process that is not a member must repeat the handshake, so that invented names
-    cannot fill the memory."""
+    """Record that the connection to a peer broke.
+
+    A process that is not a member is forgotten and must repeat the handshake, so that made-up names cannot fill the
+    memory.
+    """
     state.connected.discard(peer)
     if peer not in state.configuration.incarnations:
         state.accepted.pop(peer, None)
@@ -75,14 +83,14 @@ def peer_lost(state: RaftState, peer: MemberId) -> None:
 
 
 def rejected_by(state: RaftState, peer: Identity, rejection: Rejection, now: Instant) -> None:
-    """A peer rejected this process. Fence it if the reason says that it is out of date."""
+    """Fence this process if a peer of its own cluster rejected it as removed, stale or rolled back."""
     if peer.cluster == state.identity.cluster and rejection.kind in _FENCING_REJECTIONS:
         state.fence(rejection, now)
         state.discard_messages()
 
 
 def _connected_process(state: RaftState, name: MemberId) -> Identity | None:
-    """The process that is connected under that name, or will be once its acceptance is synced."""
+    """Return the process that is connected under `name`, or that will be once its acceptance is synced."""
     known = [process for process in state.accepted_processes if process.member == name]
     return known[-1] if known and (name in state.connected or known[-1] != state.accepted.get(name)) else None
 
@@ -97,7 +105,7 @@ def _record_process(state: RaftState, identity: Identity) -> None:
         del state.known_processes[other]
     state.known_processes[member] = latest
     state.known_processes_changed = True
-    state.removal_requests.pop(member, None)  # the process that was to leave has ended, and this one stays
+    state.removal_requests.pop(member, None)  # the process that asked to leave has exited, and the new one stays
 
 
 def _rejection_reason(state: RaftState, hello: Hello) -> Rejection | None:
@@ -152,8 +160,10 @@ def _stale_process(state: RaftState, identity: Identity) -> Rejection | None:
 
 
 def _is_rolled_back(state: RaftState, hello: Hello) -> bool:
-    """Compare the hello of a new process with what earlier ones told this node. For a known process the hello may be
-    older than its messages."""
+    """Return whether the hello of a new process contradicts what earlier processes on its volume told this node.
+
+    A known process is not checked, because its hello may be older than its other messages.
+    """
     history = state.peer_histories.get(hello.identity.member)
     if history is None or history.process.incarnation != hello.identity.incarnation:
         return False
@@ -179,7 +189,7 @@ def record_vote(state: RaftState, peer: MemberId, term: Term) -> None:
 
 
 def record_acknowledgement(state: RaftState, peer: MemberId, term: Term) -> None:
-    """A member answered an append or a snapshot chunk."""
+    """Update a member's history after it answered an append or a snapshot chunk."""
     leader = state.role
     if isinstance(leader, Leader) and term == state.term and peer in leader.progress:
         match = leader.progress[peer].match_index

@@ -1,20 +1,21 @@
 """Joining and leaving a cluster, and automatic membership changes by the leader.
 
-**Joining.** A process without a cluster that meets members of one asks them to add it, under the incarnation of its own
-volume, until a committed configuration names it. Only then does it store that it belongs to that cluster. The leader
-adds it as a learner. If the name belongs to another incarnation, either that volume was lost, or two processes are
-configured with one name: it is replaced only after the member has been silent for
-`RaftConfig.replace_incarnation_after`.
+**Joining.** When a process without a cluster finds members of a cluster, it asks them to add it under the incarnation
+of its own volume. It repeats the request until a committed configuration includes it, and only then stores that it
+belongs to that cluster. The leader adds it as a learner. If its name belongs to another incarnation, either that volume
+was lost, or two processes are configured with the same name. So the old incarnation is replaced only after it has been
+silent for `RaftConfig.replace_incarnation_after`.
 
 **Promotion.** A learner that has caught up becomes a voter while there are fewer than `max_voters` (dissertation
-§4.2.1); of several, the one that caught up first.
+§4.2.1). If several have caught up, the one that did so first is promoted first.
 
-**Replacement.** A dead voter stays, as it may return. Only with `replace_dead_after` does a caught-up learner take its
-place, in one joint configuration, so that the cluster tolerates no fewer failures meanwhile.
+**Replacement.** A dead voter remains a voter, because it may return. Only with `replace_dead_after` does a caught-up
+learner take its place. This happens in one joint configuration, so that the cluster tolerates no fewer failures
+meanwhile.
 
-**Leaving.** A member asks the leader to be removed until it is. A request ends with the process that it was made
-for: a member that starts again stays, unless it asks again. Members are removed one at a time, and never so that
-the rest would lack a quorum (`reconfiguration`).
+**Leaving.** A member repeats its request to the leader until it has been removed. A request applies only to the process
+that it was made for: a member that restarts stays, unless it asks again. Members are removed one at a time, and never
+if the remaining members would lack a quorum (`reconfiguration`).
 
 Automatic changes stop while the cluster is paused. The pause is part of the replicated state, so a new leader changes
 nothing before it has applied all entries of earlier terms.
@@ -28,11 +29,11 @@ from raftq_k8s.raft.state import RaftState
 from raftq_k8s.raft.types import FOREVER, NEVER, NO_TERM, ClusterId, Incarnation, Instant, MemberId, Milliseconds
 
 MAX_KNOWN_MEMBERS = 64
-"""Members of a cluster that a joining process remembers. One is enough to join."""
+"""Maximum number of cluster members that a joining process remembers. One is enough to join."""
 
 
 class JoinClient:
-    """A process without a cluster, and the members of clusters that it has met."""
+    """Sends the join requests of a process without a cluster, and tracks the cluster members that it has found."""
 
     def __init__(self, identity: Identity, retry_interval: Milliseconds) -> None:
         self._identity = identity
@@ -40,7 +41,7 @@ class JoinClient:
         self._retry_at: Instant = NEVER
         self._reachable: dict[MemberId, BootstrapRecord] = {}
         self._met: dict[MemberId, tuple[Incarnation, ClusterId]] = {}
-        """All members that were met, reachable or not."""
+        """Incarnation and cluster of every member found so far, reachable or not."""
         self._leader: MemberId | None = None
         self._answer = ""
         self.record: BootstrapRecord | None = None
@@ -55,11 +56,11 @@ class JoinClient:
         return {cluster for _, cluster in self._met.values()}
 
     def may_remember(self, cluster: ClusterId) -> bool:
-        """Whether to remember an unexpected member of that cluster."""
+        """Return whether to remember an unexpected member of that cluster."""
         return not self._met or (cluster in self._clusters and len(self._met) < MAX_KNOWN_MEMBERS)
 
     def has_met(self, member: Member) -> bool:
-        """Whether this incarnation is known as a member of a cluster. It never leaves that for another one."""
+        """Return whether this incarnation is known to belong to a cluster. An incarnation never switches clusters."""
         return member.name in self._met and self._met[member.name][0] == member.incarnation
 
     def add_member(self, member: Member, record: BootstrapRecord) -> None:
@@ -67,11 +68,11 @@ class JoinClient:
         self._met[member.name] = (member.incarnation, record.cluster)
 
     def peer_lost(self, member: MemberId) -> None:
-        """The member cannot be asked now. Its cluster is remembered."""
+        """Mark a member as unreachable. Its cluster is remembered."""
         self._reachable.pop(member, None)
 
     def remove_member(self, member: MemberId) -> None:
-        """The peer has a new volume, and belongs to no cluster."""
+        """Forget a peer that now has a new volume and belongs to no cluster."""
         self._reachable.pop(member, None)
         self._met.pop(member, None)
 
@@ -80,7 +81,8 @@ class JoinClient:
         return self._retry_at if self._may_request else FOREVER
 
     def next_requests(self, now: Instant) -> list[JoinRequest]:
-        """Requests that are due: to the leader if it is known, otherwise to all members."""
+        """Return the join requests that are due: one to the leader if it is known, else one to each reachable
+        member."""
         if not self._may_request or now < self._retry_at:
             return []
         self._retry_at = now + self._retry_interval
@@ -105,7 +107,7 @@ class JoinClient:
 
     @property
     def waiting_for(self) -> str:
-        """What has to happen before this process is a member. A sentence for people."""
+        """Human-readable description of what must happen before this process is a member."""
         clusters = sorted(self._clusters)
         if len(clusters) > 1:
             return (
@@ -132,7 +134,7 @@ def on_join_request(state: RaftState, request: JoinRequest, now: Instant) -> Non
 
 
 def _add_or_replace(state: RaftState, leader: Leader, member: Member, now: Instant) -> str:
-    """Start to add a member. Returns the state of that as a sentence for people."""
+    """Start to add a member, replacing its previous incarnation if it has one. Return a human-readable status."""
     if not state.configuration.includes(member):
         previous = state.configuration.incarnations.get(member.name)
         if previous is not None and state.paused:
@@ -178,7 +180,7 @@ def manage_members(state: RaftState, now: Instant) -> None:
 
 
 def _due_changes(state: RaftState, leader: Leader, now: Instant) -> list[ConfigurationChange]:
-    """In order of priority: removals, promotions, replacements of dead voters, a higher cluster version."""
+    """Return the changes that are due, by priority: removals, promotions, replacements, a higher cluster version."""
     due: list[ConfigurationChange] = [
         membership.RemoveMember(member) for member in state.removal_requests if state.configuration.includes(member)
     ]
@@ -194,14 +196,14 @@ def _due_changes(state: RaftState, leader: Leader, now: Instant) -> list[Configu
 
 
 def _promotable_learners(state: RaftState, leader: Leader, now: Instant) -> list[Member]:
-    """Learners that have caught up and do not want to leave, the one that caught up first in front."""
+    """Return the learners that have caught up and have not asked to leave, in the order in which they caught up."""
     names = [name for name in state.configuration.learners if reconfiguration.has_caught_up(state, leader, name, now)]
     names.sort(key=lambda name: (leader.catch_up_rounds[name].caught_up_since, name))
     return [member for member in map(state.member, names) if member not in state.removal_requests]
 
 
 def _dead_voters(state: RaftState, leader: Leader, now: Instant) -> list[Member]:
-    """Voters that have been silent for `replace_dead_after`, the one that was silent longest in front."""
+    """Return the voters that have been silent for `replace_dead_after`, starting with the longest silence."""
     silence = state.config.replace_dead_after
     if silence is None:
         return []
@@ -218,7 +220,7 @@ def _replace_voter(state: RaftState, dead: Member, successor: Member) -> members
 
 
 def _common_version(state: RaftState) -> int:
-    """Highest version that every member supports. 0 while the version of one is unknown."""
+    """Return the highest version that every member supports, or 0 while the version of any member is unknown."""
     known = [state.protocol_versions[peer].newest if state.is_current_member(peer) else 0 for peer in state.peers]
     return min([state.config.supported_versions.newest, *known])
 

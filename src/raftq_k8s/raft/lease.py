@@ -1,19 +1,20 @@
 """Vote refusal periods and the leader lease: until when voters refuse to elect another leader, and a leader may act.
 
-**Voters.** A voter refuses votes for its vote refusal period after it last heard a leader, and each acknowledgement
-says how long that period is. Before a voter announces a longer period than ever before, it syncs that length: after a
-restart it does not know when it last heard a leader, and refuses votes for the longest announced period.
+**Voters.** A voter refuses votes for its vote refusal period after it last heard from a leader, and each
+acknowledgement contains the length of that period. Before a voter announces a longer period than ever before, it syncs
+that length. After a restart it does not know when it last heard from a leader, so it refuses votes for the longest
+period that it announced.
 
-**Leaders.** If a round sent at time t was acknowledged, the voter heard it after t, and elects no other leader before t
-plus its refusal period. Clocks are never compared; only their rates must agree, and `DRIFT_ALLOWANCE` covers a
-difference of 10 %. A rival needs a vote from every quorum, so the leader is safe until the latest time to which a
-quorum refuses votes (`quorum.refused_by_quorum_until`). The leader counts in that quorum, but never leads longer than
-another process on its own volume would refuse votes.
+**Leaders.** If a voter acknowledged a round sent at time t, it received the round after t, and elects no other leader
+before t plus its refusal period. Clocks are never compared; only their rates must agree, and `DRIFT_ALLOWANCE` covers a
+difference of 10 %. A rival needs a vote from at least one member of every quorum, so the leader is safe until the
+latest time up to which a whole quorum refuses votes (`quorum.refused_by_quorum_until`). The leader counts itself in
+that quorum, but never leads longer than another process on its own volume would refuse votes.
 
 - `quorum_until`: the leader steps down at this time (check quorum, dissertation §6.2).
-- `lease_until`: reads may be answered without a round until then (§6.4.1). Empty until a quorum acknowledges a round of
-  this term, and from the start of a leadership transfer, whose votes override the refusal period, until a quorum
-  acknowledges a round sent after the transfer ended (`transfer`).
+- `lease_until`: reads may be answered without a round until this time (§6.4.1). There is no lease until a quorum
+  acknowledges a round of this term. The votes of a leadership transfer override the refusal period, so there is also no
+  lease from the start of a transfer until a quorum acknowledges a round sent after the transfer (`transfer`).
 """
 
 from raftq_k8s.raft import crash_evidence
@@ -45,13 +46,13 @@ def refuse_votes_after_restart(state: RaftState, now: Instant) -> None:
 
 
 def vote_refusal_remaining(state: RaftState, now: Instant) -> Milliseconds:
-    """How long this node still refuses votes. 0 if it may vote. A leader refuses while it leads."""
+    """Return for how many more milliseconds this node refuses votes, or 0. A leader refuses them while it leads."""
     until = quorum_until(state, state.role) if isinstance(state.role, Leader) else state.refuse_votes_until
     return max(0.0, until - now)
 
 
 def restart_refusal_remaining(state: RaftState, now: Instant) -> Milliseconds:
-    """How long a restarted node still refuses all votes, including those of a leadership transfer."""
+    """Return for how many more milliseconds a restarted node refuses all votes, even those of a leadership transfer."""
     return max(0.0, state.refuse_forced_votes_until - now)
 
 
@@ -68,9 +69,11 @@ def start_round(state: RaftState, leader: Leader, now: Instant) -> None:
 def accept_response(
     state: RaftState, response: AppendResponse | SnapshotResponse, claimed: Index, late_reason: str, now: Instant
 ) -> Leader | None:
-    """Process the term, round and refusal period of a response. `claimed` is the index up to which the peer says that
-    its log matches. Returns the leader to which the response belongs; `None` if it is late (counted as `late_reason`),
-    of a higher term, or invalid."""
+    """Process the term, round and refusal period of a response, and return this node's `Leader` state.
+
+    `claimed` is the index up to which the peer reports that its log matches. Return `None` if the response is late
+    (counted as `late_reason`), has a higher term, or is invalid.
+    """
     if response.term > state.term:
         state.become_follower(response.term, None, now)
         return None
@@ -88,7 +91,7 @@ def accept_response(
 def _record_acknowledgement(
     state: RaftState, leader: Leader, response: AppendResponse | SnapshotResponse, now: Instant
 ) -> None:
-    """The peer heard that round, and refuses votes for the announced period from then on."""
+    """Record that the peer received the round, and refuses votes for the announced period from when it was sent."""
     peer, round_ = response.source, response.round
     period = min(response.vote_refusal_period, state.config.vote_refusal_period)
     previous_round = leader.acknowledged_rounds.get(peer, 0)
@@ -107,21 +110,23 @@ def _record_acknowledgement(
 
 
 def reset_lease(leader: Leader) -> None:
-    """A leadership transfer ended. Only rounds sent from now on extend the lease."""
+    """Restart the leader lease after a leadership transfer. Only rounds sent from now on extend it."""
     leader.lease_refusals.clear()
     leader.lease_after_round = leader.round
 
 
 def lease_until(state: RaftState, leader: Leader) -> Instant:
-    """End of the leader lease. `NEVER` if there is none."""
+    """Return when the leader lease expires, or `NEVER` if there is no lease."""
     if leader.transfer is not None or not state.config.lease_reads:
         return NEVER
     return refused_by_quorum_until({**leader.lease_refusals, state.me: FOREVER}, state.configuration)
 
 
 def quorum_until(state: RaftState, leader: Leader) -> Instant:
-    """When the leader steps down unless a quorum acknowledges another round. Computed only after a refusal or the
-    configuration changed, because every entry point needs it."""
+    """Return when the leader steps down unless a quorum acknowledges another round.
+
+    Every entry point needs the result, so it is cached until a refusal or the configuration changes.
+    """
     if leader.quorum_until_configuration is not state.configuration:
         leader.quorum_until_configuration = state.configuration
         refused_until = refused_by_quorum_until({**leader.refusals, state.me: FOREVER}, state.configuration)

@@ -27,22 +27,23 @@ ENTRY_OVERHEAD_BYTES = 24
 """Maximum encoded size of an entry without its command."""
 
 TRIM_STEP = 1024
-"""Entries measured in one step of eviction; twice as many can be evicted."""
+"""Maximum number of entries whose size one call of `Log.trim` measures. The call can evict twice as many."""
 
 COMPACTION_STEP = 1 << 14
 """Maximum number of entries deleted by one write, so that other writes do not wait long."""
 
 TRIM_SHARE = 16
-"""Evicted entries are deleted from the list once they are a 16th of it: deleting moves the rest."""
+"""Evicted entries are deleted from the list in batches, because deleting moves all remaining entries. A batch is due
+when it exceeds 1/`TRIM_SHARE` of the list, or has `TRIM_STEP` entries."""
 
 
 def encoded_size(entries: Sequence[Entry]) -> int:
-    """Maximum encoded size of the entries in bytes."""
+    """Return the maximum encoded size of the entries in bytes."""
     return ENTRY_OVERHEAD_BYTES * len(entries) + sum([len(entry.command) for entry in entries])
 
 
 class Log:
-    """`entries` is the tail of the log; `term_starts` describes the entries between the base and the tail."""
+    """The log of one member. `entries` is its tail, and `term_starts` gives the terms between the base and the tail."""
 
     __slots__ = (
         "_entries", "_evictable", "_evictable_bytes", "_evicted", "_starts", "_terms", "_writes_in_progress",
@@ -57,7 +58,7 @@ class Log:
         term_starts: Sequence[TermStart] = (),
     ) -> None:
         self.base = base
-        """The log starts after this index."""
+        """Index after which the log starts."""
         self._starts = [base]
         """First index of each run of one term. The first run starts at the base."""
         self._terms = [base_term]
@@ -65,7 +66,7 @@ class Log:
             self._record_term(start.index, start.term)
         self._entries = entries
         self.first_cached = entries[0].index if entries else Index(base + 1)
-        """Index of the first entry in memory. May already be compacted."""
+        """Index of the first entry in memory. That entry may already be compacted."""
         for entry in entries:
             self._record_term(entry.index, entry.term)
         self.last_index = Index(self.first_cached + len(entries) - 1)
@@ -75,9 +76,9 @@ class Log:
         """Last index that was passed to storage."""
         self._writes_in_progress: deque[tuple[Receipt, Index]] = deque()
         self._evictable = Index(self.first_cached - 1)
-        """Entries up to here are applied, stable and measured."""
+        """Last index up to which entries are applied, stable and measured, so that they may be evicted."""
         self._evicted = self._evictable
-        """Entries up to here are no longer needed in memory."""
+        """Last index up to which entries are no longer needed in memory."""
         self._evictable_bytes = 0
         """Size of the entries after `_evicted` up to `_evictable`."""
 
@@ -95,7 +96,7 @@ class Log:
         return self._terms[-1]
 
     def term_at(self, index: Index) -> Term | None:
-        """Term of the entry at `index`. `None` before the base and after the end."""
+        """Return the term of the entry at `index`, or `None` if `index` is before the base or after the last entry."""
         if not self.base <= index <= self.last_index:
             return None
         if index >= self._starts[-1]:
@@ -103,24 +104,27 @@ class Log:
         return self._terms[bisect_right(self._starts, index) - 1]
 
     def matches(self, index: Index, term: Term) -> bool:
-        """Whether this log equals the leader's up to `index`, where the leader's entry has `term` (log matching
+        """Return whether this log equals the leader's up to `index`, where the leader's entry has `term` (log matching
         property, paper §5.3)."""
         return index < self.base or self.term_at(index) == term
 
     def is_up_to_date(self, last_index: Index, last_term: Term) -> bool:
-        """Whether a candidate's log that ends there is at least as up-to-date as this one (paper §5.4.1)."""
+        """Return whether a log with this last entry is at least as up-to-date as this log (paper §5.4.1)."""
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def last_possible_match(self, index: Index, term: Term) -> tuple[Index, Term]:
-        """Last position at or before `index` with a term of at most `term`: later ones cannot match. Terms never
-        decrease along a log, so whole terms are skipped. Not below the base, where nothing else is known."""
+        """Return the index and term of the last entry at or before `index` whose term is at most `term`.
+
+        Later entries cannot match. Terms never decrease along a log, so whole terms are skipped. The result is never
+        below the base, because earlier terms are unknown.
+        """
         runs = bisect_right(self._terms, term)
         end = self.last_index if runs == len(self._terms) else self._starts[runs] - 1
         found = Index(max(self.base, min(index, end)))
         return found, self._terms[bisect_right(self._starts, found) - 1]
 
     def count_matching(self, entries: Sequence[Entry]) -> int:
-        """Number of leading `entries` that this log already holds."""
+        """Return the number of leading `entries` that this log already holds."""
         if not entries or entries[0].index > self.last_index:
             return 0
         if self.matches(entries[-1].index, entries[-1].term):
@@ -128,7 +132,7 @@ class Log:
         return next(count for count, entry in enumerate(entries) if not self.matches(entry.index, entry.term))
 
     def entries_from(self, first: Index, max_bytes: int) -> tuple[Entry, ...]:
-        """Cached entries from `first` on that fit into `max_bytes`, but at least one if there is one."""
+        """Return the cached entries from `first` on that fit into `max_bytes`, but at least one if there is one."""
         entries, size = self._entries, 0
         begin = end = first - self.first_cached
         while end < len(entries):
@@ -139,7 +143,7 @@ class Log:
         return tuple(entries[begin:end])
 
     def entries_between(self, first: Index, last: Index) -> tuple[Entry, ...]:
-        """Cached entries from `first` to `last`, both included."""
+        """Return the cached entries from `first` to `last`, both included."""
         return tuple(self._entries[first - self.first_cached : last + 1 - self.first_cached])
 
     def append(self, entries: Sequence[Entry]) -> None:
@@ -164,19 +168,19 @@ class Log:
         self.append(entries)
 
     def _invalidate_writes_after(self, keep: Index) -> None:
-        """Completed writes and writes in progress say nothing about entries after `keep`."""
+        """Stop counting the entries after `keep` as written, both for completed writes and for writes in progress."""
         self.stable = min(self.stable, keep)
         self._written = min(self._written, keep)
         self._writes_in_progress = deque((receipt, min(last, keep)) for receipt, last in self._writes_in_progress)
 
     def _reset_cache(self, index: Index) -> None:
-        """The cache is empty, and continues after `index`."""
+        """Reset the bookkeeping of an empty cache, so that it continues after `index`."""
         self._evictable = self._evicted = index
         self._evictable_bytes = 0
         self.first_cached = Index(index + 1)
 
     def next_compaction(self, compactable: Index) -> Compaction | None:
-        """Next step towards a log that starts after `compactable`; `None` if there is nothing to delete."""
+        """Return the next step of compacting the log up to `compactable`, or `None` if there is nothing to delete."""
         index = min(compactable, Index(self.base + COMPACTION_STEP))
         term = self.term_at(index)
         if index <= self.base or term is None:
@@ -184,7 +188,7 @@ class Log:
         return Compaction(index, term, keep_rest=True)
 
     def compact(self, index: Index) -> None:
-        """Storage has deleted the entries up to `index`."""
+        """Move the base to `index`, after storage has deleted the entries up to there."""
         if index <= self.base:
             return
         runs = bisect_right(self._starts, index) - 1
@@ -192,8 +196,10 @@ class Log:
         self._starts[0] = self.base = index
 
     def reset_to_snapshot(self, index: Index, term: Term, committed: Index) -> None:
-        """Replace the whole log by a snapshot that ends at (`index`, `term`), an entry that this log lacks. What
-        storage holds of the old log stays valid up to `committed`; the new base becomes stable with the next write."""
+        """Replace the whole log by a snapshot whose last entry (`index`, `term`) is not in this log.
+
+        The old log in storage stays valid up to `committed`. The new base becomes stable with the next write.
+        """
         self._invalidate_writes_after(committed)
         self.base = self.last_index = self._written = index
         self._starts, self._terms, self._entries = [index], [term], []
@@ -228,13 +234,13 @@ class Log:
         return self._written < self.last_index
 
     def take_unwritten(self, receipt: Receipt) -> tuple[Entry, ...]:
-        """Entries that no write contains yet, to be written with the write of `receipt`."""
+        """Return the entries that were not yet passed to storage, and assign them to the write of `receipt`."""
         entries = tuple(self._entries[self._written + 1 - self.first_cached :])
         self._written = self.last_index
         self._writes_in_progress.append((receipt, self._written))
         return entries
 
     def persisted(self, receipt: Receipt) -> None:
-        """The write of `receipt` and all earlier ones are on stable storage."""
+        """Record that the write of `receipt` and all earlier writes are on stable storage."""
         while self._writes_in_progress and self._writes_in_progress[0][0] <= receipt:
             self.stable = max(self.stable, self._writes_in_progress.popleft()[1])

@@ -18,10 +18,10 @@ from raftq_k8s.raft.types import MAX_TERM_JUMP, NO_INDEX, NO_TERM, ClusterId, In
 from raftq_k8s.renamed import keep_earlier_names
 
 MAX_NAME_LENGTH = 253
-"""Characters of a member's name or incarnation: the limit of a DNS name."""
+"""Maximum number of characters in a member's name or incarnation. This is the limit of a DNS name."""
 
 MAX_MEMBERS = 256
-"""Voters and learners. Bounds the configuration entry whatever number of processes asks to join."""
+"""Maximum number of voters and learners. It bounds the configuration entry, however many processes ask to join."""
 
 MAX_TOMBSTONES = 256
 
@@ -34,7 +34,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class BootstrapRecord(msgspec.Struct, frozen=True, array_like=True):
-    """First configuration of a cluster. Written once; every member that it names adopts it."""
+    """First configuration of a cluster. It is written once, and every member listed in it adopts it."""
 
     cluster: ClusterId
     members: tuple[Member, ...]
@@ -42,7 +42,7 @@ class BootstrapRecord(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_valid(self) -> bool:
-        """Whether a correct node can have written the record: it names at least one member, and each only once."""
+        """Whether a correct node could have written the record: it lists at least one member, and each only once."""
         names = {member.name for member in self.members}
         each_once = len(names) == len(self.members) > 0 and "" not in names
         return each_once and 0 < self.first_term <= MAX_TERM_JUMP
@@ -65,7 +65,7 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
     """Non-voting members: they receive the log and count for no quorum."""
     tombstones: tuple[Member, ...] = ()
     """Removed members, oldest first. They can never rejoin. Only the last `MAX_TOMBSTONES` are kept, because every
-    snapshot chunk carries them. A forgotten one does no harm: its log is too short to win votes."""
+    snapshot chunk carries them. Forgetting an older one is safe, because its log is too short to win votes."""
     cluster_version: int = 1
     """Version of commands and formats that every member supports. Never decreases."""
 
@@ -75,7 +75,7 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_valid(self) -> bool:
-        """Whether a correct leader can have written this membership."""
+        """Whether a correct leader could have written this membership."""
         groups = (self.voters, self.outgoing, self.learners)
         in_order = all(_sorted_members(set(group)) == group for group in groups)
         names = [member.name for member in self.members]
@@ -193,7 +193,10 @@ def apply_change(membership: Membership, change: ConfigurationChange) -> Members
 
 
 def leave_joint_configuration(membership: Membership) -> Membership:
-    """Return the second half of a joint configuration: voters that are not in the new set become tombstones."""
+    """Return the membership that follows a joint configuration.
+
+    Voters that are not in the new set become tombstones.
+    """
     removed = tuple(member for member in membership.outgoing if member not in membership.voters)
     return msgspec.structs.replace(membership, outgoing=(), tombstones=add_tombstones(membership.tombstones, removed))
 
@@ -273,12 +276,15 @@ class Identity(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return 0 <= self.generation <= MAX_TERM_JUMP and self.member != ""
 
     def is_replaced_by(self, other: "Identity") -> bool:
-        """Whether `other` is a later process on the same volume."""
+        """Return whether `other` is a later process on the same volume."""
         return self.incarnation == other.incarnation and self.generation < other.generation
 
     def is_same_process(self, other: "Identity") -> bool:
-        """Compare everything except the cluster, which a process learns while it runs. Two connections may deliver an
-        older hello after a newer one."""
+        """Return whether `other` is the same process.
+
+        The cluster is not compared, because a process learns its cluster while it runs, and two connections may deliver
+        an older hello after a newer one.
+        """
         return msgspec.structs.replace(other, cluster=self.cluster) == self
 
 
@@ -299,7 +305,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
 
     @property
     def is_valid(self) -> bool:
-        """Whether a correct process can have sent this."""
+        """Whether a correct process could have sent this hello."""
         versions = 0 <= self.protocol_min <= self.protocol_max <= MAX_TERM_JUMP
         return versions and self.identity.is_valid and min(self.term, self.last_index) >= 0
 

@@ -17,10 +17,12 @@ from raftq_k8s.raft.types import NO_TRANSFER, Incarnation, Index, MemberId, Mill
 
 class EntryKind(IntEnum):
     NOOP = 0
-    """Appended by every new leader: only an entry of its own term commits earlier entries (paper §5.4.2)."""
+    """Empty entry that every new leader appends, because only an entry of its own term commits earlier entries (paper
+    §5.4.2)."""
     COMMAND = 1
     CONFIGURATION = 2
-    """The command is an encoded `Membership`. In force as soon as it is in the log (dissertation §4.1)."""
+    """Entry whose command is an encoded `Membership`. It takes effect as soon as it is in the log (dissertation
+    §4.1)."""
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -39,7 +41,7 @@ class SnapshotMetadata(msgspec.Struct, frozen=True, array_like=True):
     membership: Membership
     """Configuration in force at that index."""
     size: int
-    """Bytes."""
+    """Size of the snapshot in bytes."""
     checksum: int
     """CRC-32 of all bytes."""
 
@@ -60,7 +62,10 @@ class VoteRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="v
 
 
 class VoteResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="vote!"):
-    """A granted pre-vote carries the requested term; every other response carries the voter's own term."""
+    """Answer to a `VoteRequest`.
+
+    A granted pre-vote carries the requested term, and any other answer the voter's term.
+    """
 
     source: MemberId
     destination: MemberId
@@ -68,7 +73,7 @@ class VoteResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="
     granted: bool
     pre_vote: bool
     refusal_remaining: Milliseconds
-    """Rest of the voter's vote refusal period. 0 if the voter refused for another reason."""
+    """Remaining time of the voter's vote refusal period. 0 unless that period is the reason for a refusal."""
     sync_time: Milliseconds = 0.0
     """How long the voter's disk takes to write a vote."""
 
@@ -78,7 +83,7 @@ class AppendEntries(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=
     destination: MemberId
     term: Term
     round: int
-    """Heartbeat round of the leader. The response returns it, which tells the leader when the peer last heard it."""
+    """Heartbeat round of the leader. The response echoes it, which tells the leader which round the peer received."""
     previous_index: Index
     previous_term: Term
     commit: Index
@@ -88,8 +93,12 @@ class AppendEntries(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=
 
 
 class AppendResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="append!"):
-    """`success`: the log matches the leader's up to `index`, and is on stable storage there. Otherwise `index` is the
-    rejected `previous_index`, and the hint is the last position that may match, which skips a whole term at a time."""
+    """Answer to `AppendEntries`.
+
+    If `success` is true, the log matches the leader's up to `index`, and is on stable storage up to there. Otherwise
+    `index` is the rejected `previous_index`, and the hint is the last position that may match, which lets the leader
+    skip a whole term at a time.
+    """
 
     source: MemberId
     destination: MemberId
@@ -101,13 +110,14 @@ class AppendResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag
     hint_index: Index
     hint_term: Term
     vote_refusal_period: Milliseconds
-    """The voter refuses votes for this long after it received the request."""
+    """How long the voter refuses votes after it received the request."""
     firm: bool = False
-    """Whether it does so even if it learns that the leader crashed. Only then does the leader lease rest on it."""
+    """Whether the voter refuses votes even if it learns that the leader crashed. The leader lease counts only such
+    refusals."""
 
 
 class TimeoutNow(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="timeout-now"):
-    """Leadership transfer: the receiver starts an election at once (dissertation §3.10)."""
+    """Tells the target of a leadership transfer to start an election immediately (dissertation §3.10)."""
 
     source: MemberId
     destination: MemberId
@@ -122,11 +132,15 @@ class ReadIndexRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, t
     destination: MemberId
     term: Term
     request_id: int
-    """Chosen by the sender; the response returns it."""
+    """Id that the sender chooses and the response echoes."""
 
 
 class ReadIndexResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="read!"):
-    """`granted`: `index` is the read index. Otherwise the sender is not the leader, and `index` is 0."""
+    """Answer to a `ReadIndexRequest`.
+
+    If `granted` is true, `index` is the read index. Otherwise the sender is not the leader or is overloaded, and
+    `index` is 0.
+    """
 
     source: MemberId
     destination: MemberId
@@ -151,8 +165,11 @@ class SnapshotChunk(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=
 
 
 class SnapshotResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="snapshot!"):
-    """`offset`: bytes of the snapshot at `index` that are on stable storage. `installed`: all of them are, and the
-    peer's log matches up to `index`."""
+    """Answer to a `SnapshotChunk`.
+
+    `offset` is the number of bytes of the snapshot at `index` that are on stable storage. If `installed` is true, the
+    peer has everything that the snapshot covers, and its log matches up to `index`.
+    """
 
     source: MemberId
     destination: MemberId
@@ -175,8 +192,11 @@ class JoinRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="j
 
 
 class JoinResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="join!"):
-    """`granted`: a committed configuration names that incarnation. Otherwise `reason` is a sentence for people, and
-    `leader` the member to ask instead, if known."""
+    """Answer to a `JoinRequest`.
+
+    If `granted` is true, a committed configuration includes that incarnation. Otherwise `reason` is a human-readable
+    explanation, and `leader` is the member to ask instead, if known.
+    """
 
     source: MemberId
     destination: MemberId
@@ -213,14 +233,15 @@ Message: TypeAlias = (
 
 MAX_DURATION: Milliseconds = 3_600_000.0
 MAX_TERM = Term(1 << 62)
-"""Terms grow by one, or by `MAX_TERM_JUMP` when observed outside: no correct member gets here."""
+"""Upper bound of terms. No correct member reaches it, because terms grow by 1, or by at most `MAX_TERM_JUMP` when a
+term is observed outside of Raft."""
 MAX_INDEX = Index(1 << 62)
 _MAX_COUNT = 1 << 62
-"""Bound of all other integers. Larger ones would not fit the storage."""
+"""Upper bound of all other integers in a message. Larger values would not fit into storage."""
 
 
 def is_valid(message: Message) -> bool:
-    """Whether a correct member can have sent this message."""
+    """Return whether a correct member could have sent this message."""
     if not 0 <= message.term < MAX_TERM:
         return False
     match message:
@@ -270,12 +291,12 @@ def _is_duration(duration: Milliseconds) -> bool:
 
 
 def _is_valid_transfer_vote(request: VoteRequest) -> bool:
-    """A leadership transfer skips the pre-vote, and belongs to the term before the requested one."""
+    """Check that a vote request of a leadership transfer is not a pre-vote, and is for a term above 1."""
     return request.transfer_id == 0 or (request.transfer_id > 0 and not request.pre_vote and request.term > 1)
 
 
 def _is_valid_append(append: AppendEntries) -> bool:
-    """Entries are contiguous from the previous position; terms never decrease or exceed the leader's."""
+    """Check that the entries are contiguous, and that their terms never decrease or exceed the leader's term."""
     counts = (append.round, append.previous_index, append.previous_term, append.commit, append.cancelled_transfer)
     if not _are_counts(*counts):
         return False
@@ -292,7 +313,7 @@ def _is_valid_append(append: AppendEntries) -> bool:
 
 
 def _is_valid_chunk(chunk: SnapshotChunk) -> bool:
-    """The chunk lies within its snapshot. Only an empty snapshot has an empty chunk."""
+    """Check that the chunk lies within a valid snapshot. Only an empty snapshot may have an empty chunk."""
     metadata, end = chunk.metadata, chunk.offset + len(chunk.data)
     if not (0 < metadata.index < MAX_INDEX and 0 < metadata.term <= chunk.term and 0 <= metadata.checksum < 1 << 32):
         return False

@@ -1,17 +1,18 @@
-"""Members of other clusters among the peers: when a node starts no election because of them.
+"""Rules that keep a node from starting elections while some of its peers belong to another cluster.
 
-Two clusters on one set of peers serve different data, and each has a quorum of its own, so Raft does not prevent it.
-It happens when a backup is restored for several members, or for one while others keep their old volumes. A person has
-to decide then which cluster counts. Meanwhile these nodes start no election:
+Two clusters on one set of peers serve different data. Each has its own quorum, so Raft does not prevent this. It
+happens when a backup is restored for several members, or for one member while others keep their old volumes. An
+administrator must then decide which cluster to keep. Until then, these nodes start no election:
 
-1. *New clusters.* A restored or recovered volume is a cluster with a single member, which needs nobody's vote. Its
-   first election waits until it has had time to meet its peers, and while one of them belongs to another cluster.
-   Except those that the recovery gave up, and other new clusters with a higher name, which wait for this one.
-2. *Old volumes.* If a member of this node's cluster has led a new cluster since, that one continues this one.
+1. *New clusters.* A restored or recovered volume is a cluster with a single member, which needs no other vote. It
+   delays its first election until it has had time to connect to its peers, and for as long as a peer belongs to another
+   cluster. Two kinds of peers do not delay it: members that the recovery removed, and other new clusters whose member
+   has a higher name, because those wait for this one.
+2. *Old volumes.* If a member of this node's cluster has since led a new cluster, the new cluster supersedes this one.
 
-**Who may stop whom.** Neither rule applies to a node that has known a leader of its cluster since its start, and votes
-are granted in any case. So members of another cluster never stop a running one: it keeps its leader, and
-elects the next.
+**Running clusters are not affected.** Neither rule applies to a node that has known a leader of its cluster since it
+started, and votes are granted in any case. So members of another cluster never stop a running cluster: it keeps its
+leader, and can elect the next one.
 """
 
 from raftq_k8s.raft.membership import BootstrapRecord, Hello, Member
@@ -20,40 +21,43 @@ from raftq_k8s.raft.state import RaftState
 from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds, Term
 
 MAX_OTHERS = 64
-"""Remembered members of other clusters, so that invented names cannot fill the memory."""
+"""Maximum number of remembered members of other clusters, so that made-up names cannot fill the memory."""
 
 REMEMBERED: Milliseconds = 60_000.0
-"""A member of another cluster that runs makes itself known every few seconds. After this time it is gone."""
+"""How long a member of another cluster counts as present after its last hello. It sends one every few seconds."""
 
 MEETING_ELECTION_TIMEOUTS = 3
-"""Time for a new cluster to meet the peers that run, in maximum election timeouts."""
+"""How long a new cluster waits for running peers to connect, as a multiple of the maximum election timeout."""
 
 
 def is_new_cluster(record: BootstrapRecord, member: Member, term: Term, vote: MemberId | None) -> bool:
-    """Whether the volume of `member` was restored or recovered, and its cluster has never had an election. Term and
-    vote are those on the volume. A bootstrapped cluster begins below its first term."""
+    """Return whether the volume of `member` was restored or recovered, and its cluster has never had an election.
+
+    `term` and `vote` are the values on the volume. A bootstrapped cluster differs in that it starts below its first
+    term.
+    """
     return record.members == (member,) and (term, vote) == (record.first_term, None)
 
 
 def begin_new_cluster(state: RaftState) -> None:
-    """Delay the first election until this node has met its peers."""
+    """Delay the first election, so that this node has time to connect to its peers."""
     state.meets_peers_until = state.now + MEETING_ELECTION_TIMEOUTS * state.config.maximum_election_timeout
 
 
 def met(state: RaftState, hello: Hello) -> None:
-    """A member of another cluster was rejected."""
+    """Remember a member of another cluster whose handshake was rejected."""
     name = hello.identity.member
     if name in state.other_members or len(state.other_members) < MAX_OTHERS:
         state.other_members[name] = OtherMember(hello, state.now)
 
 
 def present(state: RaftState) -> dict[MemberId, ClusterId]:
-    """Members of other clusters that were met lately, and their clusters."""
+    """Return the members of other clusters that sent a hello recently, each with its cluster."""
     return {name: hello.identity.cluster for name, hello in _present(state).items() if hello.identity.cluster}
 
 
 def open_question(state: RaftState) -> str | None:
-    """Why this node starts no election, as a sentence for people. `None` if it may."""
+    """Return a human-readable reason why this node must not start an election, or `None` if it may start one."""
     if state.leader_changes:
         return None
     mine, meets_until = state.identity.cluster, state.meets_peers_until
@@ -78,18 +82,18 @@ def _present(state: RaftState) -> dict[MemberId, Hello]:
 
 
 def _is_obstacle(state: RaftState, hello: Hello) -> bool:
-    """Whether a new cluster waits because of this member of another one."""
+    """Return whether this member of another cluster delays the first election of this node's new cluster."""
     peer, record = hello.identity, hello.bootstrap_record
     if record is None:
         return True
     member = Member(peer.member, peer.incarnation)
     if member in state.configuration.membership.tombstones and record.first_term < state.log.last_term:
-        return False  # given up by the recovery that began this cluster
+        return False  # the recovery that created this cluster removed that member
     return peer.member < state.me or not is_new_cluster(record, member, hello.term, hello.vote)
 
 
 def _continues_this_cluster(state: RaftState, hello: Hello) -> bool:
-    """Whether a member of this configuration has led a later cluster that began with it alone."""
+    """Return whether the peer is in this node's configuration, and has led a later cluster that it started alone."""
     peer, record = hello.identity, hello.bootstrap_record
     return (
         record is not None

@@ -21,7 +21,7 @@ from raftq_k8s.raft.types import Index, Instant, MemberId, Milliseconds, Term
 
 
 class PeerAccepted(msgspec.Struct, frozen=True, gc=False):
-    """The handshake of this process is accepted, and what must be remembered of it is synced."""
+    """The handshake of this process was accepted, and the record of the process is synced."""
 
     identity: Identity
 
@@ -52,7 +52,7 @@ class LoadChunk(msgspec.Struct, frozen=True, gc=False, tag="chunk"):
 LoadRequest: TypeAlias = LoadEntries | LoadChunk
 
 ReadContext = NewType("ReadContext", int)
-"""Chosen by the caller of `Consensus.read`; the answer returns it."""
+"""Id of a read, which the caller of `Consensus.read` chooses and the answer echoes."""
 
 
 class ReadFailure(StrEnum):
@@ -70,7 +70,10 @@ class ReadFailure(StrEnum):
 
 
 class ConfirmedRead(msgspec.Struct, frozen=True, gc=False):
-    """A state that has applied the log up to `index` holds everything acknowledged before the read arrived."""
+    """A read that may be answered once the log is applied up to `index`.
+
+    The state then contains every write that was acknowledged before the read arrived.
+    """
 
     context: ReadContext
     index: Index
@@ -83,17 +86,17 @@ class FailedRead(msgspec.Struct, frozen=True, gc=False):
 
 class Output(msgspec.Struct, frozen=True):
     receipt: Receipt | None = None
-    """Set together with `write`. Pass it to `persisted` once the write is on stable storage."""
+    """Receipt of `write`, if there is a write. Pass it to `persisted` once the write is on stable storage."""
     write: Write | None = None
     messages: tuple[Message, ...] = ()
     committed: tuple[Entry, ...] = ()
     """Entries to apply, in order, each exactly once. A quorum has them on stable storage; this node may not yet."""
     install_snapshot: SnapshotMetadata | None = None
-    """Before `committed` is applied, replace the state by this volume's finalized snapshot."""
+    """This volume's finalized snapshot, if it must replace the state before `committed` is applied."""
     loads: tuple[LoadRequest, ...] = ()
     handshakes: tuple[PeerAccepted | PeerRejected, ...] = ()
     reads: tuple[ConfirmedRead, ...] = ()
-    """To be answered from a state that has applied the log up to their index."""
+    """Confirmed reads. Answer each one from a state that has applied the log up to its index."""
     failed_reads: tuple[FailedRead, ...] = ()
 
 
@@ -108,16 +111,16 @@ class LeadershipState(msgspec.Struct, frozen=True):
     term: Term
     leader: MemberId | None
     established: bool
-    """This node leads and has committed an entry of its own term: its pod may be labelled."""
+    """Whether this node leads and has committed an entry of its own term. Only then may its pod be labelled."""
 
 
 class FollowerStatus(msgspec.Struct, frozen=True, gc=False):
     """What the leader knows of another member."""
 
     match_index: Index
-    """The member has the leader's log up to here on stable storage."""
+    """Last index up to which the member has the leader's log on stable storage."""
     last_heard_at: Instant
-    """Time of the last response. Before the first one: when the leader started to track the member."""
+    """Time of the last response or, before the first response, the time when the leader started to track the member."""
     round_trip: Milliseconds | None
     """Time until the first response to the last acknowledged round."""
 
@@ -125,7 +128,8 @@ class FollowerStatus(msgspec.Struct, frozen=True, gc=False):
 Outgoing: TypeAlias = Message | PeerAccepted | PeerRejected
 
 MAX_HELD_MESSAGES = 4096
-"""Messages that wait for a slow disk. Further ones are dropped, as a network may do; the protocol repeats them."""
+"""Maximum number of messages that wait for a slow disk. Further messages, except accepted handshakes, are dropped. This
+is safe, because the protocol repeats lost messages."""
 
 
 class Outbox:
@@ -151,14 +155,14 @@ class Outbox:
         self._under_way: deque[tuple[Receipt, Instant]] = deque()
         """Writes that are not synced yet, and when they were issued."""
         self.last_sync_time: Milliseconds = 0.0
-        """Time of the last write until it was synced. 0 before the first one."""
+        """How long the last synced write took. 0 before the first write."""
         self._without_receipt: list[Outgoing] = []
         """Messages that wait for the next write, or for the last one if there is nothing to write."""
         self._held: deque[tuple[Receipt, Outgoing]] = deque()
-        """In the order of the receipts."""
+        """Waiting messages, each with the receipt of the write that it waits for, ordered by receipt."""
 
     def may_send_now(self, outgoing: Outgoing, dropped: Callable[[], None]) -> bool:
-        """Whether the current hard state is synced. If not, the message is kept until it is."""
+        """Return whether the current hard state is synced. If it is not, hold the message until it is."""
         if self.hard_state_changed:
             self._without_receipt.append(outgoing)
             return False
@@ -178,7 +182,7 @@ class Outbox:
             dropped()
 
     def next_receipt(self, now: Instant) -> Receipt:
-        """Receipt of a new write, which contains the hard state if that has changed."""
+        """Issue the receipt of a new write, which must contain the hard state if that has changed."""
         self._last_receipt = Receipt(self._last_receipt + 1)
         self._under_way.append((self._last_receipt, now))
         if self.hard_state_changed:
@@ -187,8 +191,10 @@ class Outbox:
         return self._last_receipt
 
     def assign_receipts(self, dropped: Callable[[], None]) -> list[Outgoing]:
-        """All changes are part of a write now: messages that wait for them get its receipt. Returns the messages that
-        can leave at once because that write is already synced."""
+        """Assign the latest receipt to the messages that have none. Call this once all changes are part of a write.
+
+        Return the messages that can be sent immediately because that write is already synced.
+        """
         messages, self._without_receipt = self._without_receipt, []
         if self._last_receipt <= self.persisted:
             return messages
@@ -197,7 +203,7 @@ class Outbox:
         return []
 
     def record_persisted(self, receipt: Receipt, now: Instant) -> None:
-        """Raises `ValueError` for a receipt that was never issued."""
+        """Record that all writes up to `receipt` are synced. Raises `ValueError` if the receipt was never issued."""
         if receipt > self._last_receipt:
             raise ValueError(f"receipt {receipt} was never issued; the last one is {self._last_receipt}")
         self.persisted = max(self.persisted, receipt)
@@ -207,16 +213,18 @@ class Outbox:
                 self._under_way.popleft()
 
     def sync_time(self, now: Instant) -> Milliseconds:
-        """How long this node's disk takes: the time of the last write until it was synced, or the age of the one under
-        way if that is longer. 0 before the first write."""
+        """Return the sync time of this node's disk in milliseconds, or 0 before the first write.
+
+        This is the duration of the last synced write, or the age of the oldest unsynced write if that is longer.
+        """
         return max(self.last_sync_time, self.write_age(now))
 
     def write_age(self, now: Instant) -> Milliseconds:
-        """Age of the oldest write that is not synced. 0 if there is none."""
+        """Return the age in milliseconds of the oldest write that is not synced, or 0 if there is none."""
         return now - self._under_way[0][1] if self._under_way else 0.0
 
     def take_released(self) -> list[Outgoing]:
-        """Messages whose writes are synced."""
+        """Remove and return the messages whose writes are synced."""
         released = []
         while self._held and self._held[0][0] <= self.persisted:
             released.append(self._held.popleft()[1])

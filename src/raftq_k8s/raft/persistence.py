@@ -29,8 +29,8 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
     term: Term = NO_TERM
     vote: MemberId | None = None
     longest_refusal_period: Milliseconds = 0.0
-    """Longest vote refusal period that this voter ever announced. A restarted voter does not know when it last heard a
-    leader, and refuses votes for this long."""
+    """Longest vote refusal period that this voter ever announced. A restarted voter does not know when it last heard
+    from a leader, and refuses votes for this long."""
 
 
 class ReceivedChunk(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -44,8 +44,10 @@ class ReceivedChunk(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Compaction(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Delete the log up to `index`. With `keep_rest=False` delete all of it: then the later entries conflict with the
-    snapshot. Afterwards the log starts after (`index`, `term`)."""
+    """Delete the log up to `index`, so that it starts after (`index`, `term`).
+
+    With `keep_rest=False`, also delete the later entries, which conflict with the snapshot.
+    """
 
     index: Index
     term: Term
@@ -61,11 +63,11 @@ class Write(msgspec.Struct, frozen=True):
     bootstrap_record: BootstrapRecord | None = None
     hard_state: HardState | None = None
     known_processes: tuple[KnownProcess, ...] = ()
-    """Replace those of the volume. Apart from the hard state, on which every message depends: only the acceptance of a
-    handshake waits for these."""
+    """Known processes, which replace those on the volume. They are separate from the hard state because every message
+    waits for the hard state, while only the acceptance of a handshake waits for these."""
     received_chunk: ReceivedChunk | None = None
     finalized_snapshot: SnapshotMetadata | None = None
-    """All chunks of the unfinished snapshot are there: it replaces the snapshot of this volume."""
+    """Metadata of the unfinished snapshot once all of its chunks have arrived. It replaces this volume's snapshot."""
     compaction: Compaction | None = None
     entries: tuple[Entry, ...] = ()
 
@@ -94,5 +96,5 @@ class Restored(msgspec.Struct, frozen=True):
     configurations: tuple[Entry, ...] = ()
     """`CONFIGURATION` entries between `base` and `entries`."""
     snapshot: SnapshotMetadata | None = None
-    """Covers at least `base`."""
+    """Snapshot on the volume. It covers the log at least up to `base`."""
     known_processes: tuple[KnownProcess, ...] = ()

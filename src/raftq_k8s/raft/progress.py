@@ -1,13 +1,13 @@
 """State of each role, and what a leader tracks per peer. Data only: the rules are in the modules named below.
 
-- `Follower`, `PreCandidate`, `Candidate`, `Leader`: state that ends with the role (`election`, `lease`);
+- `Follower`, `PreCandidate`, `Candidate`, `Leader`: state that is dropped when the role changes (`election`, `lease`);
 - `Progress`: replication to one peer (`replication`), with an `OutgoingSnapshot` while the peer needs one
   (`snapshots`);
 - `CatchUpRounds`: whether a learner has caught up (`reconfiguration`);
 - `PendingRead`, `ForwardedRead`: reads that wait for confirmation (`reads`);
 - `IncomingSnapshot`: a snapshot that this member receives (`snapshots`);
 - `CrashEvidence`: whether the last leader has crashed (`crash_evidence`);
-- `PeerHistory`: evidence against a rolled-back volume (`handshake`).
+- `PeerHistory`: what is needed to detect a rolled-back volume (`handshake`).
 """
 
 from collections import deque
@@ -33,9 +33,10 @@ class ReplicationMode(Enum):
     PROBE = "probe"
     """The matching position is unknown: one append at a time, until a response reveals it."""
     REPLICATE = "replicate"
-    """Appends follow each other without waiting, up to the in-flight limits. A rejection leads back to `PROBE`."""
+    """Appends are pipelined, up to the in-flight limits. A rejection switches back to `PROBE`."""
     SNAPSHOT = "snapshot"
-    """The peer needs compacted entries. It gets a snapshot in chunks, and no entries until it has what that covers."""
+    """The peer needs compacted entries. It gets a snapshot in chunks, and no entries until it has caught up to
+    there."""
 
 
 class OutgoingSnapshot:
@@ -48,13 +49,13 @@ class OutgoingSnapshot:
         self.offset = 0
         """Bytes that the peer has on stable storage, as far as known. The chunk that starts there is in flight."""
         self.load: LoadChunk | None = None
-        """Set while that chunk is loaded from storage."""
+        """Pending request for the chunk at `offset`, while storage loads it."""
         self.sent_in_round = 0
         """Round in which the chunk was last sent."""
         self.resend_at: Instant = NEVER
         """When the chunk counts as lost."""
         self.advanced_at: Instant = NEVER
-        """When `offset` last grew. Before that: when the first chunk was sent."""
+        """When `offset` last grew or, until it does, when the first chunk was sent."""
 
 
 class Progress:
@@ -67,14 +68,14 @@ class Progress:
 
     def __init__(self, next_index: Index, max_inflight: int, max_inflight_bytes: int) -> None:
         self.match_index = NO_INDEX
-        """The peer has this leader's log up to here on stable storage."""
+        """Last index up to which the peer has this leader's log on stable storage."""
         self.next_index = next_index
         """Next entry to send."""
         self.mode = ReplicationMode.PROBE
         self.snapshot: OutgoingSnapshot | None = None
-        """Set in mode `SNAPSHOT`."""
+        """Snapshot that is being sent. Set only in mode `SNAPSHOT`."""
         self.load: LoadEntries | None = None
-        """Set while entries for this peer are loaded from storage."""
+        """Pending request for this peer's next entries, while storage loads them."""
         self._probe_sent = False
         self._max_inflight = max_inflight
         self._max_inflight_bytes = max_inflight_bytes
@@ -94,7 +95,7 @@ class Progress:
         return self._max_inflight_bytes - self._in_flight_bytes
 
     def record_sent(self, last: Index, size: int) -> None:
-        """Entries up to `last` were sent, `size` bytes in all."""
+        """Record that entries up to `last` were sent, with a total of `size` bytes."""
         if self.mode is ReplicationMode.PROBE:
             self._probe_sent = True
         else:
@@ -103,7 +104,7 @@ class Progress:
             self.next_index = Index(last + 1)
 
     def record_acknowledged(self, index: Index) -> None:
-        """The peer's log matches up to `index`."""
+        """Record that the peer's log matches up to `index`."""
         self.match_index = max(self.match_index, index)
         self.next_index = max(self.next_index, Index(self.match_index + 1))
         if self.snapshot is not None and self.match_index < self.snapshot.metadata.index:
@@ -115,10 +116,10 @@ class Progress:
         self._probe_sent = False
 
     def record_rejected(self, previous: Index, possible_match: Index) -> bool:
-        """The peer's log does not match at `previous`. Returns `False` for an outdated rejection.
+        """Record that the peer's log does not match at `previous`. Return `False` if the rejection is outdated.
 
         A peer that lost synced entries rejects a position below `match_index`. It is probed again with the next round,
-        not at once: otherwise both would exchange messages as fast as the network allows.
+        not immediately, or both would exchange messages as fast as the network allows.
         """
         if previous <= self.match_index or (self.mode is ReplicationMode.PROBE and previous != self.next_index - 1):
             return False
@@ -132,7 +133,7 @@ class Progress:
         self._clear_in_flight()
 
     def start_snapshot(self, metadata: SnapshotMetadata) -> OutgoingSnapshot:
-        """Send this snapshot; replication continues after it."""
+        """Switch to sending this snapshot. Replication continues with the first entry after it."""
         self.mode = ReplicationMode.SNAPSHOT
         self.snapshot = OutgoingSnapshot(metadata)
         self.next_index = Index(metadata.index + 1)
@@ -158,11 +159,11 @@ class CatchUpRounds:
         self._goal = goal
         self._started_at = now
         self.last_heard_at = now
-        """Time of the last response. Before the first one: when the leader started to track the peer."""
+        """Time of the last response or, before the first response, when the leader started to track the peer."""
         self.caught_up_since: Instant = FOREVER
 
     def record_acknowledged(self, match: Index, last_index: Index, max_duration: Milliseconds, now: Instant) -> None:
-        """The peer has the log up to `match`; the leader's log ends at `last_index`."""
+        """Record that the peer has the log up to `match`. `last_index` is the last index of the leader's log."""
         self.last_heard_at = now
         if match >= self._goal:
             in_time = now - self._started_at <= max_duration
@@ -210,9 +211,10 @@ class ReadState:
 
     def __init__(self, generation: types.Generation) -> None:
         self.last_request_id = generation << 32
-        """Unique across restarts: a late response to the previous process must not answer a read of this one."""
+        """Id of the last read index request. Ids are unique across restarts, so that a late response to the previous
+        process cannot answer a read of this one."""
         self.forwarded: list[ForwardedRead] = []
-        """Ordered by request id."""
+        """Reads that wait for the leader's answer, ordered by request id."""
         self.retry_at: Instant = FOREVER
         self.confirmed: list[ConfirmedRead] = []
         self.failed: list[FailedRead] = []
@@ -247,7 +249,7 @@ class PreCandidate:
     def __init__(self) -> None:
         self.votes: dict[MemberId, bool] = {}
         self.voters_sync_time: Milliseconds = 0.0
-        """Longest time that the disk of a voter takes, of those that have answered."""
+        """Longest disk sync time among the voters that have answered."""
 
 
 class Candidate:
@@ -256,7 +258,7 @@ class Candidate:
     def __init__(self, started_at: Instant, voters_sync_time: Milliseconds) -> None:
         self.started_at = started_at
         self.voters_sync_time = voters_sync_time
-        """Longest time that the disk of a voter takes, as far as known."""
+        """Longest known disk sync time of a voter."""
         self.votes: dict[MemberId, bool] = {}
 
 
@@ -290,17 +292,18 @@ class Leader:
         self.refusals: dict[MemberId, Instant] = {}
         """Until when each peer refuses to vote for others, except in a leadership transfer."""
         self.quorum_until_configuration: Configuration | None = None
-        """Configuration for which `quorum_until` was computed. `None` after a refusal changed."""
+        """Configuration for which `quorum_until` was computed. `None` if `refusals` has changed since."""
         self.quorum_until: Instant = NEVER
-        """Cached result of `lease.quorum_until`, which is to be called instead."""
+        """Cached result of `lease.quorum_until`. Call that function instead of reading this attribute."""
         self.lease_refusals: dict[MemberId, Instant] = {}
-        """Like `refusals`, counting only rounds sent after the last leadership transfer ended."""
+        """Like `refusals`, but only the firm refusals for rounds sent after the last leadership transfer."""
         self.lease_after_round = 0
-        """Last round sent before the last leadership transfer ended."""
+        """Last round sent before the last leadership transfer was cancelled."""
         self.acknowledged_rounds: dict[MemberId, int] = {}
         """Last round that each peer acknowledged."""
         self.round_trips: dict[MemberId, Milliseconds] = {}
-        """Time until each peer's first response to its last acknowledged round. For people; no rule uses it."""
+        """Time until each peer's first response to its last acknowledged round. It is only reported; no rule uses
+        it."""
         self.pending_reads: deque[PendingRead] = deque()
         """Unconfirmed reads in order of arrival."""
         self.transfer: LeadershipTransfer | None = None
@@ -349,14 +352,14 @@ class CrashEvidence:
 
     def __init__(self) -> None:
         self.heard: Identity | None = None
-        """Process of the leader that was heard last."""
+        """Leader process that this node last heard from."""
         self.earlier_refusals_until: Instant = NEVER
-        """End of the vote refusal periods that began otherwise than with an append of `heard`."""
+        """When the vote refusal periods expire that were not started by an append from `heard`."""
         self.crashed: Identity | None = None
-        """That process if it is known to have crashed. `None` as soon as a leader is heard."""
+        """The process in `heard`, if it is known to have crashed. Reset to `None` by a message from any leader."""
         self.known_at: Instant = NEVER
         self.wrongly_suspected: dict[MemberId, Identity] = {}
-        """Process of each member that was heard after evidence of its crash."""
+        """For each member, the process that this node heard from again after evidence of its crash."""
 
 
 class OtherMember(msgspec.Struct, frozen=True):
@@ -374,15 +377,15 @@ class PeerHistory:
 
     def __init__(self, process: Identity) -> None:
         self.process = process
-        """Process that granted or acknowledged last."""
+        """Last process of this incarnation that granted a vote or acknowledged entries."""
         self.term: Term = types.NO_TERM
-        """Highest term in which it did."""
+        """Highest term in which the peer granted a vote or acknowledged entries."""
         self.voted = False
-        """Whether it voted for this node in that term."""
+        """Whether the peer voted for this node in `term`."""
         self.acknowledged_index: Index = NO_INDEX
-        """Up to here it acknowledged this node's log in that term."""
+        """Last index of this node's log that the peer acknowledged in `term`."""
         self.committed_index: Index = NO_INDEX
-        """Highest index that it ever acknowledged and that this node knows to be committed."""
+        """Highest index that the peer ever acknowledged and that this node knows to be committed."""
 
     def enter_term(self, term: Term) -> None:
         if term > self.term:

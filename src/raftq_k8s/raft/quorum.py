@@ -84,11 +84,11 @@ class ConfigurationHistory:
         return self._indices[-1]
 
     def at(self, index: Index) -> Configuration:
-        """Configuration in force at an index that is not below the first one's."""
+        """Return the configuration in force at `index`, which must not precede the first configuration."""
         return self._configurations[bisect_right(self._indices, index) - 1]
 
     def possibly_in_force(self, commit: Index) -> list[Configuration]:
-        """The last configuration known to be committed and all later ones: other members may use any of them."""
+        """Return the last configuration known to be committed and all later ones. Other members may use any of them."""
         return self._configurations[bisect_right(self._indices, commit) - 1 :]
 
     def append(self, entries: Iterable[Entry]) -> bool:
@@ -109,7 +109,7 @@ class ConfigurationHistory:
         return True
 
     def take_committed(self, commit: Index) -> Configuration | None:
-        """The latest committed configuration, if it was not returned before."""
+        """Return the latest committed configuration, or `None` if it was returned before."""
         following = self._last_committed + 1
         if following == len(self._indices) or self._indices[following] > commit:
             return None
@@ -125,7 +125,7 @@ class ConfigurationHistory:
 
 
 def restored_configurations(record: BootstrapRecord, restored: Restored) -> ConfigurationHistory:
-    """Configurations of a log that was read from a volume."""
+    """Return the configurations of a log that was read from a volume."""
     entries = (*restored.configurations, *restored.entries)
     snapshot = restored.snapshot
     if snapshot is None:
@@ -148,13 +148,16 @@ def majority(voters: int) -> int:
 
 
 def tolerable_failures(connected: Collection[bool]) -> int:
-    """Number of further voters that may fail before the quorum is lost; negative once it is. `connected`: for each
-    voter, whether it can be reached. For people: no decision of Raft depends on connections."""
+    """Return how many more voters may fail before the quorum is lost. The result is negative once it is lost.
+
+    `connected` holds, for each voter, whether it is reachable. The result is only reported: no quorum decision of Raft
+    counts connections.
+    """
     return sum(connected) - majority(len(connected))
 
 
 def vote_result(votes: Mapping[MemberId, bool], configuration: Configuration) -> VoteResult:
-    """Result of an election. Voters missing from `votes` have not answered."""
+    """Return the result of an election. Voters missing from `votes` have not answered."""
     results = [_majority_vote_result(votes, half) for half in configuration.halves]
     if VoteResult.LOST in results:
         return VoteResult.LOST
@@ -170,12 +173,15 @@ def _majority_vote_result(votes: Mapping[MemberId, bool], voters: Sequence[Membe
 
 
 def is_quorum(members: Collection[MemberId], configuration: Configuration) -> bool:
-    """Whether these members alone can commit entries and elect a leader."""
+    """Return whether these members alone can commit entries and elect a leader."""
     return all(sum(voter in members for voter in half) >= majority(len(half)) for half in configuration.halves)
 
 
 def committed_index(match: Mapping[MemberId, Index], configuration: Configuration) -> Index:
-    """Highest index that a quorum has on stable storage. Members missing from `match` have acknowledged nothing."""
+    """Return the highest index that a quorum has on stable storage.
+
+    Members missing from `match` have acknowledged nothing.
+    """
     return min(
         sorted((match.get(voter, NO_INDEX) for voter in half), reverse=True)[majority(len(half)) - 1]
         for half in configuration.halves
@@ -183,8 +189,10 @@ def committed_index(match: Mapping[MemberId, Index], configuration: Configuratio
 
 
 def acknowledged_round(rounds: Mapping[MemberId, int], configuration: Configuration) -> int:
-    """Last heartbeat round that a quorum has acknowledged. Rounds start at 1; members missing from `rounds` have
-    acknowledged none."""
+    """Return the last heartbeat round that a quorum has acknowledged.
+
+    Rounds start at 1; members missing from `rounds` have acknowledged none.
+    """
     return min(
         sorted((rounds.get(voter, 0) for voter in half), reverse=True)[majority(len(half)) - 1]
         for half in configuration.halves
@@ -192,10 +200,10 @@ def acknowledged_round(rounds: Mapping[MemberId, int], configuration: Configurat
 
 
 def refused_by_quorum_until(refusals: Mapping[MemberId, Instant], configuration: Configuration) -> Instant:
-    """End of the time in which no other leader can be elected, given until when each voter refuses votes.
+    """Return the time before which no other leader can be elected, given until when each voter refuses votes.
 
-    Every quorum that could elect a rival shares a voter with the quorum that refuses longest. `NEVER` if fewer than a
-    quorum refuse.
+    Every quorum that could elect a rival shares a voter with the quorum that refuses longest. Return `NEVER` if fewer
+    than a quorum refuse.
     """
     return min(
         sorted((refusals.get(voter, NEVER) for voter in half), reverse=True)[majority(len(half)) - 1]

@@ -9,8 +9,9 @@ because a rival may have been elected and acknowledged writes in between.
 **New leaders.** A new leader does not know which earlier entries are committed, but all of them precede its own first
 entry. So a read index is at least the index of that entry, and no read is confirmed before it is committed.
 
-**Shared rounds.** A read waits for the next round. That is sent at once if no other read waits, else as soon as the
-earlier ones are confirmed or a heartbeat is due. So at most one round for reads is in flight, whatever the load.
+**Shared rounds.** A read waits for the next round. That round is sent immediately if no other read is waiting, and
+otherwise as soon as the earlier reads are confirmed or a heartbeat is due. So at most one round for reads is in flight,
+whatever the load.
 
 **Follower reads.** A follower asks the leader for the read index and answers from its own state. Reads share requests
 as they share rounds: any response to a request sent after the read arrived answers it. Requests are repeated every
@@ -29,7 +30,7 @@ from raftq_k8s.raft.state import RaftState
 from raftq_k8s.raft.types import FOREVER, Index, Instant, MemberId
 
 MAX_PENDING_READS = 1 << 16
-"""Further reads fail as overloaded."""
+"""Maximum number of pending reads. Further reads fail with `ReadFailure.OVERLOADED`."""
 
 
 def start_read(state: RaftState, context: ReadContext, now: Instant) -> None:
@@ -44,7 +45,7 @@ def start_read(state: RaftState, context: ReadContext, now: Instant) -> None:
 
 
 def lease_read_index(state: RaftState, now: Instant) -> Index | None:
-    """Read index by the leader lease alone. `None` if this node has no lease."""
+    """Return the read index under the leader lease, or `None` if this node has no lease or is not yet established."""
     leader = state.role
     if not isinstance(leader, Leader) or state.commit < leader.first_index or now >= lease.lease_until(state, leader):
         return None
@@ -58,7 +59,7 @@ def _add_pending_read(state: RaftState, leader: Leader, origin: ReadOrigin, now:
     is_first = not leader.pending_reads
     read_index = max(state.commit, leader.first_index)
     leader.pending_reads.append(PendingRead(origin, read_index, leader.round + 1))
-    if is_first:  # otherwise the answer to a round that is on its way sends the next one
+    if is_first:  # otherwise a round is in flight, and its answer triggers the next one
         confirm_reads(state, now)
 
 

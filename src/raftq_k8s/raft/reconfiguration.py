@@ -2,21 +2,22 @@
 are in the log.
 
 **One change at a time.** Configurations that differ by a single voter have no disjoint majorities (§4.1). A joint
-configuration asks both majorities (§4.3). Neither holds for configurations that are two changes apart, so no change is
-proposed while another is uncommitted; nor before an entry of the leader's own term is committed, because until then a
-rival could commit a different change (Ongaro's correction of 2015).
+configuration requires both majorities (§4.3). Neither argument holds for configurations that are two changes apart, so
+no change is proposed while another is uncommitted. Nor is a change proposed before an entry of the leader's own term is
+committed, because until then a rival could commit a different change (Ongaro's correction of 2015).
 
-**Leases, reads and transfers during a change.** They count with the new configuration, while a rival may campaign with
-the previous one. As the two are one change apart, their majorities share a voter all the same. With an even older
+**Leases, reads and transfers during a change.** They count quorums in the new configuration, while a rival may campaign
+with the previous one. As the two are one change apart, their majorities still share a voter. With an even older
 configuration a rival cannot win: the change after it is committed, so every majority has a voter with a longer log.
-Refusals that a member announced before it was a voter count. Those of a previous incarnation are dropped.
+Vote refusals that a member announced before it was a voter count. Those of a previous incarnation are dropped.
 
-**Joint configurations** end by themselves: once one is committed, the leader appends its second half.
+**Joint configurations** are left automatically: once one is committed, the leader appends the configuration that has
+only the new voters.
 
-**Removed members** learn of it from the log entry (best effort), or when their next handshake is rejected. A removed
-leader keeps leading, without counting itself, until the change is committed (§4.2.2), and then lets another voter
-campaign at once. Until it knows that, a removed voter may campaign too: it may be the only one with the entry (figure
-4.6).
+**Removed members** learn of their removal from the log entry (best effort), or when their next handshake is rejected. A
+removed leader keeps leading, without counting itself, until the change is committed (§4.2.2), and then tells another
+voter to campaign immediately. A removed voter may still campaign until it knows that the change is committed, because
+it may be the only member that has the entry (figure 4.6).
 """
 
 from raftq_k8s.raft import membership, replication, transfer
@@ -46,7 +47,7 @@ def propose_change(state: RaftState, leader: Leader, change: membership.Configur
 
 
 def blocked_reason(state: RaftState, leader: Leader) -> str | None:
-    """Why no change at all can be proposed at the moment. `None` if one can."""
+    """Return the reason why no change can be proposed at the moment, or `None` if one can."""
     if state.commit < leader.first_index:
         return "no entry of this term is committed yet"
     if state.configurations.latest_index > state.commit:
@@ -59,7 +60,7 @@ def blocked_reason(state: RaftState, leader: Leader) -> str | None:
 
 
 def _supports_cluster_version(state: RaftState, member: Member) -> bool:
-    """Whether a new member has said in a handshake that it supports the cluster version."""
+    """Return whether a new member has announced in a handshake that it supports the cluster version."""
     process = state.accepted.get(member.name)
     if process is None or process.incarnation != member.incarnation:
         return False
@@ -72,7 +73,7 @@ def has_caught_up(state: RaftState, leader: Leader, peer: MemberId, now: Instant
 
 
 def _available_members(state: RaftState, leader: Leader, now: Instant) -> set[MemberId]:
-    """Members that could form a quorum at once: this one, and those that are connected, responding and caught up."""
+    """Return the members that could be part of a quorum now: this one, and connected, responding, caught-up peers."""
     responding = {peer for peer in state.peers if peer in state.connected and leader.refusals.get(peer, NEVER) > now}
     return {state.me} | {peer for peer in responding if has_caught_up(state, leader, peer, now)}
 
@@ -94,7 +95,7 @@ def _append_configuration(state: RaftState, leader: Leader, latest: Membership, 
 
 
 def _forget_former_members(state: RaftState, leader: Leader, before: Configuration) -> None:
-    """Acknowledgements of removed members and of replaced incarnations no longer count."""
+    """Stop tracking removed members and replaced incarnations, so that their acknowledgements no longer count."""
     for name, incarnation in before.incarnations.items():
         if not state.configuration.includes(Member(name, incarnation)):
             leader.progress.pop(name, None)
@@ -117,7 +118,7 @@ def track_new_peers(state: RaftState, leader: Leader, now: Instant) -> None:
 
 
 def record_acknowledgement(state: RaftState, peer: MemberId, term: Term, now: Instant) -> None:
-    """A member answered an append or a snapshot chunk in `term`: it may have caught up."""
+    """Update a member's catch-up progress after it answered an append or a snapshot chunk in `term`."""
     leader = state.role
     if isinstance(leader, Leader) and term == state.term:
         leader.catch_up_rounds[peer].record_acknowledged(

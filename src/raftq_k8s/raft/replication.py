@@ -1,11 +1,11 @@
 """Log replication: how followers get the leader's log, and when an entry is committed (paper §5.3 and §5.4.2).
 
-Each append names the entry before its first one, and a follower accepts it only if that entry matches: so two logs that
-match at one position match up to it. A rejection carries a hint that lets both sides skip a whole term.
+Each append identifies the entry before its first one, and a follower accepts the append only if that entry matches. So
+two logs that match at one position match up to it. A rejection carries a hint that lets both sides skip a whole term.
 
-At least every heartbeat the leader sends a *round*: an append to every peer, empty if there is nothing to send. The
-response renews the lease, and a rejection reveals lost messages. A follower answers at once, even while its disk is
-busy, and acknowledges only what is synced.
+At least once per heartbeat interval, the leader sends a *round*: an append to every peer, empty if there is nothing to
+send. The response renews the leader lease, and a rejection reveals lost messages. A follower answers immediately, even
+while its disk is busy, and acknowledges only what is synced.
 
 Entries that are no longer in memory are loaded from storage, one append at a time. For entries that are no longer in
 the log the peer gets a snapshot (`snapshots`).
@@ -23,8 +23,8 @@ from raftq_k8s.raft.state import RaftState
 from raftq_k8s.raft.types import FOREVER, NO_INDEX, NO_TERM, Index, Instant, MemberId, Milliseconds, Term
 
 COMMIT_BROADCAST_DELAY: Milliseconds = 5.0
-"""How soon followers learn of a new commit index, because clients read from them. Under load the next append carries
-it, and no extra message is sent."""
+"""Delay before the leader sends a new commit index to the followers. It is short, because clients read from followers.
+Under load, the next append carries the commit index, and no extra message is sent."""
 
 
 def send_round(state: RaftState, leader: Leader, now: Instant) -> None:
@@ -66,8 +66,10 @@ def _load_missing_entries(state: RaftState, progress: Progress) -> None:
 
 
 def send_loaded_entries(state: RaftState, request: LoadEntries, entries: tuple[Entry, ...]) -> None:
-    """Send loaded entries to every peer that waits for them. Without entries (they were compacted meanwhile) the next
-    round decides what the peer gets instead."""
+    """Send loaded entries to every peer that waits for them.
+
+    If `entries` is empty because they were compacted meanwhile, the next round decides what the peer gets instead.
+    """
     leader = state.role
     if not isinstance(leader, Leader):
         return
@@ -129,7 +131,8 @@ def on_append_response(state: RaftState, response: AppendResponse, now: Instant)
     if response.success:
         progress.record_acknowledged(response.index)
         advance_commit(state, now)
-    elif progress.mode is not ReplicationMode.SNAPSHOT:  # then the rejection only says that the snapshot is needed
+    # In snapshot mode, a rejection only means that the peer still needs the snapshot.
+    elif progress.mode is not ReplicationMode.SNAPSHOT:
         match, _ = state.log.last_possible_match(response.hint_index, response.hint_term)
         match = min(match, response.hint_index, Index(max(response.index - 1, NO_INDEX)))
         if not progress.record_rejected(response.index, match):
@@ -138,7 +141,7 @@ def on_append_response(state: RaftState, response: AppendResponse, now: Instant)
 
 
 def continue_replication(state: RaftState, peer: MemberId, now: Instant) -> None:
-    """Called when a peer may have made progress by other means than an append."""
+    """Advance the commit index and resume replication, after a peer may have made progress through a snapshot."""
     if isinstance(state.role, Leader):
         advance_commit(state, now)
         replicate(state, state.role, peer)
@@ -190,7 +193,7 @@ def on_append_entries(state: RaftState, append: AppendEntries, now: Instant) -> 
 
 
 def _acknowledge(state: RaftState, append: AppendEntries, match: Index) -> None:
-    """Acknowledge what is synced: at once if there is nothing new, otherwise after the write."""
+    """Acknowledge what is synced: immediately if there is nothing new, otherwise after the write."""
     if append.entries and match > state.log.stable:
         state.send_after_writes(_success(state, append, match))
     else:
@@ -213,8 +216,8 @@ def _success(state: RaftState, append: AppendEntries, index: Index) -> AppendRes
 
 
 def _reject(state: RaftState, append: AppendEntries, hint_index: Index, hint_term: Term) -> None:
-    # An append of an earlier term starts no refusal period and acknowledges no round. Its round number could be
-    # mistaken for one of the current term, if its sender is the leader of that too.
+    # An append of an earlier term starts no refusal period and acknowledges no round. If its sender also leads the
+    # current term, its round number could be mistaken for a round of the current term.
     current = append.term == state.term
     state.send(
         AppendResponse(

@@ -1,19 +1,20 @@
 """Snapshot transfer, for peers that need entries which are no longer in the log (paper §7, dissertation chapter 5).
 
 The leader sends its volume's snapshot in chunks, and loads each one from storage when the peer has acknowledged the
-previous one. So a snapshot of any size needs the memory of one chunk and hardly delays heartbeats. Rounds continue
-meanwhile with empty appends that end where the snapshot does: the responses renew the lease, and the first success says
-that the peer has everything the snapshot covers.
+previous one. So a snapshot of any size needs the memory of one chunk and hardly delays heartbeats. Meanwhile, rounds
+continue with empty appends whose previous entry is the snapshot's last one. The responses renew the leader lease, and
+the first successful one shows that the peer has everything the snapshot covers.
 
-**Resuming.** Each response says how many bytes the peer has on stable storage, and the leader continues there. So
-chunks may be lost, duplicated or late. A chunk that is not answered within the vote refusal period is sent again, if
-the peer was heard since. A new leader with the same snapshot continues the transfer: replicas at one index produce the
-same bytes. If the snapshot was replaced on the leader's volume, the transfer restarts with the new one.
+**Resuming.** Each response reports how many bytes the peer has on stable storage, and the leader continues from there.
+So chunks may be lost, duplicated or late. A chunk that is not answered within the vote refusal period is sent again, if
+the peer has acknowledged a later round. A new leader with the same snapshot continues the transfer, because replicas at
+the same index produce the same bytes. If the snapshot was replaced on the leader's volume, the transfer restarts with
+the new one.
 
 **Installing.** A snapshot covers only committed entries. A follower whose log already has the snapshot's last entry
-only advances its commit index. Otherwise its log conflicts with the snapshot or ends before it, and is replaced as a
-whole. The last chunk, the finalized snapshot and the new start of the log are written in one transaction. Only when
-that is synced does the state machine get the snapshot, and the leader the acknowledgement.
+only advances its commit index. Otherwise its log conflicts with the snapshot or is shorter, and is replaced as a whole.
+The last chunk, the finalized snapshot and the new start of the log are written in one transaction. Only when that
+transaction is synced does the state machine get the snapshot, and the leader the acknowledgement.
 
 A snapshot with a wrong checksum is dropped, and the transfer restarts. A chunk is also a heartbeat: it starts a vote
 refusal period and carries cancelled leadership transfers.
@@ -30,7 +31,7 @@ from raftq_k8s.raft.types import NEVER, Instant, MemberId
 
 def start_sending(state: RaftState, leader: Leader, peer: MemberId) -> None:
     """Send this volume's snapshot to a peer that needs compacted entries."""
-    assert state.snapshot is not None  # without one the log starts at its first entry
+    assert state.snapshot is not None  # without a snapshot, no entry has been compacted
     _load_chunk(state, peer, leader.progress[peer].start_snapshot(state.snapshot))
 
 
@@ -40,7 +41,7 @@ def _load_chunk(state: RaftState, peer: MemberId, snapshot: OutgoingSnapshot) ->
 
 
 def send_chunk(state: RaftState, request: LoadChunk, data: bytes | None, now: Instant) -> None:
-    """Send a chunk that was loaded. `None`: storage no longer has that snapshot."""
+    """Send a chunk that storage has loaded. `data` is `None` if storage no longer has that snapshot."""
     leader = state.role
     if not isinstance(leader, Leader) or request.peer not in leader.progress:
         return
@@ -87,7 +88,8 @@ def on_snapshot_response(state: RaftState, response: SnapshotResponse, now: Inst
     if response.installed:
         progress.record_acknowledged(response.index)
     elif snapshot is None or snapshot.metadata.index != response.index or snapshot.offset == response.offset:
-        # A response without news answers a duplicated chunk. Sending another one for it would duplicate the next.
+        # A response that reports no progress answers a duplicated chunk. Sending a chunk in reply would duplicate the
+        # next chunk too.
         state.count_ignored("late-snapshot-response")
     elif response.offset >= snapshot.metadata.size:
         state.count_ignored("invalid-message")
@@ -99,7 +101,7 @@ def on_snapshot_response(state: RaftState, response: SnapshotResponse, now: Inst
 
 
 def is_sending(state: RaftState, now: Instant) -> bool:
-    """Whether a peer makes progress with this volume's snapshot. Replacing the snapshot would restart its transfer."""
+    """Return whether a peer is making progress with this volume's snapshot. Replacing it would restart the transfer."""
     if not isinstance(state.role, Leader):
         return False
     return any(
@@ -139,7 +141,7 @@ def on_snapshot_chunk(state: RaftState, chunk: SnapshotChunk, now: Instant) -> N
 
 
 def _incoming_snapshot(state: RaftState, chunk: SnapshotChunk) -> IncomingSnapshot | None:
-    """The snapshot to which the chunk belongs. `None` if its leader has replaced that by a later one."""
+    """Return the incoming snapshot to which the chunk belongs, or `None` if the leader has since sent a later one."""
     known = state.incoming_snapshot
     if (
         known is None
@@ -186,5 +188,8 @@ def _answer(state: RaftState, chunk: SnapshotChunk, size: int, *, installed: boo
 
 
 def is_receiving(state: RaftState) -> bool:
-    """Whether this node receives a snapshot that it still needs. Storage holds only one unfinished snapshot."""
+    """Return whether this node is receiving a snapshot that it still needs.
+
+    Storage holds only one unfinished snapshot.
+    """
     return state.incoming_snapshot is not None and state.incoming_snapshot.metadata.index > state.commit

@@ -1,7 +1,7 @@
 """State shared by the modules of the protocol, and the operations that several of them need.
 
-**Nothing leaves too early.** A vote or acknowledgement waits in the outbox until the bytes it depends on are on stable
-storage.
+**No message is sent too early.** A vote or acknowledgement waits in the outbox until the bytes it depends on are on
+stable storage.
 
 **Nothing is applied out of order.** Committed entries wait until the snapshot before them is installed, and until
 earlier entries that are not in memory have been loaded.
@@ -62,7 +62,7 @@ class RaftState:
         self.peers: tuple[MemberId, ...]
         """All other members."""
         self.is_voter: bool
-        """Whether the configuration names this incarnation as a voter."""
+        """Whether this incarnation is a voter in `configuration`."""
         self.adopt_configuration()
         self.config = config
         self.rng = rng
@@ -74,7 +74,7 @@ class RaftState:
         self.known_processes = {Member(peer.member, peer.incarnation): peer for peer in known_processes}
         """Latest accepted process of each incarnation."""
         self.known_processes_changed = False
-        """Whether they differ from those in the last write."""
+        """Whether `known_processes` has changed since the last write."""
 
         self.role: progress.Role = Follower(None)
         self.eligible = True
@@ -82,7 +82,7 @@ class RaftState:
         self.paused = False
         """Whether the leader changes the membership only on request."""
         self.fenced: Rejection | None = None
-        """Why this process no longer takes part. Permanent."""
+        """The rejection that permanently excluded this process from Raft, or `None` if it is not fenced."""
         self.refuse_votes_until: Instant = NEVER
         """End of the vote refusal period."""
         self.crash_evidence = progress.CrashEvidence()
@@ -93,27 +93,27 @@ class RaftState:
         self.election_at: Instant = NEVER
         """When the election timeout expires."""
         self.yield_until: Instant = NEVER
-        """This node granted a vote or pre-vote, and starts no election before this time."""
+        """Time before which this node starts no election, because it has granted a vote or pre-vote."""
         self.now: Instant = NEVER
-        """Time of the last call of `Consensus`. Writes are issued without a time of their own."""
+        """Time of the last call to `Consensus`. It also serves as the time at which writes are issued."""
         self.snapshot = snapshot
-        """Snapshot of this volume, as soon as its last chunk was passed to storage."""
+        """Snapshot of this volume. A received snapshot counts as soon as its last chunk was passed to storage."""
         self.incoming_snapshot: progress.IncomingSnapshot | None = None
         self.received_chunk: ReceivedChunk | None = None
         """Chunk of the incoming snapshot for the next write."""
         self._finalized_snapshot: SnapshotMetadata | None = None
-        """Set when that chunk is the last one."""
+        """Metadata of the incoming snapshot, if `received_chunk` is its last chunk."""
         self._installing: tuple[Receipt, SnapshotMetadata] | None = None
         """Finalized snapshot whose write is in progress."""
         self._compacting: tuple[Receipt, Compaction] | None = None
         self._keep_after: Index = NO_INDEX
-        """Entries up to here are neither needed by this node nor kept for slow peers."""
+        """Last index up to which entries are neither needed by this node nor kept for slow peers."""
         if snapshot is not None:
             self.snapshot_saved(snapshot)
         self._snapshot_to_install = snapshot
         """Snapshot that the next output asks the state machine to install."""
         self._apply_after = snapshot.index if snapshot is not None else NO_INDEX
-        """No entry is applied before the state machine has installed the snapshot at this index."""
+        """Index of the snapshot that the state machine must install before any entry is applied."""
         self.commit = self._apply_after
         self.applying = self._apply_after
         """Last index that was passed to the state machine."""
@@ -128,11 +128,11 @@ class RaftState:
         self.protocol_versions: dict[MemberId, VersionRange] = {}
         self.peer_histories: dict[MemberId, progress.PeerHistory] = {}
         self.other_members: dict[MemberId, progress.OtherMember] = {}
-        """Members of other clusters that were met (`other_clusters`)."""
+        """Members of other clusters that have sent a hello (`other_clusters`)."""
         self.meets_peers_until: Instant | None = None
         """Earliest time for the first election of a cluster that was restored or recovered. `None` for any other."""
         self.wanted_version = config.automatic_version
-        """The leader raises the cluster version up to this one, once every member supports it."""
+        """Version to which the leader raises the cluster version once every member supports it."""
         self.removal_requests: dict[Member, None] = {}
         """Members to remove as soon as that is possible, in the order of their requests."""
         self.leave_request_at: Instant = NEVER
@@ -184,8 +184,10 @@ class RaftState:
             self.adopt_configuration()
 
     def is_current_member(self, peer: MemberId) -> bool:
-        """Whether the peer's connected process has the incarnation that the configuration names. Only its votes and
-        acknowledgements count."""
+        """Return whether the peer's accepted process has the incarnation that is in the configuration.
+
+        Only the votes and acknowledgements of such a process count.
+        """
         accepted = self.accepted.get(peer)
         return accepted is not None and accepted.incarnation == self.configuration.incarnations.get(peer)
 
@@ -196,11 +198,11 @@ class RaftState:
 
     @property
     def cluster_version(self) -> int:
-        """Version of commands and formats that every member supports, as far as committed."""
+        """Committed cluster version: the version of commands and formats that every member supports."""
         return self.configurations.at(self.commit).membership.cluster_version
 
     def membership_at(self, index: Index) -> Membership:
-        """Membership for a snapshot at an applied index that is not compacted."""
+        """Return the membership for a snapshot at `index`, which must be applied and not compacted."""
         return self.configurations.at(index).membership
 
     def member(self, name: MemberId) -> Member:
@@ -248,8 +250,10 @@ class RaftState:
     # ------------------------------------------------------------------------------------------------ terms and leaders
 
     def become_follower(self, term: Term, leader: MemberId | None, now: Instant) -> None:
-        """Follow `leader`, if known, in `term`, which is not lower than the current one. The vote of the current term
-        stays."""
+        """Become a follower of `leader` (`None` if unknown) in `term`, which must not be below the current term.
+
+        The vote is kept unless the term increases.
+        """
         if term > self.term:
             self.term = term
             self.vote = None
@@ -267,13 +271,13 @@ class RaftState:
         self.count_leader_change()
 
     def fence(self, rejection: Rejection, now: Instant) -> None:
-        """Stop taking part: no votes, elections or acknowledgements."""
+        """Permanently stop taking part in Raft: send no more votes or acknowledgements, and start no elections."""
         if self.fenced is None:
             self.fenced = rejection
             self.become_follower(self.term, None, now)
 
     def discard_messages(self) -> None:
-        """Drop all messages that have not left, except answers to handshakes."""
+        """Drop all unsent messages, except answers to handshakes."""
         self._messages.clear()
         self.outbox.retain(lambda outgoing: isinstance(outgoing, output.PeerAccepted | output.PeerRejected))
 
@@ -308,8 +312,11 @@ class RaftState:
     # -------------------------------------------------------------------------------------------- snapshots and storage
 
     def snapshot_saved(self, metadata: SnapshotMetadata) -> None:
-        """The volume has this snapshot. Of the entries that it covers, only the last ones are kept for slow peers, and
-        none that left the memory: a thousand large ones would fill the volume."""
+        """Record that the volume has this snapshot, and decide how much of the log may be compacted.
+
+        Of the entries that the snapshot covers, only the last ones are kept for slow peers. Entries evicted from memory
+        are not kept, because a thousand large entries would fill the volume.
+        """
         self.snapshot = metadata
         evicted = min(metadata.index, Index(self.log.first_cached - 1))
         self._keep_after = max(Index(metadata.index - self.config.entries_kept_behind_snapshot), evicted)
@@ -327,14 +334,16 @@ class RaftState:
         self._load_requests.append(request)
 
     def load_entries(self, request: LoadEntries) -> None:
-        """Load entries. Equal requests share one answer."""
+        """Request entries from storage. Equal requests share one answer."""
         if request not in self._loads_in_progress:
             self._loads_in_progress.add(request)
             self._load_requests.append(request)
 
     def entries_loaded(self, request: LoadEntries, entries: tuple[Entry, ...]) -> tuple[Entry, ...]:
-        """Return the loaded entries if they are still in the log. Uncommitted ones may have been overwritten, others
-        compacted."""
+        """Return the loaded entries, or an empty tuple if they are no longer in the log.
+
+        Uncommitted entries may have been overwritten meanwhile, and committed ones compacted.
+        """
         self._loads_in_progress.discard(request)
         if (
             not entries
@@ -342,7 +351,8 @@ class RaftState:
             or not self.log.matches(entries[-1].index, entries[-1].term)
         ):
             return ()
-        if request.first == self.applying + 1:  # also if they were loaded for a peer; then some may be uncommitted
+        # Entries loaded for a peer can be applied too, but only the committed ones.
+        if request.first == self.applying + 1:
             self._loaded_entries = entries[: max(0, self.commit - self.applying)]
         return entries
 
@@ -353,7 +363,7 @@ class RaftState:
         self.outbox.hard_state_changed = True
 
     def send(self, outgoing: Outgoing) -> None:
-        """Send a message as soon as the current hard state is synced, usually at once."""
+        """Send a message as soon as the current hard state is synced, which is usually immediately."""
         if self.outbox.may_send_now(outgoing, self._count_dropped):
             self._release(outgoing)
 
@@ -365,7 +375,7 @@ class RaftState:
         self.outbox.add_after_writes(outgoing)
 
     def persisted(self, receipt: Receipt) -> None:
-        """The write of `receipt` and all earlier ones are on stable storage: release what waited for them."""
+        """Record that all writes up to `receipt` are on stable storage, and release what waited for them."""
         self.outbox.record_persisted(receipt, self.now)
         persisted = self.outbox.persisted
         self.log.persisted(receipt)
@@ -418,7 +428,7 @@ class RaftState:
 
     @property
     def _has_output(self) -> bool:
-        """Cheap check for the common case that there is nothing to do."""
+        """Whether there may be any output. This is a cheap check for the common case that there is none."""
         return bool(
             self._messages
             or self.outbox.has_without_receipt
@@ -436,7 +446,7 @@ class RaftState:
         )
 
     def _take_entries_to_apply(self) -> tuple[Entry, ...]:
-        """Next committed entries. Empty while a snapshot is being installed, or entries are being loaded."""
+        """Return the next committed entries, or none while waiting for a snapshot or for loaded entries."""
         first = Index(self.applying + 1)
         if first > self.commit or self.applied < self._apply_after:
             return ()
@@ -484,7 +494,7 @@ class RaftState:
 
     @property
     def _compactable(self) -> Index:
-        """Entries up to here may be deleted now."""
+        """Last index up to which entries may be deleted now."""
         return self._keep_after if self._compacting is None and self._keep_after <= self.log.stable else NO_INDEX
 
     def _next_compaction(self) -> Compaction | None:

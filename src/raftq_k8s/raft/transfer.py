@@ -1,18 +1,18 @@
 """Leadership transfer to another voter, without breaking the leader lease (dissertation §3.10).
 
-The leader stops accepting proposals, brings the target's log up to its own end, and sends `TimeoutNow`: the target
-starts an election at once. Other voters still hear the leader and would refuse to vote, so the vote requests of a
-transfer carry its id and *override the vote refusal period*.
+The leader stops accepting proposals, replicates its whole log to the target, and sends `TimeoutNow`, which makes the
+target start an election immediately. Other voters still hear from the leader and would refuse to vote, so the vote
+requests of a transfer carry its id and *override the vote refusal period*.
 
-**The lease.** The leader lease rests on those refusals, so it is revoked when a transfer starts. If the target is not
+**The lease.** The leader lease depends on those refusals, so it is revoked when a transfer starts. If the target is not
 elected within the maximum election timeout, the transfer is cancelled and the leader continues. But `TimeoutNow` or
-vote requests may still be in flight, and would override the refusals behind a new lease. Therefore every later append
-says "transfers up to this id are cancelled", voters that know this refuse such votes, and only acknowledgements of
-rounds sent after the cancellation renew the lease (`lease.reset_lease`). So every quorum that could elect the target
-contains a voter that refuses.
+vote requests may still be in flight, and would override the refusals on which a new lease depends. Therefore every
+later append says "transfers up to this id are cancelled", voters that know this refuse such votes, and only
+acknowledgements of rounds sent after the cancellation renew the lease (`lease.reset_lease`). So every quorum that could
+elect the target contains a voter that refuses.
 
-**Terms.** Ids start again with every leader. A transfer of term t requests votes in term t + 1 only, so term and id
-identify it.
+**Terms.** Transfer ids restart at 1 with every leader. A transfer of term t requests votes in term t + 1 only, so the
+term and the id together identify it.
 
 **Restarts.** A restarted voter has forgotten which transfers are cancelled. Until the refusal periods that it announced
 before have passed, it refuses all votes, those of a transfer included. What it acknowledges afterwards answers new
@@ -29,7 +29,7 @@ from raftq_k8s.raft.types import FOREVER, NO_TRANSFER, Instant, MemberId, Millis
 
 
 def invalid_target_reason(state: RaftState, target: MemberId) -> str | None:
-    """Why leadership cannot be transferred to `target`. `None` if it can."""
+    """Return the reason why leadership cannot be transferred to `target`, or `None` if it can."""
     if target == state.me:
         return f"{target} is already the leader"
     if target not in state.configuration.voters:
@@ -38,8 +38,11 @@ def invalid_target_reason(state: RaftState, target: MemberId) -> str | None:
 
 
 def best_target(state: RaftState, leader: Leader, candidates: Collection[MemberId]) -> MemberId | None:
-    """The voter among `candidates` with the longest matching log. Of several, the one that was heard last: a member
-    that has just failed may have the same log. `None` if there is no voter among them."""
+    """Return the other voter among `candidates` with the longest matching log, or `None` if there is no such voter.
+
+    A tie goes to the voter that acknowledged the latest round, because a member that has just failed may have an
+    equally long log.
+    """
     voters = [peer for peer in state.peers if peer in candidates and peer in state.configuration.voters]
     return max(
         voters,
@@ -49,7 +52,7 @@ def best_target(state: RaftState, leader: Leader, candidates: Collection[MemberI
 
 
 def begin(state: RaftState, leader: Leader, target: MemberId, now: Instant) -> None:
-    """Start a transfer. Cancels one to another target."""
+    """Start a transfer to `target`, and cancel any transfer to a different target."""
     if leader.transfer is not None:
         if leader.transfer.target == target:
             return
@@ -74,9 +77,9 @@ def send_timeout_now(state: RaftState) -> None:
 
 
 def transfer_after_removal(state: RaftState, leader: Leader, now: Instant) -> None:
-    """A committed configuration removed this leader from the voters: step down, and let the best voter campaign."""
+    """Step down and tell the best voter to campaign, after a committed configuration removed this leader as a voter."""
     target = best_target(state, leader, state.configuration.voters)
-    assert target is not None  # a configuration has at least one voter, and this node is none
+    assert target is not None  # a configuration has at least one voter, and this node is not a voter
     state.send(TimeoutNow(state.me, target, state.term, TransferId(leader.last_transfer + 1)))
     state.become_follower(state.term, None, now)
 
@@ -101,16 +104,22 @@ def wake_at(leader: Leader) -> Instant:
 
 
 def vote_refusal_remaining(state: RaftState, request: VoteRequest, now: Instant) -> Milliseconds:
-    """How long this node refuses the request whatever the log and its vote say. A vote for a leadership transfer that
-    was not cancelled overrides the vote refusal period, except after a restart."""
+    """Return for how many more milliseconds this node refuses the request, regardless of its log and its vote.
+
+    The request of a leadership transfer that was not cancelled overrides the vote refusal period, except after a
+    restart.
+    """
     if request.transfer_id != NO_TRANSFER and not _is_cancelled(state, Term(request.term - 1), request.transfer_id):
         return lease.restart_refusal_remaining(state, now)
     return lease.vote_refusal_remaining(state, now)
 
 
 def may_campaign_now(state: RaftState, message: TimeoutNow, now: Instant) -> bool:
-    """Whether this node may follow a `TimeoutNow`. Its vote for itself overrides the refusal period too, so it must
-    wait for the end of that period after a restart."""
+    """Return whether this node may act on a `TimeoutNow`.
+
+    Its vote for itself also overrides the vote refusal period, so after a restart it must wait until that period
+    expires.
+    """
     return (
         message.term >= state.term
         and not (isinstance(state.role, Leader) and message.term == state.term)
@@ -122,5 +131,5 @@ def may_campaign_now(state: RaftState, message: TimeoutNow, now: Instant) -> boo
 
 
 def _is_cancelled(state: RaftState, term: Term, transfer: TransferId) -> bool:
-    """Transfers of earlier terms count as cancelled once a later leader was heard."""
+    """Return whether a transfer is cancelled. Hearing from a later leader cancels all transfers of earlier terms."""
     return (term, transfer) <= state.last_cancelled_transfer

@@ -1,16 +1,16 @@
-"""Types that say what an `int`, `str` or `float` means."""
+"""Types that give a meaning to an `int`, `str` or `float`."""
 
 from typing import NewType, TypeAlias
 
 Term = NewType("Term", int)
 Index = NewType("Index", int)
-"""Position of an entry in the log. The first entry has 1."""
+"""Position of an entry in the log. The first entry has index 1."""
 
 Generation = NewType("Generation", int)
 """Number of times a volume has been opened. Of two processes on one volume, the later one has the higher generation."""
 
 TransferId = NewType("TransferId", int)
-"""Counts the leadership transfers that one leader started in its term."""
+"""Sequence number of a leadership transfer within one leader's term."""
 
 MemberId = NewType("MemberId", str)
 """Name of a member. Stable across restarts and address changes: `NAME-0` in a StatefulSet."""
@@ -35,7 +35,7 @@ NO_INDEX = Index(0)
 NO_TERM = Term(0)
 
 NO_TRANSFER = TransferId(0)
-"""Lower than every transfer id."""
+"""Stands for no leadership transfer. It is lower than every transfer id."""
 
 MAX_TERM_JUMP = 1 << 32
 """Maximum step from the current term to a term observed outside of Raft, for example in a pod annotation. Without it,
