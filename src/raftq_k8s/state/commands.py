@@ -1,13 +1,13 @@
-"""Commands that the log carries to the state machine, which of them may enter the log, and their results.
+"""The commands in the log, the check that admits a command to the log, and the results of commands.
 
-During an upgrade the members run different releases, interpreters and libraries, and all must read the same in a
-command:
+During an upgrade, the members run different releases, interpreters and libraries, and all of them must interpret a
+command in the same way:
 
-- **One encoding.** A command enters the log only if decoding and encoding it again gives the same bytes. So there is
-  nothing in it that one member skips and another one refuses, such as an unknown field that is nested more deeply than
-  some interpreters allow.
-- **Commands never change.** Their fields and tags stay as they are. What needs another field is a new command, and is
-  proposed only when the cluster version says that every member knows it.
+- **One encoding.** A command enters the log only if decoding and encoding it again gives the same bytes. So it contains
+  nothing that one member skips and another rejects, such as an unknown field that is nested more deeply than some
+  interpreters allow.
+- **Commands never change.** Their fields and tags stay as they are. A change that needs another field gets a new
+  command, which is proposed only when the cluster version shows that every member supports it.
 """
 
 from typing import Annotated, Final, TypeAlias
@@ -23,10 +23,10 @@ MAX_TRANSACTION_SIZE: Final = 64
 """Maximum number of conditions, of revisions in a condition, and of operations in a transaction."""
 
 MAX_REASON_LENGTH: Final = 1024
-"""Characters of a reason or of a name."""
+"""Maximum number of characters in a reason or a name."""
 
 MAX_ADVANCE_MS: Final = 1 << 32
-"""Keeps the sum of all advances far below the largest integer that an entry can hold."""
+"""Maximum step of one `AdvanceTime`. It keeps the sum of all steps far below the largest integer in an entry."""
 
 
 class ReplaceDocument(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="replace"):
@@ -43,7 +43,7 @@ class PutKey(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="put"):
 
 
 class PutKeyIf(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="put-if"):
-    """Set a key if its revision is `expected` when the command is applied. 0: if the key does not exist."""
+    """Set a key if its revision is `expected` when the command is applied. With 0, the key must not exist."""
 
     key: str
     value: bytes
@@ -66,15 +66,15 @@ Operation: TypeAlias = ReplaceDocument | PutKey | DeleteKey | PatchDocument
 
 
 class RevisionCondition(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Condition of a transaction."""
+    """Condition on the revision of a key or of the whole document, in a transaction or at the end of an upload."""
 
     key: str | None
-    """`None`: the whole document, which always exists and has the revision of its last change."""
+    """Key to check, or `None` for the whole document, which always exists and has the revision of its last change."""
     revisions: Annotated[tuple[Count, ...], msgspec.Meta(max_length=MAX_TRANSACTION_SIZE)] | None
-    """Accepted revisions; 0 means that the key does not exist. `None`: any revision of an existing key."""
+    """Accepted revisions, where 0 means that the key does not exist. `None` accepts any revision of an existing key."""
 
     def holds(self, revision: int) -> bool:
-        """Whether the condition accepts the current revision."""
+        """Return whether the condition accepts `revision` as the current revision."""
         if self.revisions is None:
             return self.key is None or revision > 0
         return revision in self.revisions
@@ -89,19 +89,24 @@ class Transaction(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="t
 
 
 class UploadKeys(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="upload"):
-    """Add the members of this JSON object to the document that the session uploads. Readers do not see that before
-    `FinishUpload`. Only in a session, and from cluster version `UPLOAD_VERSION` on."""
+    """Add the members of this JSON object to the document that the session is uploading.
+
+    Readers do not see them before `FinishUpload`. The command is valid only in a session, and requires cluster version
+    `UPLOAD_VERSION` or later.
+    """
 
     members: bytes
 
 
 class FinishUpload(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="finish-upload"):
-    """Replace the document by the uploaded one, if that has this number of keys and the conditions hold. Only in a
-    session, and from cluster version `UPLOAD_VERSION` on."""
+    """Replace the document by the uploaded one, if the upload has exactly `keys` keys and the conditions hold.
+
+    The command is valid only in a session, and requires cluster version `UPLOAD_VERSION` or later.
+    """
 
     keys: Count
     conditions: Annotated[tuple[RevisionCondition, ...], msgspec.Meta(max_length=MAX_TRANSACTION_SIZE)]
-    """Of the document that is replaced."""
+    """Conditions on the revision of the whole document that is being replaced. Their `key` is ignored."""
 
 
 class OpenSession(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="open-session"):
@@ -112,7 +117,8 @@ class SessionCommand(msgspec.Struct, frozen=True, array_like=True, gc=False, tag
     """A `DocumentCommand` or `UploadCommand` that takes effect once, however often it is repeated with the same
     sequence number.
 
-    Clients number their commands upwards, and never have more unanswered ones than a session keeps replies.
+    Clients use increasing sequence numbers, and never have more unanswered commands than the number of replies that a
+    session keeps.
     """
 
     session: Count
@@ -127,7 +133,7 @@ class CloseSession(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="
 
 
 class AdvanceTime(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="elapse"):
-    """Advance the clock of the state machine, which expires sessions. Proposed by the leader itself."""
+    """Advance the clock of the state machine, which expires idle sessions. Only the leader proposes this command."""
 
     milliseconds: Annotated[int, msgspec.Meta(ge=0, le=MAX_ADVANCE_MS)]
 
@@ -139,16 +145,16 @@ class PauseCluster(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="
 
 
 class ResumeCluster(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="resume"):
-    """End a pause."""
+    """Resume the automatic changes that `PauseCluster` stopped."""
 
 
 class ApplicationStarting(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="starting"):
-    """The leader of `term` is about to start the application beside it."""
+    """The leader of `term` is about to start the application in its own pod."""
 
     term: Count
     holder: Annotated[str, msgspec.Meta(max_length=MAX_REASON_LENGTH)]
     stops_within_ms: Count
-    """After the election of another leader the application stops within this time, whatever happens to the holder."""
+    """Time within which the application stops after another leader is elected, whatever happens to the holder."""
 
 
 class ApplicationStopped(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="stopped"):
@@ -158,27 +164,31 @@ class ApplicationStopped(msgspec.Struct, frozen=True, array_like=True, gc=False,
 
 
 class ElectionStarting(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="election-starting"):
-    """The leader of `term` is about to let a candidate start its program. Only from cluster version `ELECTION_VERSION`
-    on, and only in that term."""
+    """The leader of `term` is about to allow a candidate to start its singleton.
+
+    The command may be proposed only in that term, and requires cluster version `ELECTION_VERSION` or later.
+    """
 
     election: Annotated[str, msgspec.Meta(max_length=MAX_REASON_LENGTH)]
     token: Count
-    """The fencing token, which names this start. Higher than that of each earlier start in any election."""
+    """Fencing token, which identifies this start. It is higher than the token of every earlier start in any
+    election."""
     term: Count
     container: Annotated[str, msgspec.Meta(max_length=MAX_REASON_LENGTH)]
-    """Where the program runs, if the next instance of that container proves its end. Otherwise empty."""
+    """Container in which the singleton runs, if a restart of that container proves that the singleton has exited.
+    Otherwise empty."""
     pod: Annotated[str, msgspec.Meta(max_length=MAX_REASON_LENGTH)]
-    """Name for people."""
+    """Name of the singleton's pod, for display."""
     stops_within_ms: Count
-    """Without a renewal the program stops within this time."""
+    """Time within which the singleton stops if its lease is not renewed."""
     key_digest: Annotated[bytes, msgspec.Meta(max_length=64)]
-    """SHA-256 of the random key by which the candidate proves later that this start is its own."""
+    """SHA-256 of the random key with which the candidate later proves that this start is its own."""
     started_at: Count
-    """Seconds since the epoch, for people."""
+    """Start time in seconds since the epoch, for display."""
 
 
 class ElectionStopped(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="election-stopped"):
-    """The program that was started with this token has ended, and never starts with it again."""
+    """The singleton that was started with this fencing token has exited, and never starts with this token again."""
 
     election: Annotated[str, msgspec.Meta(max_length=MAX_REASON_LENGTH)]
     token: Count
@@ -205,7 +215,7 @@ def encode(command: Command | UploadCommand) -> bytes:
 
 
 def decode(command: bytes) -> Command:
-    """Decode a command, without the one inside a `SessionCommand`. Raises `msgspec.DecodeError`."""
+    """Decode a command, but not the command nested in a `SessionCommand`. Raises `msgspec.DecodeError`."""
     try:
         return _decoder.decode(command)
     except (UnicodeDecodeError, RecursionError) as error:
@@ -221,7 +231,10 @@ def decode_nested(command: SessionCommand) -> DocumentCommand | UploadCommand:
 
 
 def may_enter_log(command: bytes) -> bool:
-    """Whether every member can read a caller's command, and reads the same. Depends on nothing but its bytes."""
+    """Return whether a caller's command may be proposed: every member must be able to read it, with the same result.
+
+    The answer depends only on the bytes of the command.
+    """
     try:
         decoded = decode(command)
         if encode(decoded) != command:
@@ -233,7 +246,7 @@ def may_enter_log(command: bytes) -> bool:
             case PutKey() | PutKeyIf() | DeleteKey() | Transaction() | PatchDocument() | ReplaceDocument():
                 return _has_valid_json(decoded)
             case AdvanceTime():
-                return False  # only a leader's own clock proposes it
+                return False  # only the leader proposes it, based on its own clock
             case _:
                 return True
     except (msgspec.DecodeError, json_text.InvalidJson):
@@ -270,7 +283,7 @@ class TransactionApplied(msgspec.Struct, frozen=True, array_like=True, gc=False,
 
 
 class DocumentNotObject(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="not-an-object"):
-    """The command names a key, but the document is not a JSON object. Nothing changed."""
+    """The command refers to a key, but the document is not a JSON object. Nothing changed."""
 
     revision: int
 
@@ -290,7 +303,10 @@ class PatchTooExpensive(msgspec.Struct, frozen=True, array_like=True, gc=False, 
 
 
 class RevisionMismatch(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="revision-mismatch"):
-    """The revision was `found` (0: the key does not exist), which is not an expected one. Nothing changed."""
+    """The revision was `found` instead of an expected one, where 0 means that the key does not exist.
+
+    Nothing changed.
+    """
 
     revision: int
     found: int
@@ -299,7 +315,10 @@ class RevisionMismatch(msgspec.Struct, frozen=True, array_like=True, gc=False, t
 
 
 class Recorded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="recorded"):
-    """The command about flags or elections was applied. Read them to see its effect."""
+    """A `FlagCommand` or `ElectionCommand` was processed.
+
+    Read the flags or elections to see whether it had an effect.
+    """
 
     revision: int
 
@@ -311,13 +330,13 @@ class SessionOpened(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=
 
 
 class SessionClosed(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="session-closed"):
-    """The session is closed, now or since earlier."""
+    """The session is closed. It may have been closed already."""
 
     session: int
 
 
 class SessionLimitReached(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="session-limit-reached"):
-    """No session was opened: `limit` sessions are open."""
+    """No session was opened, because `limit` sessions are already open."""
 
     limit: int
 
@@ -330,8 +349,10 @@ class UnknownSession(msgspec.Struct, frozen=True, array_like=True, gc=False, tag
 
 
 class ReplyExpired(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="reply-expired"):
-    """The session keeps replies from sequence number `oldest` on. Nothing was done now; an earlier attempt of the
-    command may have taken effect."""
+    """The session no longer has the reply: it keeps replies only from sequence number `oldest` on.
+
+    Nothing was done now, but an earlier attempt of the command may have taken effect.
+    """
 
     oldest: int
 
@@ -343,7 +364,7 @@ class SequenceConflict(msgspec.Struct, frozen=True, array_like=True, gc=False, t
 
 
 class TimeAdvanced(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="time-advanced"):
-    """`log_time`: clock of the state machine in milliseconds. `expired`: number of sessions that expired."""
+    """The clock of the state machine was advanced to `log_time` milliseconds, and `expired` sessions expired."""
 
     log_time: int
     expired: int

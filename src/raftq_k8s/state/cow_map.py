@@ -12,10 +12,11 @@ VersionedValue: TypeAlias = tuple[bytes, int]
 """An encoded value and the revision of its last change."""
 
 SEGMENT_KEYS: Final = 512
-"""Maximum keys per segment. Copying one takes some microseconds."""
+"""Maximum number of keys per segment. Copying a segment of this size takes a few microseconds."""
 
 INDEX_BUCKETS: Final = 256
-"""The index from key to segment is split by hash. Hashes differ between processes; no result depends on them."""
+"""Number of dicts into which the index from key to segment is split, by the hash of the key. Hashes differ between
+processes, but no result depends on them."""
 
 
 class CowMap:
@@ -26,11 +27,11 @@ class CowMap:
         """Number of the segment that holds each key."""
         self._length = 0
         self.minimum_revision = 0
-        """Revision of all keys whose own is lower. Gives all of them a revision in constant time."""
+        """Lower bound of the revisions that this map returns. Raising it updates all keys in constant time."""
         self._segments: dict[int, dict[str, VersionedValue]] = {}
-        """Ordered by number. None is empty."""
+        """Segments by number, in ascending order. Empty segments are removed."""
         self._shared: set[int] = set()
-        """Segments that a snapshot uses too."""
+        """Numbers of the segments that are shared with a snapshot."""
         self._last = 0
         for key, value in items:
             self.put(key, value)
@@ -71,14 +72,20 @@ class CowMap:
                 yield key, (value, max(revision, minimum))
 
     def take_dicts(self) -> list[dict[str, Any]]:
-        """End the use of this map. Returns its dicts: to free hundreds of thousands of keys at once would stall the
-        process."""
+        """Return the map's internal dicts, and leave the map unusable.
+
+        The caller frees the dicts gradually, because freeing hundreds of thousands of keys in one step would stall the
+        process.
+        """
         dicts: list[dict[str, Any]] = [*self._segments.values(), *self._segment_of]
         self._segments, self._segment_of, self._length = {}, (), 0
         return dicts
 
     def freeze(self) -> tuple[dict[str, VersionedValue], ...]:
-        """Return the current content as dicts that never change, in order. `minimum_revision` holds for them, too."""
+        """Return the current content, in order, as dicts that never change.
+
+        The caller must apply `minimum_revision` to the revisions in them.
+        """
         self._shared.update(self._segments)
         return tuple(self._segments.values())
 

@@ -21,11 +21,12 @@ from raftq_k8s.state.json_text import BRACES, MergeTooExpensive, encode_key, mem
 from raftq_k8s.state.transaction import MAX_MERGED_BYTES, DocumentDraft, KeyOnNonObject
 
 MAX_DOCUMENT_BYTES: Final = 64 << 20
-"""Equal on all members, because it decides the result of a command: not a setting."""
+"""Maximum size of the document's JSON. It is not a setting: it decides the result of a command, so it must be equal on
+all members."""
 
 
 _KEY_OVERHEAD_BYTES: Final = 12
-"""Encoding of a key and its revision in a snapshot, beyond its JSON."""
+"""Bytes that a key and its revision need in a snapshot, in addition to the JSON of the key and its value."""
 
 
 _FREED_DICTS: Final = 8
@@ -55,11 +56,11 @@ class KeyChange(msgspec.Struct, frozen=True, gc=False):
     """Change of one key, or of the whole document."""
 
     revision: Index
-    """All changes of one transaction have the same revision."""
+    """Revision of the change. All changes of one transaction have the same revision."""
     key: str | None
-    """`None`: the whole document was replaced."""
+    """Key that changed, or `None` if the whole document was replaced."""
     value: bytes | None
-    """JSON. `None`: the key was deleted."""
+    """New value as JSON, or `None` if the key was deleted."""
 
 
 class HistoryCompacted(Exception):
@@ -71,13 +72,16 @@ class HistoryCompacted(Exception):
 
 
 class ChangeHistory:
-    """The latest changes, for watchers. In memory only: replicas may keep different lengths."""
+    """The latest changes, for watchers.
+
+    They are kept only in memory, so replicas may have different numbers of them.
+    """
 
     def __init__(self, starts_after: Index = NO_INDEX) -> None:
         self._changes: deque[tuple[Index, str | None, bytes | None]] = deque()
         self._size_bytes = 0
         self.oldest = starts_after
-        """All changes after this revision are kept."""
+        """Revision after which all changes are still kept."""
 
     def add(self, revision: Index, key: str | None, value: bytes | None) -> None:
         changes = self._changes
@@ -88,7 +92,7 @@ class ChangeHistory:
             self._size_bytes -= len(dropped_key or "") + len(dropped_value or b"")
 
     def since(self, revision: int) -> tuple[KeyChange, ...]:
-        """All changes after `revision`, in order. Raises `HistoryCompacted`."""
+        """Return all changes after `revision`, in order. Raises `HistoryCompacted` if some are no longer kept."""
         if revision < self.oldest:
             raise HistoryCompacted(self.oldest)
         later = []
@@ -100,8 +104,11 @@ class ChangeHistory:
 
 
 class DocumentSnapshot(msgspec.Struct, frozen=True):
-    """A document at one moment. `segments` are its keys in order; `None` if it is not an object but `text`. Keys with a
-    revision below `minimum_revision` have that one."""
+    """A document at one moment.
+
+    If the document is an object, `segments` holds its keys in order. Otherwise `segments` is `None`, and `text` holds
+    its JSON. A revision below `minimum_revision` counts as `minimum_revision`.
+    """
 
     applied_index: Index
     changed: Index
@@ -111,7 +118,7 @@ class DocumentSnapshot(msgspec.Struct, frozen=True):
 
 
 class Document:
-    """Starts as an empty object. `limit_bytes` is the maximum length of its JSON."""
+    """The replicated JSON document, initially an empty object. `limit_bytes` is the maximum length of its JSON."""
 
     def __init__(self, limit_bytes: int = MAX_DOCUMENT_BYTES) -> None:
         self.limit_bytes = limit_bytes
@@ -121,11 +128,11 @@ class Document:
         """Index of the last command, whether it changed anything or not."""
         self._keys: CowMap | None = CowMap()
         self._text = b""
-        """The document if it is not an object; `_keys` is `None` then."""
+        """JSON of the document if it is not an object. In that case, `_keys` is `None`."""
         self._changed: Index = NO_INDEX
         self.changes = ChangeHistory()
         self._replaced: list[dict[str, Any]] = []
-        """Parts of documents that uploads replaced."""
+        """Dicts of documents that uploads have replaced. `free_some` frees them gradually."""
         self.merged_bytes = 0
         """Bytes processed by merge patches since the start, so that a caller can limit the work of one batch."""
 
@@ -145,11 +152,17 @@ class Document:
                 return self._apply_transaction(index, command)
 
     def get(self, key: str) -> VersionedValue | None:
-        """Encoded value and revision of a key, or `None`. Raises `NoKeysError`."""
+        """Return the encoded value and the revision of a key, or `None` if the key does not exist.
+
+        Raises `NoKeysError` if the document is not an object.
+        """
         return self._object().get(key)
 
     def items(self) -> Iterator[tuple[str, VersionedValue]]:
-        """All keys in order. Raises `NoKeysError`."""
+        """Return all keys in order, with values and revisions.
+
+        Raises `NoKeysError` if the document is not an object.
+        """
         return self._object().items()
 
     def _object(self) -> CowMap:
@@ -163,7 +176,7 @@ class Document:
         return self._changed
 
     def free_some(self) -> None:
-        """Free a part of a replaced document."""
+        """Free a small part of the documents that uploads have replaced, so that freeing never stalls the process."""
         del self._replaced[-_FREED_DICTS:]
 
     @property
@@ -171,7 +184,7 @@ class Document:
         return len(self._keys or ())
 
     def whole(self) -> tuple[bytes, int]:
-        """The document as JSON, and the revision of its last change."""
+        """Return the document as JSON, and the revision of its last change."""
         if self._keys is None:
             return self._text, self._changed
         members = [encode_key(key) + b":" + value for key, (value, _) in self._keys.items()]
@@ -188,14 +201,18 @@ class Document:
         return DocumentSnapshot(self.applied_index, self._changed, segments, self._text, minimum)
 
     def restore(self, applied_index: Index, changed: Index, text: bytes | None) -> None:
-        """Turn an empty document into `text`, or, with `None`, into an object whose keys `restore_key` adds."""
+        """Initialize an empty document from the header of a snapshot.
+
+        `text` is the JSON of a document that is not an object. For an object, pass `None` and add its keys with
+        `restore_key`.
+        """
         self.applied_index, self._changed = applied_index, changed
         self.changes = ChangeHistory(changed)
         if text is not None:
             self._keys, self._text, self.size_bytes = None, text, len(text)
 
     def restore_key(self, key: str, value: VersionedValue) -> bool:
-        """Add the next key of a snapshot. Returns `False` if it cannot be part of this document."""
+        """Add the next key of a snapshot. Return `False` if the key is a duplicate or the document is not an object."""
         if self._keys is None or self._keys.get(key) is not None:
             return False
         self.size_bytes += self._added_size(key, value[0])
@@ -233,7 +250,11 @@ class Document:
         return Applied(index, existed=True)
 
     def add_members(self, index: Index, text: bytes) -> DocumentResult:
-        """Set each member of a JSON object. Raises `UnreadableCommand` for invalid JSON; then nothing changed."""
+        """Set a key for each member of a JSON object.
+
+        Stop at the first member that is rejected, and keep the members before it. Raises `UnreadableCommand` for
+        invalid JSON, in which case nothing changed.
+        """
         try:
             members = members_of(text)
         except (ValueError, RecursionError) as error:
@@ -244,13 +265,13 @@ class Document:
         return Applied(index, existed=True)
 
     def replace_by(self, index: Index, other: "Document") -> DocumentResult:
-        """Replace all keys by those of another document, which must not be used afterwards. Takes constant time."""
+        """Replace all keys by those of `other`, without copying them. `other` must not be used afterwards."""
         if self._keys is not None:
             self._replaced += self._keys.take_dicts()
         self._keys, self._text, self.size_bytes = other._object(), b"", other.size_bytes
         self._keys.minimum_revision = index
         self._changed = index
-        self.changes = ChangeHistory(index)  # a change of this size is not kept
+        self.changes = ChangeHistory(index)  # the change is too large for the history
         return Applied(index, existed=True)
 
     @staticmethod
@@ -259,7 +280,7 @@ class Document:
         return NO_INDEX if value is None else value[1]
 
     def _added_size(self, key: str, value: bytes) -> int:
-        """Size that a new key adds, with a comma if there are other keys."""
+        """Return the number of bytes that a new key adds to the JSON, including a comma if there are other keys."""
         return member_size(key, value) + bool(self._keys)
 
     def _apply_transaction(self, index: Index, transaction: commands.Transaction) -> DocumentResult:
@@ -278,7 +299,7 @@ class Document:
     def _apply_operations(
         self, index: Index, operations: tuple[commands.Operation, ...]
     ) -> tuple[bool, ...] | commands.DocumentRejection:
-        """Carry out all operations or none. Returns for each whether its target existed."""
+        """Carry out all operations or none. Return for each one whether its target existed, or return a rejection."""
         draft = DocumentDraft(self._keys, self.size_bytes)
         try:
             existed = tuple([draft.apply(operation) for operation in operations])

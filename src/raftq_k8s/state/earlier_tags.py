@@ -1,7 +1,8 @@
-"""Results of commands as 8fbebe1 wrote them: the same fields under other tags.
+"""Translation of the command results of the first release (storage format 1), which have other tags but equal fields.
 
-They are in its backups, in the snapshots on its volumes, and in messages between its members. Today's structs decode
-after their tags were replaced, which only happens where decoding failed. So nothing is lost where no such result comes.
+Such results occur in that release's backups, in the snapshots on its volumes, and in messages from its members. The
+current structs can decode them once the tags are replaced. A reader replaces tags only after decoding has failed, so
+current results cost no extra work.
 """
 
 from collections.abc import Mapping
@@ -29,17 +30,21 @@ TODAYS_REJECTIONS: Final[Mapping[str, str]] = {
     "own-name": "duplicate-name",
     "namesake": "name-conflict",
 }
-"""Kinds of rejected handshakes by their names in 8fbebe1. By the kind a process knows that it is out of date."""
+"""Maps the first release's kinds of handshake rejection to the current ones. A process needs the kind to recognize that
+it is out of date."""
 
 
 def retagged(result: list[Any], tags: Mapping[str, str]) -> list[Any]:
-    """A decoded result with another tag, if it has one of `tags`."""
+    """Return a decoded result with its tag translated by `tags`. A tag that is not in `tags` is kept."""
     tag, *fields = result
     return [tags.get(tag, tag), *fields]
 
 
 def with_todays_replies(frame: bytes) -> bytes:
-    """A frame of a snapshot with sessions, whose kept replies get today's tags. Raises `msgspec.DecodeError`."""
+    """Return a snapshot frame with the current tags in the stored replies of its sessions.
+
+    Other kinds of frames are returned unchanged. Raises `msgspec.DecodeError`.
+    """
     match msgspec.msgpack.decode(frame):
         case ["sessions", [*sessions]]:
             renewed = [

@@ -1,8 +1,8 @@
-"""Who holds which election, by the log.
+"""The holder of each singleton election, as recorded in the log.
 
-A leader records that it is about to let a candidate start its program, and that this program has ended. So the next
-leader knows what may still run. `raftq_k8s/programs/desk.py` has the rules by which leaders write these commands, and
-the proof that they rest on.
+A leader records that it is about to allow a candidate to start its singleton, and later that the singleton has exited.
+So the next leader knows which singletons may still be running. `raftq_k8s/programs/desk.py` has the rules by which
+leaders write these commands, and the proof that depends on them.
 """
 
 from collections.abc import Mapping
@@ -14,16 +14,16 @@ from raftq_k8s.raft.types import Index
 from raftq_k8s.state.commands import ElectionCommand, ElectionStarting, ElectionStopped, Recorded
 
 MAX_ELECTIONS: Final = 1000
-"""Elections that may be held at a time. Leaders let no candidate start in a further one."""
+"""Maximum number of elections that have a holder at the same time. Leaders refuse candidates for further elections."""
 
 
 class ElectionsSnapshot(msgspec.Struct, frozen=True, array_like=True, gc=False):
     latest_token: int = 0
-    """Highest token of any start."""
+    """Highest fencing token of any start."""
     latest_term: int = 0
     """Term of the latest start."""
     holders: tuple[ElectionStarting, ...] = ()
-    """Starts whose end is not recorded, sorted by election."""
+    """Starts of the singletons whose exit is not recorded, sorted by election."""
 
 
 class ElectionTable:
@@ -34,7 +34,7 @@ class ElectionTable:
 
     @property
     def holders(self) -> Mapping[str, ElectionStarting]:
-        """Starts whose end is not recorded, by election."""
+        """Start of each singleton whose exit is not recorded, by election."""
         return self._holders
 
     def apply(self, index: Index, command: ElectionCommand) -> Recorded:
@@ -45,11 +45,11 @@ class ElectionTable:
             case ElectionStopped(election, token) if (holder := self._holders.get(election)) and holder.token == token:
                 del self._holders[election]
             case _:
-                pass  # repeated, or overtaken by a later start
+                pass  # a duplicate, or superseded by a later start
         return Recorded(index)
 
     def forget_holders(self) -> None:
-        """Nobody knows who holds which election now: this state continues as that of a new cluster."""
+        """Forget all holders. In a recovered or restored cluster, the recorded ones may be outdated."""
         self._holders.clear()
 
     def snapshot(self) -> ElectionsSnapshot:

@@ -1,4 +1,4 @@
-"""Earlier place of the change history, and of the error that it raises."""
+"""Deprecated aliases for the change history and its error, which are now in `document`."""
 
 from raftq_k8s.renamed import keep_earlier_names
 

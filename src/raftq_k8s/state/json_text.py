@@ -1,11 +1,11 @@
 """JSON as encoded text: validation, size, and merge patches that leave untouched values as they were written.
 
 **Validation.** Values are stored as their authors sent them: a number of forty digits, `1.10` or `1e2` come back
-unchanged. So text from clients is validated once, before a command is proposed, and values are not parsed again.
-A byte order mark is dropped, and UTF-16 becomes UTF-8. Rejected are other bytes that are not UTF-8, anything that RFC
-8259 forbids (NaN, trailing commas), numbers that no reader can represent (`1e400`), lone surrogates, and nesting that
-some replica might not be able to parse. Duplicate names are allowed: at the top level of a document the last one
-counts; deeper ones stay as sent.
+unchanged. So text from clients is validated once, before a command is proposed, and values are not parsed again. A byte
+order mark is dropped, and UTF-16 is converted to UTF-8. Validation rejects other bytes that are not UTF-8, anything
+that RFC 8259 forbids (NaN, trailing commas), numbers that no reader can represent (`1e400`), lone surrogates, and
+nesting that some replica might not be able to parse. Duplicate names are allowed. At the top level of a document the
+last one wins, and nested duplicates stay as they were sent.
 
 **Merge patch** (RFC 7396). In a patch that is an object, `null` deletes a member, an object is merged into the existing
 one, and any other value replaces it. Any other patch replaces the target. Only objects whose members change are
@@ -36,16 +36,16 @@ _encode = msgspec.json.Encoder().encode
 
 
 class InvalidJson(ValueError):
-    """The bytes are not JSON that can be stored. The message says why."""
+    """The bytes are not JSON that can be stored. The message gives the reason."""
 
 
 def validate_value(body: bytes) -> bytes:
-    """Return the value of a key without surrounding white space. Raises `InvalidJson`."""
+    """Validate the value of a key, and return it as UTF-8 without surrounding whitespace. Raises `InvalidJson`."""
     return _validate(body, MAX_VALUE_DEPTH)
 
 
 def validate_document(body: bytes) -> bytes:
-    """Return a whole document without surrounding white space. Raises `InvalidJson`."""
+    """Validate a whole document, and return it as UTF-8 without surrounding whitespace. Raises `InvalidJson`."""
     return _validate(body, MAX_DOCUMENT_DEPTH)
 
 
@@ -66,8 +66,11 @@ def _validate(body: bytes, max_depth: int) -> bytes:
 
 
 def encode_value(value: Any) -> bytes:
-    """JSON of a Python value. Raises `ValueError` for NaN and infinity, which JSON does not have: msgspec writes `null`
-    for them, which would be another value."""
+    """Encode a Python value as JSON.
+
+    Raises `ValueError` for NaN and infinity, which JSON cannot represent. msgspec alone would silently write `null` for
+    them.
+    """
     text = _encode(value)
     if b"null" in text:
         json.dumps(msgspec.to_builtins(value, str_keys=True, enc_hook=_leave_out), allow_nan=False)
@@ -75,11 +78,11 @@ def encode_value(value: Any) -> bytes:
 
 
 def _leave_out(value: Any) -> None:
-    """Stands for JSON that is encoded already (`msgspec.Raw`)."""
+    """Return `None` as a placeholder for JSON that is already encoded (`msgspec.Raw`), which needs no check for NaN."""
 
 
 def _depth(text: bytes) -> int:
-    """Nesting depth of valid JSON: map each bracket to +1 or -1, and take the maximum of the running sum."""
+    """Return the nesting depth of valid JSON: the maximum of the running sum, with each bracket mapped to +1 or -1."""
     return max(accumulate(memoryview(_STRINGS.sub(b"", text).translate(_STEPS, _OTHERS)).cast("b")), default=0)
 
 
@@ -90,22 +93,25 @@ _split = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
 def member_size(key: str, value: bytes) -> int:
-    """Encoded size of a member, without a comma."""
+    """Return the encoded size of an object member in bytes, without a comma."""
     return len(encode_key(key)) + len(b":") + len(value)
 
 
 def is_object(text: bytes) -> bool:
-    """Whether JSON without surrounding white space is an object."""
+    """Return whether JSON without surrounding white space is an object."""
     return text.startswith(b"{")
 
 
 def members_of(text: bytes) -> dict[str, bytes]:
-    """Members of an object, with their values as written. Raises `ValueError` or `RecursionError` for invalid JSON."""
+    """Return the members of a JSON object, with their values as written.
+
+    Raises `ValueError` or `RecursionError` for invalid JSON.
+    """
     return {name: bytes(value) for name, value in _split(text).items()}
 
 
 MEMBER_BYTES: Final = 128
-"""Processing a member costs as much as this many bytes of a string. Members are counted by their colons."""
+"""Cost of processing one object member, expressed in bytes of a string. Members are counted by their colons."""
 
 
 class MergeTooExpensive(Exception):
@@ -113,8 +119,11 @@ class MergeTooExpensive(Exception):
 
 
 class MergePatcher:
-    """Merges the patches of one command. Each object that a patch reaches is parsed, so merging into deeply nested
-    values parses the same bytes repeatedly. `max_bytes` limits the sum, because everything else waits meanwhile."""
+    """Applies the merge patches of one command.
+
+    Each object that a patch reaches is parsed, so merging into deeply nested values parses the same bytes repeatedly.
+    `max_bytes` limits the total, because a merge blocks all other work of the process.
+    """
 
     def __init__(self, max_bytes: int) -> None:
         self._remaining = self._max = max_bytes

@@ -1,10 +1,11 @@
 """The state machine: applies the log to the document, the client sessions and the cluster flags, and takes snapshots.
 
-**Deterministic.** All replicas apply the same commands in the same order, and reach the same state and results, to the
-byte. Nothing else has an influence: no clock, no random number, no setting.
+**Deterministic.** All replicas apply the same commands in the same order, and reach the same state and results, byte
+for byte. They depend on no clock, no random number and no setting.
 
-**Unreadable commands** were written by a newer release, or the log is damaged. Skipping one would let replicas diverge
-silently, so `apply` raises `UnreadableCommand` and the process must stop. `commands.may_enter_log` keeps others out.
+**Unreadable commands** were written by a newer release, or come from a damaged log. Skipping one would let replicas
+diverge silently, so `apply` raises `UnreadableCommand` and the process must stop. `commands.may_enter_log` keeps all
+other unreadable commands out of the log.
 
 **Snapshot format.** A sequence of frames, each a length (four bytes) and a msgpack struct: a header, the keys in
 groups, the sessions in groups, elections and an unfinished upload if there were any, and an end frame with a CRC-32 of
@@ -40,17 +41,17 @@ from raftq_k8s.state.upload import Upload, is_finished
 
 
 class ApplicationHolder(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The member that started the application and has not reported its end."""
+    """The member that started the application and has not reported that it stopped."""
 
     term: int
     holder: str
     stops_within_ms: int
-    """After the election of another leader the application stops within this time."""
+    """Time within which the application stops after another leader is elected."""
 
 
 UNKNOWN_HOLDER: Final = "unknown"
-"""Holder of the application in a cluster that was recovered or restored, until a leader starts the application there.
-The name of a member ends in a number, so none has this one."""
+"""Placeholder for the holder of the application in a recovered or restored cluster, until a leader starts the
+application there. It cannot collide with a member's name, which has a number as its suffix."""
 
 
 class ClusterFlagsSnapshot(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -63,8 +64,8 @@ class ClusterFlagsSnapshot(msgspec.Struct, frozen=True, array_like=True, gc=Fals
 class ClusterFlags:
     """Whether the cluster is paused, and which member runs the application (the application lease).
 
-    A leader records in the log that it is about to start the application, and that it has stopped. So the next leader
-    knows whether it may still be running. Reports from earlier terms are ignored.
+    A leader records in the log that it is about to start the application, and later that the application has stopped.
+    So the next leader knows whether the application may still be running. Reports from earlier terms are ignored.
     """
 
     def __init__(self) -> None:
@@ -72,7 +73,7 @@ class ClusterFlags:
 
     @property
     def paused(self) -> str | None:
-        """Reason of the pause, or `None`."""
+        """Reason for the pause, or `None` if the cluster is not paused."""
         return self.snapshot.paused
 
     @property
@@ -100,7 +101,7 @@ class ClusterFlags:
 
 
 class StateMachine:
-    """`limit_bytes` is the maximum length of the document."""
+    """The replicated state of one member. `limit_bytes` is the maximum length of the document's JSON."""
 
     def __init__(
         self,
@@ -116,7 +117,7 @@ class StateMachine:
 
     @property
     def paused(self) -> str | None:
-        """Reason of the pause, or `None`."""
+        """Reason for the pause, or `None` if the cluster is not paused."""
         return self._flags.paused
 
     @property
@@ -127,9 +128,10 @@ class StateMachine:
     def begin_new_cluster(self) -> None:
         """Continue as the state of a new cluster, after a recovery or the restore of a backup.
 
-        A pause was meant for the previous cluster. And nobody knows who runs the application now, or holds an election:
-        it may have moved after the last command that this state holds. So the holder of the application is unknown, and
-        has as long to stop as the last one that is known.
+        The pause is lifted, because it was meant for the previous cluster. The application and the singletons may have
+        moved after the last command in this state. So the holders of elections are forgotten, and the holder of the
+        application becomes unknown, with as much time to stop as the last known holder. An unfinished upload is
+        dropped.
         """
         flags = self._flags.snapshot
         stops_within_ms = 0 if flags.application is None else flags.application.stops_within_ms
@@ -145,7 +147,7 @@ class StateMachine:
 
     @property
     def changes(self) -> ChangeHistory:
-        """The latest changes of the document. Starts again when a snapshot is installed."""
+        """The latest changes of the document. The history is cleared when a snapshot is installed."""
         return self.document.changes
 
     def apply(self, index: Index, command: bytes) -> commands.CommandResult:
@@ -198,14 +200,16 @@ class StateMachine:
 
     @property
     def snapshot_bytes(self) -> int:
-        """Size of a snapshot of the current state, or more."""
+        """Upper bound of the size of a snapshot of the current state."""
         upload_bytes = 0 if self._upload is None else self._upload.document.snapshot_bytes
         election_bytes = MAX_ELECTION_BYTES * len(self.elections.holders)
         return self.document.snapshot_bytes + upload_bytes + election_bytes + MAX_SESSION_BYTES * len(self.sessions)
 
     def freeze(self, *, for_backup: bool = False) -> "StateSnapshot":
-        """Take a snapshot of the current state. Takes constant time; the snapshot does not change afterwards. A backup
-        is without elections and an unfinished upload: they mean nothing to the cluster that continues from it."""
+        """Take an immutable snapshot of the current state, without copying the keys of the document.
+
+        A backup omits the elections and an unfinished upload, because they mean nothing to a cluster restored from it.
+        """
         upload = (
             None if self._upload is None or for_backup else (self._upload.session, self._upload.document.snapshot())
         )
@@ -233,11 +237,11 @@ class StateMachine:
 SNAPSHOT_FORMAT: Final = 1
 
 _FRAME_BYTES = 1 << 14
-"""A frame ends once its keys and values reach this size."""
+"""Size of keys and values at which a frame is closed."""
 
 _SESSIONS_PER_FRAME = 8
 MAX_ELECTION_BYTES: Final = 4 << 10
-"""Of the snapshot, for each election that is held."""
+"""Bytes that the estimate of a snapshot's size allows for each election that has a holder."""
 _LENGTH_BYTES = 4
 
 
@@ -264,7 +268,7 @@ class _SessionsFrame(msgspec.Struct, frozen=True, array_like=True, gc=False, tag
 
 
 class _ElectionsFrame(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="elections"):
-    """Only if a program was ever started: earlier releases cannot read it."""
+    """The election table. It is written only if a singleton was ever started, because older releases cannot read it."""
 
     elections: ElectionsSnapshot
 
@@ -296,7 +300,7 @@ class StateSnapshot:
         elections: ElectionsSnapshot,
         upload: tuple[int, DocumentSnapshot] | None,
     ) -> None:
-        """`upload`: the unfinished upload and its session."""
+        """Combine the parts of the state. `upload` is the session id and the document of an unfinished upload."""
         self._document, self._sessions, self._flags = document, sessions, flags
         self._elections, self._upload = elections, upload
 
@@ -366,7 +370,7 @@ class SnapshotRestore:
         self.upload: Upload | None = None
         """Unfinished upload in the snapshot."""
         self.has_earlier_tags = False
-        """Whether the snapshot was written by 8fbebe1: 530d61d cannot read it."""
+        """Whether the snapshot has tags of the first release (storage format 1), which not all later releases read."""
 
     def feed(self, data: bytes) -> None:
         """Process the next bytes, any number of them. Raises `SnapshotDamaged`; then this object is unusable."""

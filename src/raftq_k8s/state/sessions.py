@@ -1,14 +1,16 @@
 """Client sessions: commands that take effect exactly once (dissertation §6.3).
 
-A client that loses a response cannot know whether its command took effect, and repeating it may apply it twice. So it
-opens a session through the log and numbers its commands. The session keeps the replies to the latest sequence numbers:
-a repeated command gets the first reply again, and nothing else happens. A different command under the same number is a
-mistake of the client. Below the kept range neither can be told, so nothing is done.
+A client that loses a response cannot know whether its command took effect, and repeating the command may apply it
+twice. So the client opens a session through the log and numbers its commands. The session keeps the replies to the
+latest sequence numbers: a repeated command gets the first reply again, and nothing else happens. A different command
+under the same number is an error of the client. For a number below the kept range, the session cannot detect either
+case, so it rejects the command.
 
-Sessions end when clients close them or leave them idle. Time is part of the log (`AdvanceTime`), because replicas must
-agree on it. When the limit is reached, new sessions are refused; none is taken from a client that relies on it.
+A session lasts until its client closes it or leaves it idle for too long. Time is part of the log (`AdvanceTime`),
+because replicas must agree on it. When the session limit is reached, new sessions are refused. No session is evicted,
+because its client relies on it.
 
-Sessions are immutable and ordered by last use, so expiry looks at the first ones only, and a snapshot copies one small
+Sessions are immutable and ordered by last use, so expiry checks only the first ones, and a snapshot copies one small
 dict.
 """
 
@@ -22,19 +24,19 @@ from raftq_k8s.raft.types import Index
 from raftq_k8s.state import commands
 
 KEPT_REPLIES: Final = 32
-"""Sequence numbers for which a session keeps replies. Like the limits below equal on all members, because it decides
-the result of a command: not a setting."""
+"""Number of sequence numbers for which a session keeps replies. Like the limits below, it is not a setting: it decides
+the result of a command, so it must be equal on all members."""
 
 MAX_SESSIONS: Final = 4096
 
 SESSION_TIMEOUT_MS: Final = 600_000
-"""An idle session expires after this time on the clock of the log."""
+"""Idle time after which a session expires, measured on the clock of the log."""
 
 MAX_REPLY_BYTES: Final = 128
 """Maximum size of a reply in a snapshot, with digest and sequence number."""
 
 MAX_SESSION_BYTES: Final = 64 + KEPT_REPLIES * MAX_REPLY_BYTES
-"""Maximum size of a session in a snapshot: 16.25 MiB for all of them."""
+"""Maximum size of a session in a snapshot. `MAX_SESSIONS` sessions need at most 16.25 MiB."""
 
 
 class StoredReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -47,7 +49,7 @@ class StoredReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class ClientSession(msgspec.Struct, frozen=True, array_like=True, gc=False):
     session: int
     used_at: int
-    """Clock of the log in milliseconds."""
+    """Time of the last use, in milliseconds on the clock of the log."""
     highest: int = 0
     """Highest sequence number that was applied."""
     replies: tuple[StoredReply, ...] = ()
@@ -132,7 +134,7 @@ class SessionTable:
         return SessionsSnapshot(self.log_time, tuple(self._sessions.values()))
 
     def restore(self, session: ClientSession) -> bool:
-        """Add the next session of a snapshot. Returns `False` if it cannot be valid."""
+        """Add the next session of a snapshot. Return `False` if it is a duplicate or has too many replies."""
         if session.session in self._sessions or len(session.replies) > KEPT_REPLIES:
             return False
         self._sessions[session.session] = session

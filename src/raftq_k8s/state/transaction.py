@@ -1,5 +1,7 @@
-"""Atomic execution of several operations: they run on a draft, and the document repeats the resulting steps on
-success."""
+"""Atomic execution of several operations.
+
+The operations run on a draft. If all of them succeed, the document replays the steps that the draft recorded.
+"""
 
 from typing import Final
 
@@ -8,12 +10,13 @@ from raftq_k8s.state.cow_map import CowMap
 from raftq_k8s.state.json_text import BRACES, MergePatcher, is_object, member_size, members_of
 
 MAX_MERGED_BYTES: Final = 32 << 20
-"""Bytes that the merge patches of one command may process, with `MEMBER_BYTES` for each member. More would make a
-leader miss heartbeats. Equal on all members, because it decides the result of a command: not a setting."""
+"""Maximum number of bytes that the merge patches of one command may process, counting `MEMBER_BYTES` for each object
+member. More would make a leader miss heartbeats. It is not a setting: it decides the result of a command, so it must be
+equal on all members."""
 
 
 class KeyOnNonObject(Exception):
-    """An operation names a key, but the previous operations left a document that is not an object."""
+    """An operation refers to a key, but the document is not an object at that point of the transaction."""
 
 
 class DocumentDraft:
@@ -28,7 +31,7 @@ class DocumentDraft:
         self.steps: list[tuple[str, bytes | None]] = []
         """Keys to set, or to delete (`None`), in order. After a replacement they start from an empty object."""
         self.patched = False
-        """Whether there was a patch. It counts as a change even without an effect, like setting a key to its value."""
+        """Whether a patch was applied. Like setting a key to its current value, a patch always counts as a change."""
         self._keys = keys
         self._merger = MergePatcher(MAX_MERGED_BYTES)
         self._count = len(keys) if keys is not None else 0
@@ -39,8 +42,11 @@ class DocumentDraft:
         return self._merger.merged_bytes
 
     def apply(self, operation: Operation) -> bool:
-        """Carry out an operation. Returns whether its target existed. After an exception the draft is unusable:
-        `KeyOnNonObject`, `MergeTooExpensive`, and `ValueError` or `RecursionError` for invalid JSON."""
+        """Carry out an operation, and return whether its target existed.
+
+        Raises `KeyOnNonObject` or `MergeTooExpensive`, and `ValueError` or `RecursionError` for invalid JSON. After an
+        exception, the draft is unusable.
+        """
         match operation:
             case PutKey(key, value):
                 return self._put(key, value)

@@ -1,9 +1,9 @@
 """Upload of a document that is too large for one entry of the log.
 
-The entries of an upload add keys to a second document, which nobody reads, and the last entry replaces the document by
-it. So readers see the old document or the new one, and an upload that breaks off changes nothing. It belongs to a
-client session, and is dropped when that ends or another session begins an upload: there is one at a time, because each
-member keeps it in memory.
+The entries of an upload add keys to a second document, which readers cannot see, and the last entry replaces the
+current document with it. So readers see either the old document or the new one, and an interrupted upload changes
+nothing. An upload belongs to a client session. It is dropped when that session is closed or expires, or when another
+session begins an upload. There is only one upload at a time, because each member keeps it in memory.
 """
 
 from raftq_k8s.raft.types import Index
@@ -19,9 +19,10 @@ class Upload:
         self.document = Document(limit_bytes)
 
     def apply(self, index: Index, command: UploadCommand, replaced: Document) -> DocumentResult:
-        """Carry out a command of the session. `FinishUpload` changes `replaced`, unless it is rejected.
+        """Carry out an upload command of the session. Unless it is rejected, `FinishUpload` changes `replaced`.
 
-        If keys are missing, the rejection names the condition behind the last one of the command.
+        If the upload has the wrong number of keys, the result is a `RevisionMismatch` whose `found` is the actual
+        number, and whose `condition` is one past the command's last condition.
         """
         match command:
             case UploadKeys(members):
@@ -36,5 +37,5 @@ class Upload:
 
 
 def is_finished(command: UploadCommand, result: DocumentResult) -> bool:
-    """Whether the upload has replaced the document."""
+    """Return whether the upload has replaced the document."""
     return isinstance(command, FinishUpload) and isinstance(result, Applied)
