@@ -1,1 +1,1 @@
-"""The contract's event bus: events, their delivery, and messages between nodes as events."""
+"""The event bus between a node and its application: events, their delivery, and peer messages sent as events."""

@@ -1,9 +1,9 @@
 """The event bus: events, their messages, and how they are delivered without delaying the node.
 
-Each listener has queues of its own, one per destination if an event has one. A queue delivers one message after the
-other, and is bounded: if a listener is too slow, the oldest messages are dropped. Of `roleChanged` only the latest is
-kept, so a busy listener hears the current role. A delivery that takes several times the message's timeout is cancelled.
-Exceptions of listeners are logged.
+Each listener has its own queues, one per destination if the event has destinations. A queue delivers one message at a
+time, and is bounded: if a listener is too slow, the oldest messages are dropped. For `roleChanged`, only the latest
+message is kept, so that a busy listener receives the current role. A delivery that takes longer than 5 times the
+message's timeout is cancelled. Exceptions raised by listeners are logged.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ _log = logging.getLogger(__name__)
 
 
 class RaftEvent(StrEnum):
-    """Event names of the contract."""
+    """Names of the events that a node and its application exchange."""
 
     # from the application
     SERVICE_STARTED = "serviceStarted"
@@ -53,17 +53,17 @@ RECEIVED_AS = {
     RaftEvent.SYNC_DATA: RaftEvent.DATA_RECEIVED,
     RaftEvent.DATA_RESPONSE: RaftEvent.DATA_RESPONSE_RECEIVED,
 }
-"""Event that one node emits: event that the application dispatches on the other."""
+"""Maps each event that a node emits to the event that the application dispatches on the receiving node."""
 
 SENT_AS = {received: sent for sent, received in RECEIVED_AS.items()}
 
 
 class RaftNode(msgspec.Struct):
-    """A node as the application names it."""
+    """A node, as the application describes it in events."""
 
     id: MemberId
     time: int | float = 0
-    """When the node was present, in milliseconds since the epoch. 0: it is away."""
+    """When the node was last known to be present, in milliseconds since the epoch. 0 means that it is unavailable."""
 
 
 class ServiceStarted(msgspec.Struct):
@@ -78,11 +78,11 @@ class AckNode(msgspec.Struct):
     id: MemberId
     time: int | float = 0
     leave: bool = False
-    """The node leaves the cluster for good."""
+    """Whether the node leaves the cluster permanently."""
 
 
 def event_named(name: str) -> RaftEvent:
-    """Raises `UnknownEvent`."""
+    """Return the event with this name. Raises `UnknownEvent` if there is none."""
     try:
         return RaftEvent(name)
     except ValueError:
@@ -90,7 +90,7 @@ def event_named(name: str) -> RaftEvent:
 
 
 def parse_message(event: RaftEvent, message: object, shape: type[_T]) -> _T:
-    """Convert a dict or an object with the right attributes. Raises `BadMessage`."""
+    """Convert a dict, or an object with matching attributes, to `shape`. Raises `BadMessage` if it does not match."""
     try:
         return msgspec.convert(message, shape, from_attributes=True)
     except msgspec.ValidationError as error:
@@ -98,12 +98,13 @@ def parse_message(event: RaftEvent, message: object, shape: type[_T]) -> _T:
 
 
 Listener: TypeAlias = Callable[..., Awaitable[None] | None]
-"""An ordinary function is called on the event loop and must not block. A coroutine function may take its time."""
+"""Callback for an event. An ordinary function is called on the event loop and must not block. A coroutine function is
+awaited, so it may wait for I/O."""
 
 Unsubscribe: TypeAlias = Callable[[], None]
 
 _DELIVERY_TIMEOUTS = 5
-"""A delivery is cancelled after this many timeouts of its message. Its receiver has given up long before."""
+"""Multiple of a message's timeout after which its delivery is cancelled. By then the message is of no use."""
 
 _QUEUE_LIMITS = {RaftEvent.ROLE_CHANGED: 1, RaftEvent.LOG: 1000}
 _MESSAGE_QUEUE_LIMIT = 64
@@ -139,7 +140,7 @@ class _DeliveryQueue:
         try:
             async with asyncio.timeout(timeout_s):
                 await _call(self._listener, message)
-        except Exception as error:  # a mistake of the application; the node continues
+        except Exception as error:  # a failing listener of the application must not stop the node
             _log.warning("a listener of %s failed: %r", self._event, error)
 
 
@@ -189,12 +190,15 @@ class EventBus:
         destination: MemberId | None = None,
         timeout_ms: Milliseconds | None = None,
     ) -> None:
-        """Queue a message for every listener, and return at once."""
+        """Queue a message for every listener, and return without waiting for the delivery."""
         for subscription in self._subscriptions[event]:
             subscription.put(message, destination, timeout_ms)
 
     async def dispatch(self, event: RaftEvent, message: object) -> None:
-        """Await every listener. Then raise the first exception of a listener, if there is one."""
+        """Call all listeners concurrently and wait for them.
+
+        If any of them failed, raise the exception of the first.
+        """
         subscriptions = tuple(self._subscriptions[event])
         results = await asyncio.gather(
             *(_call(subscription.listener, message) for subscription in subscriptions), return_exceptions=True

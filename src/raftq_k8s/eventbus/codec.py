@@ -1,19 +1,19 @@
 """Codec of the event bus: a node's messages as the JSON-compatible dicts that the application carries.
 
-The contract has four events with fields of their own. Each message uses one of them:
+Four events carry peer messages, and each has its own fields. Every message uses one of these events:
 
-| event          | contract's fields    | messages                                                                    |
+| event          | event's fields       | messages                                                                    |
 | -------------- | -------------------- | --------------------------------------------------------------------------- |
 | `voteRequest`  | candidate, term      | requests for votes and handshakes                                           |
 | `voteResponse` | voter, term, granted | responses to these                                                          |
 | `syncData`     | node, term, data     | from a leader: entries (as `data`), snapshot chunks, outcomes of commands   |
 | `dataResponse` | node, term, success  | to a leader: acknowledgements, commands, requests to read, join or leave    |
 
-The dict also has `destination` and `timeout`, which is all that a transport needs, `sender` (a process), and `message`:
-the message as msgspec writes it, a list that starts with its tag. Bytes are base64. A dict whose fields contradict each
-other is rejected.
+The dict also has `destination` and `timeout`, which are all that the application needs to deliver it. `sender`
+identifies the sending process, and `message` is the message as msgspec encodes it: a list that starts with its tag.
+Bytes are encoded as base64. A dict whose fields contradict each other is rejected.
 
-A peer may run the first release, whose dicts have another shape: see `earlier_codec`.
+A peer may run the first release, whose dicts have a different format: see `earlier_codec`.
 """
 
 from collections.abc import Mapping
@@ -31,20 +31,20 @@ from raftq_k8s.raft.messages import AppendEntries, Entry
 from raftq_k8s.raft.types import MemberId, Milliseconds, Term
 
 _MAX_INTEGER: Final = 1 << 62
-"""JSON integers have any length. Larger ones fit neither a volume nor the frames of other transports."""
+"""Largest integer accepted. JSON has no limit, but larger ones fit neither storage nor other transports' frames."""
 
 
 class HandshakeRequest(msgspec.Struct, frozen=True, array_like=True, tag="hello?"):
-    """A hello that wants a response. On other transports it opens a connection."""
+    """A hello that requires a response. It corresponds to opening a connection on other transports."""
 
     hello: Hello
 
 
 class HandshakeResponse(msgspec.Struct, frozen=True, array_like=True, tag="hello!"):
     hello: Hello
-    """Of the responder."""
+    """Hello of the responding node."""
     process: Identity
-    """The process that is accepted or rejected. Its name may belong to a later process by now."""
+    """The process that is accepted or rejected. A later process may have taken over its member name since."""
     rejection: Rejection | None
 
 
@@ -70,7 +70,11 @@ def encode(
     *,
     earlier: bool = False,
 ) -> tuple[RaftEvent, dict[str, Any]]:
-    """`term`: the sender's, for messages that have none. `earlier`: in the shape of the first release."""
+    """Return the event and the dict that carry a message.
+
+    `term` is the sender's term, which is used for messages that have no term. With `earlier`, the dict has the format
+    of the first release.
+    """
     event, fields = _event_of(sender.member, message)
     data: tuple[Entry, ...] = ()
     if isinstance(message, AppendEntries):
@@ -81,7 +85,10 @@ def encode(
 
 
 def decode(event: RaftEvent, payload: object) -> tuple[Identity, MemberId, EventBusMessage]:
-    """Sender, destination and message, of a dict in either shape. Raises `BadMessage` for what no node produces."""
+    """Return the sender, the destination and the message of a dict in the current or the earlier format.
+
+    Raises `BadMessage` if no correct node could have produced the dict.
+    """
     try:
         if earlier_codec.is_earlier(payload):
             payload = earlier_codec.decode_earlier(event, payload)
@@ -107,7 +114,7 @@ def decode(event: RaftEvent, payload: object) -> tuple[Identity, MemberId, Event
 
 
 def _event_of(sender: MemberId, message: EventBusMessage) -> tuple[RaftEvent, dict[str, object]]:
-    """The event of a message, and those of its fields that repeat for the application what the message says."""
+    """Return the event that carries a message, and the event fields that summarize the message for the application."""
     match message:
         case messages.VoteRequest() | HandshakeRequest():
             return RaftEvent.VOTE_REQUEST, {"candidate": sender}

@@ -1,18 +1,18 @@
-"""Messages in the shape of the first release, so that a cluster can be upgraded one member at a time.
+"""Messages in the format of the first release, so that a cluster can be upgraded one member at a time.
 
-In today's shape (`codec`) a dict has a field `message`: a list of the values that msgspec writes. In the earlier shape
-a field named after the kind of message has a dict of named values instead, and `sender` is a dict without the name of
-the member. Everything else is the same, so dicts of one shape are converted into dicts of the other:
+In the current format (`codec`), a dict has a field `message`, which is the list of values that msgspec writes. In the
+earlier format, a field named after the kind of message holds a dict of named values instead, and `sender` is a dict
+without the name of the member. Everything else is the same, so this module converts dicts between the two formats:
 
-| today's `message`                          | earlier field                                    |
+| current `message`                          | earlier field                                    |
 | ------------------------------------------ | ------------------------------------------------ |
 | `["read?", "a", "b", 3, 9]`                | `"readIndex": {"ticket": 9}`                     |
 | `["vote!", "a", "b", 3, true, false, 0.0]` | `"vote": {"preVote": false, "windowLeft": 0.0}` |
 
-Values that the earlier shape lacks are left out. Their defaults, which a receiver assumes, are the safe ones.
+Values that the earlier format lacks are left out. A receiver assumes their defaults, which are the safe values.
 
-A node that reads both shapes says so by `"readsMessage": true` in every dict of the earlier shape. The first release
-ignores that field. Without it, two such nodes could each take the other for one of the first release.
+A node that reads both formats announces this with `"readsMessage": true` in every dict of the earlier format. The first
+release ignores that field. Without it, two such nodes could each mistake the other for a node of the first release.
 """
 
 from collections.abc import Mapping, Sequence
@@ -27,20 +27,20 @@ _READS_MESSAGE: Final = "readsMessage"
 
 
 class _Layout(NamedTuple):
-    """Where the earlier shape has the values of a message after source, destination and term."""
+    """Where the earlier format stores the values of a message that follow its source, destination and term."""
 
     event: RaftEvent
     part: str
-    """Field of the dict with the named values."""
+    """Name of the dict's field that holds the named values."""
     values: tuple[str, ...]
-    """Names in the order of today's message. `/name` is a field of the whole dict, not of the part."""
+    """Names of the values, in the order of the current message. `/name` is a top-level field, outside of `part`."""
     defaults: Mapping[str, Any] = {}
-    """Values that are left out if they are equal to these."""
+    """Default values by name. A value that equals its default is left out."""
     has_term: bool = True
 
 
 _ENTRIES: Final = "/entries"
-"""Always empty in a `message`: both shapes have the entries in `data`."""
+"""Placeholder for the entries, which are always empty in `message`, because both formats carry them in `data`."""
 
 _LAYOUTS: Final = {
     "vote?": _Layout(
@@ -69,7 +69,7 @@ _LAYOUTS: Final = {
     "forward?": _Layout(RaftEvent.DATA_RESPONSE, "forward", ("ticket", "command"), has_term=False),
     "forward!": _Layout(RaftEvent.SYNC_DATA, "forwarded", ("ticket", "outcome"), has_term=False),
 }
-"""By the tag of today's message."""
+"""Layout of each message, by its current tag."""
 
 _HELLO_VALUES: Final = ("protocolMin", "protocolMax", "birth", "httpAddress", "term", "vote", "lastIndex", "full")
 _HELLO_DEFAULTS: Final[Mapping[str, Any]] = {"term": 0, "vote": None, "lastIndex": 0, "full": False}
@@ -78,7 +78,7 @@ _EARLIER_REJECTIONS: Final = {today: earlier for earlier, today in TODAYS_REJECT
 
 
 def _retagged(tagged: object, tags: Mapping[str, str]) -> list[Any]:
-    """Raises `ValueError` for what is not a list that starts with a tag."""
+    """Translate the tag of a list by `tags`. Raises `ValueError` unless `tagged` is a list that starts with a tag."""
     tag, *values = msgspec.convert(tagged, list[Any])
     return retagged([msgspec.convert(tag, str), *values], tags)
 
@@ -87,7 +87,7 @@ def _retagged(tagged: object, tags: Mapping[str, str]) -> list[Any]:
 
 
 def encode_earlier(payload: Mapping[str, Any]) -> dict[str, Any]:
-    """Convert a dict of today's shape."""
+    """Convert a dict from the current format to the earlier format."""
     common = {name: value for name, value in payload.items() if name not in ("sender", "message", "data")}
     common |= {"sender": _process(payload["sender"]), _READS_MESSAGE: True}
     tag, *values = payload["message"]
@@ -115,7 +115,7 @@ def _process(identity: Sequence[Any]) -> dict[str, Any]:
 
 
 def _hello(hello: Sequence[Any]) -> dict[str, Any]:
-    """Without the tag and the identity, which is that of the sender."""
+    """Convert a hello to the earlier format, which omits the tag and the identity. The identity is in `sender`."""
     values = (*hello[1:3], *hello[4:])
     return _without_defaults(dict(zip(_HELLO_VALUES, values, strict=False)), _HELLO_DEFAULTS)
 
@@ -138,7 +138,7 @@ class _Process(msgspec.Struct, frozen=True):
 
 
 class _Envelope(msgspec.Struct, frozen=True):
-    """What dicts of the earlier shape have beside the part that is named after the message. Each event has some."""
+    """The fields of an earlier-format dict outside of the message's own part. Each event uses only some of them."""
 
     destination: RaftNode
     sender: _Process
@@ -161,13 +161,15 @@ def is_earlier(payload: object) -> TypeGuard[dict[str, Any]]:
 
 
 def reads_only_earlier(payload: object) -> bool:
-    """Whether the sender of this dict reads no dicts of today's shape."""
+    """Return whether the sender of this dict can read only the earlier format."""
     return is_earlier(payload) and payload.get(_READS_MESSAGE) is not True
 
 
 def decode_earlier(event: RaftEvent, payload: Mapping[str, Any]) -> dict[str, Any]:
-    """Convert a dict of the earlier shape. Raises `ValueError` if that is impossible. The result may still be invalid,
-    like every dict that a node receives."""
+    """Convert a dict from the earlier format to the current format. Raises `ValueError` if that is impossible.
+
+    The result still needs validation, like every dict that a node receives.
+    """
     envelope = msgspec.convert(payload, _Envelope)
     tag = next((tag for tag, layout in _LAYOUTS.items() if layout.event == event and layout.part in payload), None)
     message = _handshake(event, payload, envelope) if tag is None else _message(tag, payload, envelope)

@@ -1,16 +1,18 @@
-"""The event bus as a transport: a node's messages are events that the application carries to other nodes, and
-dispatches there.
+"""The event bus as a transport.
 
-There are no connections, so handshakes are messages too. A node sends its hello to every known peer until that answers,
-and again from time to time while it hears nothing. Two nodes count as connected while each has accepted the other, and
-the peer is heard. A silent peer is reported as a lost connection, and the hellos start again.
+A node emits its messages as events. The application carries them to the other nodes and dispatches them there.
 
-A response names the process that it is about. A late one about a previous process of this node must not fence the
-current one.
+There are no connections, so handshakes are messages too. A node sends its hello to every known peer until the peer
+answers, and repeats it periodically while the peer is silent. Two nodes count as connected while each has accepted the
+other and messages keep arriving. A peer that stays silent is reported as a lost connection, and the handshake starts
+again.
 
-A peer that runs the first release reads only dicts of an earlier shape (`earlier_codec`). Each process is addressed in
-the shape that its handshake shows. Until a process is accepted, hellos change between both shapes, so one of any two is
-understood.
+A handshake response identifies the process that it accepts or rejects, because a late rejection of a previous process
+of this node must not fence the current one.
+
+A peer that runs the first release reads only dicts of an earlier format (`earlier_codec`). Each process is addressed in
+the format that its handshake shows it can read. Until a process is accepted, hellos alternate between the two formats,
+so that it understands at least every second hello.
 """
 
 import asyncio
@@ -31,7 +33,7 @@ from raftq_k8s.raft.messages import AppendEntries, SnapshotChunk
 from raftq_k8s.raft.types import Instant, MemberId, Milliseconds, Term
 
 _MAX_PEERS = 256
-"""Further names are ignored."""
+"""Number of known peers at which messages from unknown names are ignored."""
 
 
 class _EventBusPeer(msgspec.Struct, eq=False):
@@ -43,9 +45,9 @@ class _EventBusPeer(msgspec.Struct, eq=False):
     accepts_us: bool = False
     rejection: Rejection | None = None
     reads_only_earlier: bool = False
-    """Whether the accepted process, or the last one that was heard, reads only the earlier shape of messages."""
+    """Whether the accepted process (or, without one, the last sender of a hello) reads only the earlier format."""
     next_hello_earlier: bool = False
-    """Shape of the next hello, while no process is accepted."""
+    """Whether the next hello uses the earlier format. This applies only while no process is accepted."""
 
     @property
     def connected(self) -> bool:
@@ -116,8 +118,11 @@ class EventBusTransport:
         self._handshake_task.add_done_callback(self._handshake_task_ended)
 
     def send(self, destination: MemberId, messages: Sequence[PeerMessage]) -> None:
-        """The application may not have named a member that joined later. Then its first message is replaced by a
-        hello."""
+        """Send messages to a connected peer, or drop them if it is not connected.
+
+        The application may not have announced a member that joined later. Such an unknown peer is sent a hello instead
+        of the messages.
+        """
         peer = self._peers.get(destination)
         if peer is None:
             self.peer_discovered(_node_now(destination))
@@ -164,7 +169,7 @@ class EventBusTransport:
             self._receiver.failed(error)
 
     def _add_members(self) -> None:
-        """Add the initial members, whether or not the application has named them."""
+        """Add the initial members as peers, whether or not the application has announced them."""
         if self._receiver is None or (record := self._receiver.hello().bootstrap_record) is None:
             return
         own_name = self._receiver.hello().identity.member
@@ -184,8 +189,10 @@ class EventBusTransport:
             self._send(peer, HandshakeRequest(self._receiver.hello()), earlier)
 
     def _heard(self, process: Identity, earlier: bool) -> None:
-        """A peer that sends messages is present, whatever the application said. Another process under its name says
-        nothing about the accepted one."""
+        """Record a handshake message from a peer, which counts as present even if the application reported otherwise.
+
+        A message from another process with the same name is not a sign of life of the accepted process.
+        """
         peer = self._peer_named(process.member)
         peer.present = True
         if peer.accepted is None or peer.accepted.is_same_process(process):
@@ -204,7 +211,7 @@ class EventBusTransport:
     def _handshake_finished(
         self, sender: Identity, earlier: bool, respond: bool, result: "asyncio.Future[Rejection | None]"
     ) -> None:
-        """This node has accepted or rejected a process."""
+        """Record that this node has accepted or rejected a process, and answer it if `respond` is true."""
         if self._receiver is None or result.cancelled():
             return
         peer = self._peers[sender.member]
@@ -237,9 +244,9 @@ class EventBusTransport:
 
 
 def _half(message: EventBusMessage) -> EventBusMessage | None:
-    """The first half of a message that can be divided; it is a valid message as well.
+    """Return the first half of an append or snapshot chunk as a valid message, or `None` if it cannot be divided.
 
-    The core limits the bytes of commands and chunks, but not of what surrounds them, which grows with the number of
+    The core limits the size of commands and chunks, but not the encoding overhead, which grows with the number of
     entries and members.
     """
     match message:
