@@ -2,6 +2,8 @@
 
 import pytest
 
+from raftq_k8s.agent import failover_log
+from raftq_k8s.node.status import Failover
 from raftq_k8s.node.transport import ForwardResponse
 from raftq_k8s.transport import frames
 from tests.support.releases.recorded_formats import FIELDS, FOLDER, FORMATS, SIDES, proof, sample
@@ -13,6 +15,15 @@ def test_format_has_not_changed_under_its_number(name):
     assert file.exists(), f"a new format: write {file.name} by tests/support/releases/recorded_formats.py"
     change = "this is stored or sent in another way than before: give the format a new number and a migration"
     assert [*FORMATS[name]()] == file.read_text().splitlines(), change
+
+
+def test_failovers_of_format_1_are_read_without_a_cause():
+    remembered = failover_log.decode((FOLDER / "failovers-1.txt").read_bytes())
+    assert remembered.cluster == "c1"
+    assert remembered.failovers == (
+        Failover(1_700_000_000.5, None, "m-0", 1, "first", 12.0, cause=None),
+        Failover(1.7e9, "m-0", "m-1", 2, "silent", 290.5, cause=None),
+    )
 
 
 def test_each_message_of_8fbebe1_is_understood():

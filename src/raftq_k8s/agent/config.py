@@ -99,6 +99,13 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
             "all members"
         ),
     ] = ""
+    follow_pod_readiness: Annotated[
+        Switch,
+        _doc(
+            "on: a leader whose pod is not Ready hands over to a Ready pod, and planned transfers prefer Ready pods "
+            "(auto: on, unless the agent starts the application)"
+        ),
+    ] = "auto"
     max_voters: Annotated[int, _doc("maximum number of voters; further members are learners (non-voting)", ge=1)] = 5
     replace_dead_after_s: Annotated[
         Annotated[float, Meta(ge=1, le=1 << 31)] | None,
@@ -311,6 +318,7 @@ SECTIONS: Mapping[str, tuple[str, ...]] = {
         "nofailover",
         "leader_priority",
         "leader_zone",
+        "follow_pod_readiness",
         "max_voters",
         "replace_dead_after_s",
         "lease_reads",

@@ -5,6 +5,8 @@ A file that is damaged, foreign or of another cluster counts as none, and one th
 It is written some seconds after a change of leader, when the disk is no longer needed for the election, and without a
 sync: after a power failure the other members remember. Its name does not begin with `raftq.`, because a member does not
 start with files of that name that it may not read.
+
+Format 2 adds the optional field `cause` to each failover of format 1. A reader of either format can read the other.
 """
 
 import asyncio

@@ -2,7 +2,8 @@
 
 Members rank by their priority, then by whether they run in the preferred zone. Both settings are the same on all
 members, so no member needs to be asked. Only the leader acts, by an ordinary leadership transfer: the ranks have no
-influence on elections, and a cluster without a healthy preferred member is led by any other.
+influence on elections, and a cluster without a healthy preferred member is led by any other. Where the agents
+follow the readiness of the pods, a member whose pod is not Ready does not count as healthy.
 
 **No flapping.** The target must be the best choice for a whole minute before leadership moves. That time doubles with
 each failed transfer, and each time that the target lost the leadership within the last hour.
@@ -18,10 +19,11 @@ import msgspec
 
 from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.kube.client import EndpointSlice, KubeClient, KubeError
+from raftq_k8s.kube.pod_readiness import PodReadiness
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role
-from raftq_k8s.node.status import Failover, MemberStatus
+from raftq_k8s.node.status import Failover, MemberStatus, TransferCause
 from raftq_k8s.node.succession import Candidate, best_successor, successor_candidates
 from raftq_k8s.programs.application_controller import SidecarController
 from raftq_k8s.raft.consensus import InvalidTransferTarget
@@ -79,6 +81,7 @@ class PreferenceController:
         *,
         kube: KubeClient | None,
         service: str,
+        readiness: PodReadiness | None = None,
         application: SidecarController | None = None,
         is_shutting_down: Callable[[], bool] = lambda: False,
         clock: Callable[[], float] = time.monotonic,
@@ -89,6 +92,7 @@ class PreferenceController:
         self._preference = preference
         self._kube = kube
         self._service = service
+        self._readiness = readiness
         self._application = application
         self._is_shutting_down = is_shutting_down
         self._clock = clock
@@ -129,9 +133,9 @@ class PreferenceController:
         ):
             return None
         await self._read_zones(status.member)
-        return preferred_leader(
-            status.member, self._node.members.statuses(), lambda member: self._preference.rank(member, self._zones)
-        )
+        unready = frozenset() if self._readiness is None else self._readiness.unready()
+        members = [member for member in self._node.members.statuses() if member.name not in unready]
+        return preferred_leader(status.member, members, lambda member: self._preference.rank(member, self._zones))
 
     async def _read_zones(self, me: MemberId) -> None:
         """A leader in the preferred zone need not know those of the others."""
@@ -152,7 +156,7 @@ class PreferenceController:
         )
         try:
             async with suspended:
-                await self._node.transfer_leadership(target, _TRANSFER_TIMEOUT_S)
+                await self._node.transfer_leadership(target, _TRANSFER_TIMEOUT_S, cause=TransferCause.PREFERENCE)
         except (NotLeader, NotStarted, TransferFailed, InvalidTransferTarget) as error:
             self._failed_transfers += 1
             log.warning("%s should lead, but leadership was not transferred: %s", target, error)

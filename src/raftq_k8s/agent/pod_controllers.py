@@ -4,6 +4,7 @@ They share one client. The shutdown asks here which pod should lead next, and wh
 """
 
 import asyncio
+import contextlib
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -20,9 +21,10 @@ from raftq_k8s.kube.client import (
     EventSubject,
     KubeClient,
     KubeClientConfig,
+    KubeError,
     KubeUnreachable,
     NotInCluster,
-    ObjectMeta,
+    Pod,
     Uid,
 )
 from raftq_k8s.kube.direct_route import DirectRouteController
@@ -31,6 +33,7 @@ from raftq_k8s.kube.label_controller import LabelController
 from raftq_k8s.kube.label_protocol import LEADER, AbsentPod, ObservedPod, PodSet
 from raftq_k8s.kube.member_controller import MemberController
 from raftq_k8s.kube.object_watch import ObjectWatch, WatchedKind
+from raftq_k8s.kube.pod_readiness import PodReadiness, WatchedPod
 from raftq_k8s.kube.pod_tokens import PodTokens
 from raftq_k8s.leader_services.controller import LeaderServices
 from raftq_k8s.leases.controller import ReleasedLeases
@@ -40,6 +43,9 @@ from raftq_k8s.node.succession import Candidate, best_successor, successor_candi
 from raftq_k8s.programs.application_controller import SidecarController
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.state.commands import ElectionStarting
+
+_READINESS_TIMEOUT_S = 0.5
+"""Longest time for which a shutdown waits to confirm that a pod is not Ready."""
 
 
 class PodControllers:
@@ -80,6 +86,11 @@ class PodControllers:
             leaderless_ms=LEADERLESS_ELECTION_TIMEOUTS * resolved.timings.maximum_election,
             recovered=read_recovery_record(Path(config.data)),
         )
+        self.readiness = PodReadiness(client, pods, lambda: self.label.state.pods)
+        follow = config.follow_pod_readiness
+        is_followed = follow == "on" or (follow == "auto" and application is None)
+        self.followed_readiness = self.readiness if is_followed else None
+        """The readiness of the pods, if it influences which pod leads."""
         self._pod_watch = ObjectWatch(client.config, [_watched(pods)], self._pod_observed)
         self.leader_services = (
             LeaderServices(client, raftq, resolved.leader_services, release) if resolved.leader_services else None
@@ -97,6 +108,7 @@ class PodControllers:
             "bootstrap": self._bootstrap,
             "member": self.members,
             "pod-watch": self._pod_watch,
+            "pod-readiness": self.readiness,
             "leader-services": self.leader_services,
             "leases": self.leases,
             "auth-secret": self._auth_secret,
@@ -119,16 +131,32 @@ class PodControllers:
         if self.leader_services is not None:
             self.leader_services.election_changed(namespace)
 
-    def _pod_observed(self, pod: ObservedPod, deleted: bool) -> None:
-        self.label.pod_changed(pod.name, None if deleted else pod)
+    def _pod_observed(self, pod: WatchedPod, deleted: bool) -> None:
+        self.label.pod_changed(pod.metadata.name, None if deleted else pod.metadata)
+        self.readiness.pod_changed(pod, deleted)
 
     async def list_ready_leaders(self) -> tuple[str, ...]:
         """Names of the pods that are ready and have the leader label. Raises `KubeError`."""
-        return await self.client.list_ready_pods(f"{self._pod_set.selector},{self._pod_set.label_key}={LEADER}")
+        labelled = await self.client.list_pods_with_status(
+            f"{self._pod_set.selector},{self._pod_set.label_key}={LEADER}"
+        )
+        return tuple(pod.metadata.name for pod in labelled if pod.is_ready)
 
-    def choose_successor(self) -> MemberId | None:
-        """Voter that should lead after this member, or `None` to let Raft choose."""
-        return choose_successor(self._member, self._raftq.members.statuses(), self.label.state.pods)
+    async def choose_successor(self) -> MemberId | None:
+        """Return the voter that should lead after this member, or `None` to let Raft choose."""
+        unready = await self._find_unready_peers()
+        return choose_successor(self._member, self._raftq.members.statuses(), self.label.state.pods, unready)
+
+    async def _find_unready_peers(self) -> frozenset[MemberId]:
+        """A rollout deletes this pod as soon as the previous pod is Ready, which the watch may not have shown yet."""
+        readiness = self.followed_readiness
+        if readiness is None or self._raftq.leadership().role != "leader":
+            return frozenset()
+        if readiness.unready() - {self._member}:
+            with contextlib.suppress(KubeError, TimeoutError):
+                async with asyncio.timeout(_READINESS_TIMEOUT_S):
+                    await readiness.refresh()
+        return readiness.unready()
 
     async def release_routes(self) -> None:
         """Let no Service route clients of the leader to this pod any more, within a limited time."""
@@ -182,14 +210,17 @@ def _pod_set(resolved: ResolvedConfig) -> PodSet:
 
 
 def _watched(pods: PodSet) -> WatchedKind:
-    def decode(pod: Any) -> ObservedPod:
-        return pods.pod(go_json.convert(pod["metadata"], ObjectMeta))
+    def decode(pod: Any) -> WatchedPod:
+        return WatchedPod.of(go_json.convert(pod, Pod), pods)
 
     return WatchedKind("", "v1", "pods", decode, pods.selector)
 
 
 def choose_successor(
-    me: MemberId, members: Sequence[MemberStatus], pods: Mapping[MemberId, ObservedPod | AbsentPod]
+    me: MemberId,
+    members: Sequence[MemberStatus],
+    pods: Mapping[MemberId, ObservedPod | AbsentPod],
+    unready: Collection[MemberId] = (),
 ) -> MemberId | None:
     """Voter that should lead after this member, or `None` to let Raft choose. In a rollout, a pod with our revision is
     still to be replaced."""
@@ -197,7 +228,13 @@ def choose_successor(
     if not isinstance(own, ObservedPod):
         return None
     return best_successor(
-        Candidate(each.name, each.volume_full, terminating=pod.terminating, outdated=pod.revision == own.revision)
+        Candidate(
+            each.name,
+            each.volume_full,
+            terminating=pod.terminating,
+            unready=each.name in unready,
+            outdated=pod.revision == own.revision,
+        )
         for each in successor_candidates(me, members)
         if isinstance(pod := pods.get(each.name), ObservedPod)
     )

@@ -26,7 +26,7 @@ from raftq_k8s.agent.pod_controllers import PodControllers
 from raftq_k8s.kube.client import KubeError
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.node.status import NodeStatus
+from raftq_k8s.node.status import NodeStatus, TransferCause
 from raftq_k8s.programs.application_controller import SidecarController
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.quorum import majority
@@ -124,10 +124,12 @@ class Shutdown:
         try:
             self._node.set_eligible(False)
             async with asyncio.timeout(self._timeouts.transfer):
-                target = None if self._pods is None else self._pods.choose_successor()
+                target = None if self._pods is None else await self._pods.choose_successor()
                 while True:
                     try:
-                        successor = await self._node.transfer_leadership(target, self._timeouts.transfer)
+                        successor = await self._node.transfer_leadership(
+                            target, self._timeouts.transfer, cause=TransferCause.SHUTDOWN
+                        )
                     except (InvalidTransferTarget, TransferFailed) as error:
                         log.info("leadership not transferred yet: %s", error)
                         target = None

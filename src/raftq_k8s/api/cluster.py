@@ -28,6 +28,7 @@ from raftq_k8s.api.http import (
     redirect_to_leader,
     stream_response,
 )
+from raftq_k8s.api.parts import Handovers
 from raftq_k8s.api.problems import RETRY_AFTER, Problem, no_leader, not_caught_up, too_many_readers
 from raftq_k8s.api.transactions import header_value
 from raftq_k8s.control_loop import loop_time
@@ -100,6 +101,7 @@ class ClusterApi:
         own_answer: Callable[[], Answer],
         *,
         needs_token: bool,
+        handover: Handovers | None = None,
     ) -> None:
         """`timeout_s`: how long a change waits to be committed. `own_answer`: what this agent tells about the cluster.
         `needs_token`: whether reads do."""
@@ -108,6 +110,7 @@ class ClusterApi:
         self._timeout_s = timeout_s
         self._own_answer = own_answer
         self._needs_token = needs_token
+        self._handover = handover
         self._view: asyncio.Task[ClusterView] | None = None
         self._transfer_requests = JsonReader(TransferRequest)
         self._pause_requests = JsonReader(PauseRequest)
@@ -191,6 +194,8 @@ class ClusterApi:
         leadership = self._raftq.leadership()
         if target is not None and target == leadership.leader:  # a client may repeat its request
             return json_response({"leader": target, "term": leadership.term})
+        if target is None and self._handover is not None:
+            target = self._handover.ready_successor()
         try:
             async with self._application_suspended(target):
                 leader = await self._raftq.transfer_leadership(target, self._timeout_s)

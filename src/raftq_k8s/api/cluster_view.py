@@ -13,6 +13,7 @@ from typing import NamedTuple, TypeVar
 import aiohttp
 import msgspec
 
+from raftq_k8s.api.routing_health import HealthReport, RoutingProblem, find_routing_problems
 from raftq_k8s.control_loop import loop_time
 from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus, RaftRole, merge_failovers
 from raftq_k8s.raft.quorum import tolerable_failures
@@ -56,6 +57,8 @@ class StatusReport(NodeStatus, frozen=True):
     label: LabelReport | None = None
     """`pending`: the labels may differ from what Raft decided. `labelled_leaders` should be 1, and `leaders` has their
     names. `None` if pods are not labelled."""
+    health: HealthReport = HealthReport()
+    """The readiness of its pod, and the health of its application."""
     durations: dict[str, DurationReport] = msgspec.field(default_factory=dict)
     """Number and total seconds of its writes to disk (`persist`) and of its clients' writes until they were committed
     (`commit`), since its start."""
@@ -126,6 +129,10 @@ class MemberView(msgspec.Struct, frozen=True):
     """Why the rest is old or missing: how its HTTP API failed."""
     answered_s_ago: float | None
     """Age of its last answer."""
+    pod_ready: bool | None = None
+    """Whether Kubernetes reports its pod as Ready. `None` outside of Kubernetes, or if it is unknown."""
+    application_healthy: bool | None = None
+    """Whether its application passes `application_health_check`. `None` without that setting, or if it is unknown."""
 
 
 class ClusterView(msgspec.Struct, frozen=True):
@@ -156,6 +163,8 @@ class ClusterView(msgspec.Struct, frozen=True):
     """The latest change from one leader to the next."""
     failovers: tuple[Failover, ...]
     """The latest changes of leader, newest last."""
+    routing_problems: tuple[RoutingProblem, ...] = ()
+    """The reasons why traffic does not reach a working application on the leader."""
 
 
 def summarize(
@@ -175,6 +184,7 @@ def summarize(
     failovers = merge_failovers({name: answer.failovers for name, answer in answers.items()})
     led_since = next((each.at for each in failovers if (each.to, each.term) == (leader, newest.term)), None)
     voters = [member.connected for member in best.members if member.kind == "voter"]
+    leader_health = best.status.health if best.status.member == leader else HealthReport()
     return ClusterView(
         at=now_s,
         asked=asked,
@@ -198,6 +208,7 @@ def summarize(
         ),
         last_failover=next((each for each in reversed(failovers) if each.from_ is not None), None),
         failovers=failovers,
+        routing_problems=tuple(find_routing_problems(leader, leader_health, best.status.health.leader_endpoints)),
     )
 
 
@@ -218,6 +229,7 @@ def _summarize_member(
         role = "candidate"
     else:
         role = "learner" if member.kind == "learner" else "follower"
+    health = status.health if problem is None else HealthReport()
     label = None
     if status.label is not None:
         label = "pending" if status.label.pending else "leader" if is_labelled else "follower"
@@ -244,6 +256,8 @@ def _summarize_member(
         durations=status.durations,
         problem=problem,
         answered_s_ago=round(now - answer.at, 1) if answer else None,
+        pod_ready=health.pod_ready,
+        application_healthy=health.application_healthy,
     )
 
 

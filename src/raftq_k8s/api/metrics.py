@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from math import inf
 from pathlib import Path
-from typing import Any, Literal, NamedTuple, Protocol, get_args
+from typing import Any, Literal, NamedTuple, get_args
 
 from aiohttp import hdrs, web
 from prometheus_client import CollectorRegistry, ProcessCollector
@@ -28,24 +28,19 @@ from raftq_k8s.api.auth import Access
 from raftq_k8s.api.cluster import ClusterApi
 from raftq_k8s.api.earlier_names import FRAME_KINDS, renamed
 from raftq_k8s.api.http import Route
+from raftq_k8s.api.parts import AgentParts
+from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.control_loop import loop_time
-from raftq_k8s.discovery.poller import DiscoveryPoller
-from raftq_k8s.kube.client import KubeClient
-from raftq_k8s.kube.direct_route import DirectRouteController
 from raftq_k8s.kube.label_controller import LabelController
-from raftq_k8s.kube.pod_tokens import PodTokens
 from raftq_k8s.leader_services.controller import LeaderServices
-from raftq_k8s.leases.controller import ReleasedLeases
 from raftq_k8s.node import histograms
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus, RaftRole
 from raftq_k8s.programs.application_controller import SidecarController
 from raftq_k8s.programs.election_controller import Elections
-from raftq_k8s.programs.health_watch import PermanentApplicationWatch, StartedApplicationWatch
 from raftq_k8s.programs.hooks import ApplicationCondition
 from raftq_k8s.raft.quorum import tolerable_failures
 from raftq_k8s.storage.disk_space import free_bytes, used_bytes
-from raftq_k8s.transport.websocket import WebsocketTransport
 
 # --------------------------------------------------------------------------------------------------------- declarations
 
@@ -205,6 +200,12 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_labelled_leaders", "gauge", "Pods with the leader label when they were last read; should be 1"
         ),
+        MetricInfo("raftq_pod_ready", "gauge", "1 if Kubernetes reports this agent's pod as Ready, otherwise 0"),
+        MetricInfo(
+            "raftq_leader_endpoints",
+            "gauge",
+            "Ready pods with the leader label; at 0, Services that select the label have no endpoint",
+        ),
         MetricInfo("raftq_label_lag_seconds", "histogram", "Time from the election of this agent to its label"),
         MetricInfo(
             "raftq_label_writes_total",
@@ -279,6 +280,11 @@ METRICS: Mapping[str, MetricInfo] = {
             "Time of the last successful request to the Kubernetes API, since the epoch; at first, that of the start",
         ),
         # Application
+        MetricInfo(
+            "raftq_application_healthy",
+            "gauge",
+            "1 if the application passes application_health_check, otherwise 0; absent without that setting",
+        ),
         MetricInfo(
             "raftq_application_state",
             "gauge",
@@ -356,44 +362,6 @@ class _VolumeSpace:
             return {}
 
 
-class LoopStatistics(Protocol):
-    """Measurements of the event loop by the agent, which lies above this package."""
-
-    @property
-    def lag(self) -> histograms.Histogram:
-        """How late timers fire, in seconds."""
-
-    @property
-    def stalls(self) -> int:
-        """Times that the loop was blocked for over a quarter of the minimum election timeout."""
-
-
-class KubernetesParts(Protocol):
-    """What an agent has only on Kubernetes. The object that holds it lies above this package."""
-
-    client: KubeClient
-    label: LabelController
-    direct_route: DirectRouteController | None
-    leader_services: LeaderServices | None
-    leases: ReleasedLeases | None
-    tokens: PodTokens
-
-
-class AgentParts(NamedTuple):
-    """Parts of an agent whose state the HTTP API shows. `None`: there is no such part."""
-
-    volume: Path | None = None
-    transport: WebsocketTransport | None = None
-    discovery: DiscoveryPoller | None = None
-    pods: KubernetesParts | None = None
-    application: SidecarController | None = None
-    health_watch: StartedApplicationWatch | PermanentApplicationWatch | None = None
-    loop: LoopStatistics | None = None
-    elections: Elections | None = None
-    failovers: Callable[[], tuple[Failover, ...]] | None = None
-    """Those that this member remembers from earlier processes, too."""
-
-
 # ----------------------------------------------------------------------------------------------------------- collection
 
 
@@ -461,6 +429,7 @@ class Metrics(Collector):
             yield from _election_metrics(self._parts.elections, leads=status.role is RaftRole.LEADER)
         if self._parts.application is not None:
             yield from _application_metrics(self._parts.application)
+        yield from _health_metrics(self._parts.health(status.member))
         yield from _part_metrics(self._parts)
 
     def _failover_metrics(self) -> Iterator[Metric]:
@@ -528,6 +497,15 @@ def _label_metrics(label: LabelController) -> Iterator[Metric]:
     if label.labelled_leaders is not None:
         yield _metric("raftq_labelled_leaders", label.labelled_leaders)
     yield _histogram("raftq_label_lag_seconds", label.lag)
+
+
+def _health_metrics(health: HealthReport) -> Iterator[Metric]:
+    if health.pod_ready is not None:
+        yield _metric("raftq_pod_ready", int(health.pod_ready))
+    if health.leader_endpoints is not None:
+        yield _metric("raftq_leader_endpoints", len(health.leader_endpoints))
+    if health.application_healthy is not None:
+        yield _metric("raftq_application_healthy", int(health.application_healthy))
 
 
 def _service_metrics(leader_services: LeaderServices, *, leads: bool) -> Iterator[Metric]:

@@ -24,6 +24,7 @@ from raftq_k8s.api.elections import (
     StopReport,
 )
 from raftq_k8s.api.http import Route
+from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.api.services import MoveRequest
 from raftq_k8s.api.uploads import FinishRequest
 from raftq_k8s.api.workloads import Workloads
@@ -146,6 +147,7 @@ STRUCTS: tuple[type[msgspec.Struct], ...] = (
     ElectionList,
     ElectionMoveRequest,
     Failover,
+    HealthReport,
     JoinAnswer,
     JoinRequest,
     LeaderStatus,
@@ -206,6 +208,7 @@ _STATUS: Json = {
             address=_TEXT_OR_NULL,
             paused=_TEXT_OR_NULL,
             label={"type": ["object", "null"]},
+            health=_struct(HealthReport),
         ),
     ]
 }

@@ -33,7 +33,8 @@ from raftq_k8s.api.http import (
     json_response,
 )
 from raftq_k8s.api.leases import LeaseApi
-from raftq_k8s.api.metrics import AgentParts, Metrics, RequestStatistics
+from raftq_k8s.api.metrics import Metrics, RequestStatistics
+from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.problems import Problem, bad_request, from_error, too_many_connections
 from raftq_k8s.api.readiness import Readiness
 from raftq_k8s.api.services import ServiceApi
@@ -95,14 +96,14 @@ class HttpApi:
 
         timeout_s, application = limits.operation_timeout_s, parts.application
         bodies, writer = BodyReader(limits.body_bytes), DocumentWriter(raftq, timeout_s)
-        label = None if parts.pods is None else parts.pods.label
         leader_services = None if parts.pods is None else parts.pods.leader_services
         leases = None if parts.pods is None else parts.pods.leases
         tokens = None if parts.pods is None else parts.pods.tokens
-        failovers = parts.failovers or raftq.failovers
-        status = StatusApi(raftq, identity, self._readiness, label, application, parts.health_watch, failovers)
+        status = StatusApi(raftq, identity, self._readiness, parts)
         reads_need_token = self._auth.needs_token(Access.READ)
-        cluster = ClusterApi(raftq, application, timeout_s, status.answer, needs_token=reads_need_token)
+        cluster = ClusterApi(
+            raftq, application, timeout_s, status.answer, needs_token=reads_need_token, handover=parts.handover
+        )
         metrics = Metrics(raftq, identity.version, self._requests, self._all_problems, cluster, parts)
         self._events = EventApi(raftq, limits.connections // 2)
         self._page = PageApi(raftq, status.answer, limits.connections // 8, needs_token=reads_need_token)

@@ -97,9 +97,30 @@ class PodStatus(msgspec.Struct, frozen=True):
     conditions: tuple[PodCondition, ...] = ()
 
 
+class Probe(msgspec.Struct, frozen=True, rename="camel"):
+    period_seconds: int = 10
+    timeout_seconds: int = 1
+    failure_threshold: int = 3
+    success_threshold: int = 1
+
+
+class ProbedContainer(msgspec.Struct, frozen=True, rename="camel"):
+    readiness_probe: Probe | None = None
+
+
+class ProbedPodSpec(msgspec.Struct, frozen=True, rename="camel"):
+    containers: tuple[ProbedContainer, ...] = ()
+    init_containers: tuple[ProbedContainer, ...] = ()
+
+
 class Pod(msgspec.Struct, frozen=True):
     metadata: ObjectMeta
+    spec: ProbedPodSpec = ProbedPodSpec()
     status: PodStatus = PodStatus()
+
+    @property
+    def is_ready(self) -> bool:
+        return PodCondition("Ready", "True") in self.status.conditions
 
 
 class PodList(msgspec.Struct, frozen=True):
@@ -417,10 +438,8 @@ class KubeClient:
         found = await self._call("GET", self._pods, _METADATA_LIST, PartialObjectMetadataList, query=query)
         return tuple(item.metadata for item in found.items)
 
-    async def list_ready_pods(self, selector: str) -> tuple[str, ...]:
-        """Names of the pods whose condition `Ready` is true."""
-        found = await self._call("GET", self._pods, _OBJECT, PodList, query={"labelSelector": selector})
-        return tuple(pod.metadata.name for pod in found.items if PodCondition("Ready", "True") in pod.status.conditions)
+    async def list_pods_with_status(self, selector: str) -> tuple[Pod, ...]:
+        return (await self._call("GET", self._pods, _OBJECT, PodList, query={"labelSelector": selector})).items
 
     async def patch_pod(self, name: str, patch: Mapping[str, Any]) -> ObjectMeta:
         """Apply a merge patch (RFC 7396) and return the new metadata."""

@@ -36,6 +36,7 @@ from raftq_k8s.node.status import (
     MemberStatus,
     NodeStatus,
     SlowDisk,
+    TransferCause,
     describe_disk_full,
     describe_leadership_change,
     describe_membership,
@@ -262,8 +263,9 @@ class Driver:
 
     def resign(self, now: Instant) -> None:
         """This node is about to stop: if it leads, transfer leadership to a connected voter."""
-        if (consensus := self.consensus) is not None:
-            self._transfers.resign(consensus, consensus.state.configuration.voters, now)
+        consensus = self.consensus
+        if consensus is not None and self._transfers.resign(consensus, consensus.state.configuration.voters, now):
+            self.failovers.transfer_cause = TransferCause.SHUTDOWN
 
     def set_eligible(self, eligible: bool, now: Instant) -> None:
         """Allow or forbid this node to start elections. A leader stays leader."""
@@ -477,7 +479,8 @@ class Driver:
         self._resign_at = now + self._config.raft.maximum_election_timeout  # if this attempt fails
         if self._state.paused is None:
             voters = consensus.state.configuration.voters
-            self._transfers.resign(consensus, [voter for voter in voters if not self._is_disk_full(voter)], now)
+            if self._transfers.resign(consensus, [voter for voter in voters if not self._is_disk_full(voter)], now):
+                self.failovers.transfer_cause = TransferCause.DISK_FULL
 
     def _is_disk_full(self, member: MemberId) -> bool:
         """As the member said itself. `False` if it is not connected."""

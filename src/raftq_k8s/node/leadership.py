@@ -11,7 +11,7 @@ import msgspec
 
 from raftq_k8s.node.actions import Token, TransferOutcome
 from raftq_k8s.node.histograms import Histogram
-from raftq_k8s.node.status import MAX_FAILOVERS, NO_LEADERSHIP, Failover
+from raftq_k8s.node.status import MAX_FAILOVERS, NO_LEADERSHIP, Failover, TransferCause
 from raftq_k8s.raft.consensus import Consensus, InvalidTransferTarget, NotLeader
 from raftq_k8s.raft.messages import AppendEntries, Message, TimeoutNow, VoteRequest
 from raftq_k8s.raft.output import LeadershipState
@@ -47,11 +47,13 @@ class LeadershipTransfers:
         consensus.transfer(target, now)
         self._pending[token] = _PendingTransfer(leadership.term, deadline)
 
-    def resign(self, consensus: Consensus, candidates: Collection[MemberId], now: Instant) -> None:
-        """If this node leads, transfer leadership to the best of the candidates. Does nothing if none is connected."""
+    def resign(self, consensus: Consensus, candidates: Collection[MemberId], now: Instant) -> bool:
+        """If this node leads, transfer leadership to the best connected candidate. Return whether a transfer began."""
         target = self._best_target(consensus, candidates, now)
-        if target is not None and consensus.transfer_target is None:
-            consensus.transfer(target, now)
+        if target is None or consensus.transfer_target is not None:
+            return False
+        consensus.transfer(target, now)
+        return True
 
     def _best_target(self, consensus: Consensus, candidates: Collection[MemberId], now: Instant) -> MemberId | None:
         return consensus.best_transfer_target([voter for voter in candidates if self._connected(voter)], now)
@@ -96,6 +98,8 @@ class FailoverHistory:
         """Term of the latest election that a leadership transfer started."""
         self.transferring = False
         """Whether this leader is transferring its leadership."""
+        self.transfer_cause: TransferCause | None = None
+        """Why this leader has last started a transfer. It is only recorded, and influences no decision."""
         self._durations = durations
         self._failovers: deque[Failover] = deque(maxlen=MAX_FAILOVERS)
         """`at` is on the caller's clock here."""
@@ -163,7 +167,9 @@ class FailoverHistory:
         reason = "transfer" if last is not None and self._transfer_term == term else self._reason
         duration_ms = now - self._leader_seen_at
         previous = last.leader if last is not None else None
-        self._failovers.append(Failover(now, previous, leader, term, reason, duration_ms))
+        cause = self.transfer_cause if (reason, previous) == ("transfer", self._member) else None
+        self.transfer_cause = None
+        self._failovers.append(Failover(now, previous, leader, term, reason, duration_ms, cause and cause.value))
         if last is not None:
             self._durations.observe(duration_ms / 1000.0)
 

@@ -18,7 +18,7 @@ from raftq_k8s.eventbus import bus
 from raftq_k8s.eventbus.bus import RaftEvent, RaftNode
 from raftq_k8s.eventbus.transport import EventBusTransport
 from raftq_k8s.node import errors
-from raftq_k8s.node.actions import TransferOutcome
+from raftq_k8s.node.actions import Token, TransferOutcome
 from raftq_k8s.node.config import NodeConfig, RaftqOptions, default_snapshot_bounds, event_bus_limits, stream_limits
 from raftq_k8s.node.driver import Driver
 from raftq_k8s.node.histograms import NodeHistograms
@@ -26,7 +26,7 @@ from raftq_k8s.node.members import Members
 from raftq_k8s.node.proposals import Proposal
 from raftq_k8s.node.running_node import RunningNode
 from raftq_k8s.node.snapshots import SnapshotBounds
-from raftq_k8s.node.status import NO_LEADERSHIP, UNSTARTED, Failover, NodeStatus, RaftRole, role_of
+from raftq_k8s.node.status import NO_LEADERSHIP, UNSTARTED, Failover, NodeStatus, RaftRole, TransferCause, role_of
 from raftq_k8s.node.trace import RecordingDriver
 from raftq_k8s.node.transport import ProposalRejected, ProposalUnknown, Transport
 from raftq_k8s.raft.bootstrap import BootstrapRule, RecordLookup
@@ -314,14 +314,23 @@ class Raftq:
         """The last 50 changes of leader since the start of this process, newest last."""
         return self._running.driver.failovers.recent(self._clock(), time.time()) if self._running else ()
 
-    async def transfer_leadership(self, target: MemberId | None, timeout_s: float) -> MemberId:
-        """Transfer leadership to a voter, or to the best connected one. Returns the new leader.
+    async def transfer_leadership(
+        self, target: MemberId | None, timeout_s: float, *, cause: TransferCause = TransferCause.REQUESTED
+    ) -> MemberId:
+        """Transfer leadership to a voter, or to the best connected one, and return the new leader.
+
+        `cause` is recorded in this node's history of failovers.
 
         Raises `NotLeader` or `InvalidTransferTarget`: nothing was started. Raises `TransferFailed`: this node still
         leads, at the latest after a maximum election timeout.
         """
         running = self._running or errors.raise_not_started()
-        leader: TransferOutcome = await running.request(running.driver.transfer_leadership, target, timeout_s, None)
+
+        def start(token: Token, target: MemberId | None, deadline: Instant, now: Instant) -> None:
+            running.driver.transfer_leadership(token, target, deadline, now)
+            running.driver.failovers.transfer_cause = cause
+
+        leader: TransferOutcome = await running.request(start, target, timeout_s, None)
         if leader is None:
             raise errors.TransferFailed(f"{target or 'no other voter'} did not take over the leadership in time")
         return leader

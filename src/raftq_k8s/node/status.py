@@ -1,7 +1,7 @@
 """What a node reports about itself: its status for probes, metrics and the label, and sentences for its log."""
 
 from collections.abc import Mapping, Sequence
-from enum import IntEnum
+from enum import IntEnum, StrEnum
 from typing import Final
 
 import msgspec
@@ -148,6 +148,31 @@ MAX_FAILOVERS: Final = 50
 """Number of failovers that a process remembers."""
 
 
+class TransferCause(StrEnum):
+    """Why a leader transferred its leadership. The values are stored, and appear in the HTTP API."""
+
+    REQUESTED = "requested"
+    SHUTDOWN = "shutdown"
+    POD_NOT_READY = "pod-not-ready"
+    APPLICATION_UNHEALTHY = "application-unhealthy"
+    PREFERENCE = "preference"
+    DISK_FULL = "disk-full"
+
+    @property
+    def description(self) -> str:
+        return _CAUSES[self]
+
+
+_CAUSES: Final = {
+    TransferCause.REQUESTED: "a client requested it",
+    TransferCause.SHUTDOWN: "the leader shut down",
+    TransferCause.POD_NOT_READY: "the leader's pod was not ready",
+    TransferCause.APPLICATION_UNHEALTHY: "the leader's application was unhealthy",
+    TransferCause.PREFERENCE: "another member is preferred",
+    TransferCause.DISK_FULL: "the leader's disk was full",
+}
+
+
 class Failover(msgspec.Struct, frozen=True, rename={"from_": "from"}):
     """A change of leader."""
 
@@ -163,21 +188,27 @@ class Failover(msgspec.Struct, frozen=True, rename={"from_": "from"}):
     or a higher term."""
     duration_ms: Milliseconds
     """Time without a known leader. For the first leader: since the start of this process."""
+    cause: str | None = None
+    """Why leadership was transferred: `requested`, `shutdown`, `pod-not-ready`, `application-unhealthy`, `preference`
+    or `disk-full`. Only the previous leader records it, so it is `None` if that member was not asked."""
 
 
 def merge_failovers(histories: Mapping[MemberId, Sequence[Failover]]) -> tuple[Failover, ...]:
     """The latest failovers that any member remembers, oldest first. `histories`: by the member that saw them.
 
     A term has one leader, but two members may describe its election differently. Those that started later do not know
-    the previous leader. Of the others, the new leader itself knows best, and then who has known it for longest.
+    the previous leader. Of the others, the new leader itself knows best, and then who has known it for longest. Only
+    the previous leader knows the cause of a transfer.
     """
+    causes = {failover.term: failover.cause for each in histories.values() for failover in each if failover.cause}
     best: dict[Term, tuple[tuple[bool, bool, float], Failover]] = {}
     for member, failovers in histories.items():
         for failover in failovers:
             knowledge = (failover.from_ is not None, failover.to == member, -failover.at)
             if failover.term not in best or knowledge > best[failover.term][0]:
                 best[failover.term] = knowledge, failover
-    return tuple(best[term][1] for term in sorted(best))[-MAX_FAILOVERS:]
+    terms = sorted(best)[-MAX_FAILOVERS:]
+    return tuple(msgspec.structs.replace(best[term][1], cause=causes.get(term)) for term in terms)
 
 
 MAX_TIME_LEFT: Milliseconds = 3_600_000.0

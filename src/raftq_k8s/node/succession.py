@@ -5,10 +5,11 @@ Raft itself only needs a voter that is connected and has nearly all entries. Amo
 
  1. A full volume: it could not take writes.
  2. A pod that is about to end.
- 3. How long ago the member was last tried, so that one where the application works is found soon.
- 4. A pod that a rollout will still replace: leadership would move twice.
- 5. The preference of the settings: priority, then zone.
- 6. The lowest ordinal, which a rollout or a smaller number of replicas reaches last.
+ 3. A pod that is not Ready: Services would not route to it.
+ 4. How long ago the member was last tried, so that one where the application works is found soon.
+ 5. A pod that a rollout will still replace: leadership would move twice.
+ 6. The preference of the settings: priority, then zone.
+ 7. The lowest ordinal, which a rollout or a smaller number of replicas reaches last.
 
 Each caller knows some of these facts; members do not differ in the others.
 """
@@ -31,6 +32,7 @@ class Candidate(msgspec.Struct, frozen=True):
     name: MemberId
     volume_full: bool = False
     terminating: bool = False
+    unready: bool = False
     last_tried: float = 0.0
     """When it was last to take over because the application did not work elsewhere: a time or a term."""
     outdated: bool = False
@@ -54,4 +56,5 @@ def _rank(member: Candidate) -> tuple[object, ...]:
     """The lowest is the best."""
     priority, in_zone = member.preference
     ordinal = int(member.name.rpartition("-")[2])
-    return (member.volume_full, member.terminating, member.last_tried, member.outdated, -priority, not in_zone, ordinal)
+    health = member.volume_full, member.terminating, member.unready
+    return (*health, member.last_tried, member.outdated, -priority, not in_zone, ordinal)

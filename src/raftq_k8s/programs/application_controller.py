@@ -19,6 +19,7 @@ from raftq_k8s.boottime import boottime
 from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.node.errors import NoLeader, NotLeader, NotStarted, OutcomeUnknown, Overloaded, TransferFailed
 from raftq_k8s.node.raftq import Raftq
+from raftq_k8s.node.status import TransferCause
 from raftq_k8s.node.succession import Candidate, best_successor, successor_candidates
 from raftq_k8s.programs import application_lease as rules
 from raftq_k8s.programs import hooks
@@ -310,7 +311,9 @@ class SidecarController:
         try:
             if paused is not None:
                 raise TransferFailed(f"the cluster is paused: {paused}")
-            successor = await self._node.transfer_leadership(self._choose_successor(term), _TRANSFER_TIMEOUT_S)
+            successor = await self._node.transfer_leadership(
+                self._choose_successor(term), _TRANSFER_TIMEOUT_S, cause=TransferCause.APPLICATION_UNHEALTHY
+            )
             log.info("transferred leadership to %s: the application does not work here", successor)
         except (NotLeader, NotStarted, TransferFailed, InvalidTransferTarget) as error:
             log.warning("the application does not work here, but leadership was not transferred: %s", error)

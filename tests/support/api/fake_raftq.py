@@ -14,6 +14,7 @@ from raftq_k8s.leader_services.definition import InvalidService
 from raftq_k8s.leader_services.status import ServiceList, ServiceStatus
 from raftq_k8s.leases.status import HolderEnd, LeaseList, LeaseStatus
 from raftq_k8s.node.config import RaftqOptions
+from raftq_k8s.node.handover import PodHealth
 from raftq_k8s.node.histograms import Histogram, NodeHistograms
 from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus, RaftRole
 from raftq_k8s.programs.election_status import ElectionStatus
@@ -106,7 +107,7 @@ class FakeRaftq:
     def failovers(self) -> tuple[Failover, ...]:
         return (Failover(1_700_000_000.5, OTHER, ME, Term(7), "connection-lost", 290.0),)
 
-    async def transfer_leadership(self, target: MemberId | None, timeout_s: float) -> MemberId:
+    async def transfer_leadership(self, target: MemberId | None, timeout_s: float, *, cause: str = "") -> MemberId:
         if self.error is not None:
             raise self.error
         self.set_status(role=RaftRole.FOLLOWER, leader=target or OTHER, term=Term(8), established=False)
@@ -279,6 +280,18 @@ class FakeLabelController:
         self.state = SimpleNamespace(pods={})
 
 
+class FakePodReadiness:
+    def __init__(self) -> None:
+        self.pod: PodHealth | None = PodHealth(ready=True)
+        self.endpoints: tuple[MemberId, ...] | None = (ME,)
+
+    def health(self, name: MemberId) -> PodHealth | None:
+        return self.pod
+
+    def ready_leaders(self) -> tuple[MemberId, ...] | None:
+        return self.endpoints
+
+
 class FakeKubeClient:
     def __init__(self) -> None:
         self.requests = {("GET", "200"): 7, ("PATCH", "none"): 1}
@@ -379,6 +392,7 @@ def fake_pods(leader_services: FakeLeaderServices | None = None) -> SimpleNamesp
     return SimpleNamespace(
         client=FakeKubeClient(),
         label=FakeLabelController(),
+        readiness=FakePodReadiness(),
         direct_route=FakeDirectRoute(),
         leader_services=leader_services,
         leases=FakeLeases(),

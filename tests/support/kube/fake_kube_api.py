@@ -189,6 +189,10 @@ class FakeKubeApi:
         metadata["resourceVersion"] = str(self._version)
         self._remember("MODIFIED", self.pods[name])
 
+    def set_ready(self, name: str, ready: bool) -> None:
+        self.pods[name]["status"] = {"conditions": [{"type": "Ready", "status": str(ready)}]}
+        self.touch(name)
+
     def condemn(self, name: str) -> None:
         """Mark a pod as terminating."""
         self.pods[name]["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"

@@ -26,7 +26,7 @@ from raftq_k8s.kube.slice_writes import CreateSlice, SliceWrite, WriteSlice
 from raftq_k8s.leader_services import route
 from raftq_k8s.leader_services.candidates import Candidate
 from raftq_k8s.leader_services.decision import Reason
-from raftq_k8s.node.status import Failover
+from raftq_k8s.node.status import Failover, TransferCause
 from raftq_k8s.node.transport import ForwardResponse, PeerMessage, ProposalOutcome
 from raftq_k8s.programs.program_claim import Program
 from raftq_k8s.programs.program_record import _holder
@@ -208,7 +208,10 @@ def notes() -> Iterator[str]:
 def failovers() -> Iterator[str]:
     """What a member remembers of changes of leader."""
     seen = Failover(1_700_000_000.5, None, "m-0", 1, "first", 12.0), Failover(1.7e9, "m-0", "m-1", 2, "silent", 290.5)
-    yield failover_log.encode(failover_log.Remembered("c1", seen)).decode()
+    transfers = (
+        Failover(1.7e9, "m-1", "m-0", term, "transfer", 4.0, cause) for term, cause in enumerate(TransferCause, 3)
+    )
+    yield failover_log.encode(failover_log.Remembered("c1", (*seen, *transfers))).decode()
 
 
 def programs() -> Iterator[str]:
@@ -261,7 +264,7 @@ FORMATS = {
     f"state-{SNAPSHOT_FORMAT}.txt": state,
     f"volume-{schema.FORMAT_VERSION}.txt": volume,
     "notes-1.txt": notes,
-    "failovers-1.txt": failovers,
+    "failovers-2.txt": failovers,
     "programs-1.txt": programs,
     "kubernetes-1.txt": kubernetes,
 }

@@ -89,7 +89,8 @@ class FakeNode:
     def failovers(self):
         return ()
 
-    async def transfer_leadership(self, target, timeout_s):
+    async def transfer_leadership(self, target, timeout_s, *, cause):
+        assert cause == "preference"
         self.transfers.append(target)
         if self.transfer_fails:
             raise TransferFailed("not in time")
@@ -125,11 +126,13 @@ class Leader:
         self.node, self.kube = FakeNode(), FakeKube()
         self.now = 1000.0
         self.is_shutting_down = False
+        self.unready = set()
         self.controller = PreferenceController(
             self.node,
             preference,
             kube=self.kube,
             service="raftq-headless",
+            readiness=SimpleNamespace(unready=lambda: self.unready),
             application=application,
             is_shutting_down=lambda: self.is_shutting_down,
             clock=lambda: self.now,
@@ -150,6 +153,14 @@ def leader():
 
 
 async def test_leadership_moves_after_a_minute(leader):
+    assert await leader.after(60.0) == []
+    assert await leader.after(10.0) == ["raftq-2"]
+
+
+async def test_preferred_pod_must_be_ready_for_the_whole_minute(leader):
+    leader.unready = {"raftq-2"}
+    assert await leader.after(300.0) == []
+    leader.unready = set()
     assert await leader.after(60.0) == []
     assert await leader.after(10.0) == ["raftq-2"]
 

@@ -38,7 +38,8 @@ class FakeNode:
     def set_eligible(self, eligible):
         self.calls.append(f"eligible: {eligible}")
 
-    async def transfer_leadership(self, target, timeout_s):
+    async def transfer_leadership(self, target, timeout_s, *, cause):
+        assert cause == "shutdown"
         self.calls.append("transfer")
         self.targets.append(target)
         outcome = self.outcomes.pop(0) if len(self.outcomes) > 1 else self.outcomes[0]
@@ -70,6 +71,9 @@ class FakeNode:
                 raise answer
             return answer
 
+        async def choose_successor():
+            return "c"
+
         def redirect_clients():
             self.calls.append("clients redirected")
 
@@ -78,7 +82,7 @@ class FakeNode:
             timeouts,
             redirect_clients=redirect_clients,
             application=SimpleNamespace(shut_down=stop_application),
-            pods=SimpleNamespace(choose_successor=lambda: "c", release_routes=release, is_routed_to=is_routed_to),
+            pods=SimpleNamespace(choose_successor=choose_successor, release_routes=release, is_routed_to=is_routed_to),
             sleep=sleep,
         )
 

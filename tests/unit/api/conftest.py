@@ -8,7 +8,7 @@ import pytest
 from aiohttp import ClientSession
 
 from raftq_k8s.api.agent import AgentIdentity
-from raftq_k8s.api.metrics import AgentParts
+from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi, HttpLimits
 from raftq_k8s.programs.election_controller import Elections
 from tests.support.api.fake_raftq import FakeLeaderServices, FakeOperations, FakeRaftq, FakeSidecar, fake_pods

@@ -1,7 +1,7 @@
 """Probes, status, operations on the agent, and the application beside it."""
 
 from collections.abc import Awaitable, Callable
-from typing import cast
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -9,11 +9,10 @@ from aiohttp import ClientSession
 
 from raftq_k8s.api.agent import OperationRefused
 from raftq_k8s.api.http import MAX_ADMIN_BODY_BYTES
-from raftq_k8s.api.metrics import AgentParts
+from raftq_k8s.api.parts import AgentParts
+from raftq_k8s.api.peer_health import HANDOVERS_HEADER, PeerHealth, ask_peer
 from raftq_k8s.api.server import HttpApi
-from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import RaftRole
-from raftq_k8s.programs.health_watch import Check, PermanentApplicationWatch, is_application_healthy_at
 from raftq_k8s.programs.hooks import ApplicationReport, ReportRejected
 from raftq_k8s.programs.program_claim import Program
 from raftq_k8s.raft.types import Term
@@ -215,17 +214,36 @@ async def test_leader_counts_only_when_its_application_is_promoted(http: ClientS
     assert await health(http) == (503, 200)
 
 
-@pytest.mark.parametrize("is_healthy", [True, False])
-async def test_other_members_can_ask_for_the_health_of_the_application(raftq: FakeRaftq, is_healthy: bool) -> None:
-    node = cast(Raftq, raftq)
-    watch = PermanentApplicationWatch(node, ME, cast(Check, None), unhealthy_after=1000.0)  # it does not run
-    watch.problem = None if is_healthy else "it does not respond"
-    api = HttpApi(node, "127.0.0.1", 0, parts=AgentParts(health_watch=watch))
+@pytest.mark.parametrize("health", [PeerHealth(), PeerHealth(False, False, (0.5, 812.0))], ids=str)
+async def test_other_members_can_ask_whether_this_one_could_take_over(raftq: FakeRaftq, health: PeerHealth) -> None:
+    api = HttpApi(raftq, "127.0.0.1", 0, parts=AgentParts(handover=SimpleNamespace(peer_health=lambda: health)))
     await api.start()
     try:
-        assert await is_application_healthy_at(f"127.0.0.1:{api.port}") is is_healthy
+        assert await ask_peer(f"127.0.0.1:{api.port}") == health
     finally:
         await api.close()
+
+
+def test_response_of_an_earlier_release_has_only_the_health_of_the_application() -> None:
+    assert PeerHealth.from_response(200, {}) == PeerHealth(True, True, ())
+    assert PeerHealth.from_response(503, {}) == PeerHealth(False, True, ())
+
+
+@pytest.mark.parametrize("ages", ["nan", "-1", "inf", "1,soon"])
+def test_invalid_age_of_a_handover_is_rejected(ages: str) -> None:
+    with pytest.raises(ValueError, match=r"Handovers|soon"):
+        PeerHealth.from_response(200, {HANDOVERS_HEADER: ages})
+
+
+async def test_status_has_the_health_of_the_pod(http: ClientSession) -> None:
+    async with http.get("/v1/status") as response:
+        health = (await response.json())["health"]
+    assert health == {
+        "pod_ready": True,
+        "application_healthy": None,
+        "leader_endpoints": [ME],
+        "handover_blocked": None,
+    }
 
 
 async def test_unready_member_is_neither_leader_nor_follower(http: ClientSession, raftq: FakeRaftq) -> None:

@@ -8,7 +8,7 @@ from aiohttp import ClientSession
 from multidict import CIMultiDict
 
 from raftq_k8s.api.auth import TOKEN_CHECK_INTERVAL_S, Access, Authorizer
-from raftq_k8s.api.metrics import AgentParts
+from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.problems import Problem
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.reloading_file import UnusableFile

@@ -12,7 +12,7 @@ import uvloop
 
 from raftq_k8s.api.connections import MAX_HEADER_BYTES, PROBE_CONNECTIONS, RESERVED_FILES, Connection, Connections
 from raftq_k8s.api.http import CHUNK_BYTES
-from raftq_k8s.api.metrics import AgentParts
+from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi, HttpLimits
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.programs.election_controller import Elections

@@ -6,7 +6,7 @@ from typing import Any
 from aiohttp import ClientSession
 
 from raftq_k8s.api.auth import Authorizer
-from raftq_k8s.api.metrics import AgentParts
+from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
 from tests.support.api.fake_raftq import FakeRaftq, FakeTransport, fake_pods
 

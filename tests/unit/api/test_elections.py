@@ -8,7 +8,7 @@ import pytest
 from aiohttp import ClientSession
 
 from raftq_k8s.api.auth import Authorizer
-from raftq_k8s.api.metrics import AgentParts
+from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.boottime import boottime
 from raftq_k8s.kube.pod_tokens import InvalidPodToken, PodIdentity

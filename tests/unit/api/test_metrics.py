@@ -4,6 +4,7 @@ import asyncio
 import threading
 from collections.abc import AsyncIterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import TypeAlias
 
 import pytest
@@ -16,7 +17,8 @@ from prometheus_client.parser import text_string_to_metric_families as plain
 from raftq_k8s.api import metrics
 from raftq_k8s.api.agent import AgentIdentity
 from raftq_k8s.api.auth import Access
-from raftq_k8s.api.metrics import METRICS, AgentParts
+from raftq_k8s.api.metrics import METRICS
+from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.raft.types import Term
@@ -120,6 +122,7 @@ async def parts(tmp_path: Path, leader_services: FakeLeaderServices) -> AgentPar
         transport=FakeTransport(),
         discovery=FakeDiscovery(),
         pods=fake_pods(leader_services),
+        health_watch=SimpleNamespace(is_healthy=False),
         application=FakeSidecar(),
         loop=FakeLoopMonitor(),
         elections=FakeElections(),

@@ -17,8 +17,8 @@ from schemathesis.schemas import BaseSchema
 
 from raftq_k8s.api import openapi
 from raftq_k8s.api.auth import Authorizer
-from raftq_k8s.api.metrics import AgentParts
 from raftq_k8s.api.openapi import OPERATIONS
+from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.raftq import Raftq

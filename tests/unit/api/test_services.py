@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 from aiohttp import ClientSession
 
-from raftq_k8s.api.metrics import AgentParts
+from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi, HttpLimits
 from raftq_k8s.node.status import RaftRole
 from tests.support.api.fake_raftq import OTHER, FakeLeaderServices, FakeRaftq, fake_pods, problem

@@ -4,7 +4,7 @@ import pytest
 
 from raftq_k8s.api.agent import AgentIdentity
 from raftq_k8s.api.auth import Authorizer
-from raftq_k8s.api.metrics import AgentParts
+from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.client import (
     Change,

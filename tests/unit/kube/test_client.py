@@ -62,7 +62,7 @@ async def test_pods_are_listed_by_selector_as_metadata(api, client):
 
 async def test_list_without_pods_is_empty(api, client):
     assert await client.list_pods("app=raftq") == ()
-    assert await client.list_ready_pods("app=raftq") == ()
+    assert await client.list_pods_with_status("app=raftq") == ()
 
 
 async def test_statefulset_is_read_with_its_range_of_pods(api, client):
@@ -78,7 +78,8 @@ async def test_ready_pods_are_listed_by_their_condition(api, client):
         api.pods[name]["status"] = {"phase": "Running", "conditions": conditions}
     api.create("raftq-3")
 
-    assert await client.list_ready_pods("app=raftq") == ("raftq-1",)
+    pods = await client.list_pods_with_status("app=raftq")
+    assert [pod.metadata.name for pod in pods if pod.is_ready] == ["raftq-1"]
 
 
 async def test_access_review(api, client):

@@ -1,0 +1,85 @@
+"""The parts of an agent whose state the HTTP API shows."""
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple, Protocol
+
+from raftq_k8s.api.peer_health import PeerHealth
+from raftq_k8s.api.routing_health import HealthReport
+from raftq_k8s.discovery.poller import DiscoveryPoller
+from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.direct_route import DirectRouteController
+from raftq_k8s.kube.label_controller import LabelController
+from raftq_k8s.kube.pod_readiness import PodReadiness
+from raftq_k8s.kube.pod_tokens import PodTokens
+from raftq_k8s.leader_services.controller import LeaderServices
+from raftq_k8s.leases.controller import ReleasedLeases
+from raftq_k8s.node.handover import StayReason
+from raftq_k8s.node.histograms import Histogram
+from raftq_k8s.node.status import Failover
+from raftq_k8s.programs.application_controller import SidecarController
+from raftq_k8s.programs.election_controller import Elections
+from raftq_k8s.programs.health_watch import PermanentApplicationWatch, StartedApplicationWatch
+from raftq_k8s.raft.types import MemberId
+from raftq_k8s.transport.websocket import WebsocketTransport
+
+
+class LoopStatistics(Protocol):
+    """Measurements of the event loop by the agent, which lies above this package."""
+
+    @property
+    def lag(self) -> Histogram:
+        """How late timers fire, in seconds."""
+
+    @property
+    def stalls(self) -> int:
+        """Times that the loop was blocked for over a quarter of the minimum election timeout."""
+
+
+class KubernetesParts(Protocol):
+    """What an agent has only on Kubernetes. The object that holds it lies above this package."""
+
+    client: KubeClient
+    label: LabelController
+    readiness: PodReadiness
+    direct_route: DirectRouteController | None
+    leader_services: LeaderServices | None
+    leases: ReleasedLeases | None
+    tokens: PodTokens
+
+
+class Handovers(Protocol):
+    """The agent's handover controller, which lies above this package."""
+
+    blocked: StayReason | None
+
+    def peer_health(self) -> PeerHealth: ...
+
+    def ready_successor(self) -> MemberId | None: ...
+
+
+class AgentParts(NamedTuple):
+    """Parts of an agent whose state the HTTP API shows. `None`: there is no such part."""
+
+    volume: Path | None = None
+    transport: WebsocketTransport | None = None
+    discovery: DiscoveryPoller | None = None
+    pods: KubernetesParts | None = None
+    application: SidecarController | None = None
+    health_watch: StartedApplicationWatch | PermanentApplicationWatch | None = None
+    handover: Handovers | None = None
+    loop: LoopStatistics | None = None
+    elections: Elections | None = None
+    failovers: Callable[[], tuple[Failover, ...]] | None = None
+    """Those that this member remembers from earlier processes, too."""
+
+    def health(self, member: MemberId) -> HealthReport:
+        """Return what the agent with this name knows about its pod and its application."""
+        readiness = None if self.pods is None else self.pods.readiness
+        pod = None if readiness is None else readiness.health(member)
+        return HealthReport(
+            pod_ready=None if pod is None else pod.ready,
+            application_healthy=None if self.health_watch is None else self.health_watch.is_healthy,
+            leader_endpoints=None if readiness is None else readiness.ready_leaders(),
+            handover_blocked=None if self.handover is None else self.handover.blocked,
+        )

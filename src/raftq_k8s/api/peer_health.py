@@ -1,0 +1,52 @@
+"""What an agent tells a leader that wants to hand over, in its response to `GET /is-application-healthy`.
+
+The status code says whether the application passes its health check. Two headers add the rest, so that agents of
+earlier releases still understand the response. The route needs no token, and ages need no synchronized clocks.
+"""
+
+import math
+from collections.abc import Mapping
+from http import HTTPStatus
+from typing import Final, NamedTuple
+
+import aiohttp
+
+from raftq_k8s.api.cluster_view import open_session
+
+HEALTH_PATH: Final = "/is-application-healthy"
+MAY_LEAD_HEADER: Final = "X-Raftq-May-Lead"
+HANDOVERS_HEADER: Final = "X-Raftq-Handovers"
+
+
+class PeerHealth(NamedTuple):
+    application_healthy: bool = True
+    may_lead: bool = True
+    """False for a member that has the setting `nofailover`, or is shutting down."""
+    handover_ages_s: tuple[float, ...] = ()
+    """Time since each of the member's recent handovers."""
+
+    def headers(self) -> dict[str, str]:
+        ages = ",".join(f"{age_s:.1f}" for age_s in self.handover_ages_s)
+        return {MAY_LEAD_HEADER: str(self.may_lead).lower(), HANDOVERS_HEADER: ages}
+
+    @classmethod
+    def from_response(cls, status: int, headers: Mapping[str, str]) -> "PeerHealth":
+        """Raises `ValueError` for an invalid header."""
+        ages_s = tuple(map(float, filter(None, headers.get(HANDOVERS_HEADER, "").split(","))))
+        if not all(0 <= age_s < math.inf for age_s in ages_s):
+            raise ValueError(f"{HANDOVERS_HEADER} has an invalid age")
+        return cls(status == HTTPStatus.OK, headers.get(MAY_LEAD_HEADER) != "false", ages_s)
+
+
+async def ask_peer(address: str) -> PeerHealth | None:
+    """Ask the agent at `host:port`. Return `None` if it does not respond, or its release lacks the route."""
+    try:
+        async with (
+            open_session() as session,
+            session.get(f"http://{address}{HEALTH_PATH}", allow_redirects=False) as response,
+        ):
+            if response.status not in (HTTPStatus.OK, HTTPStatus.SERVICE_UNAVAILABLE):
+                return None
+            return PeerHealth.from_response(response.status, response.headers)
+    except (aiohttp.ClientError, OSError, ValueError):
+        return None

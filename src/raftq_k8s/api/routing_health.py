@@ -1,0 +1,56 @@
+"""Finds the reasons why traffic does not reach the leader's application although Raft has a leader.
+
+`GET /v1/cluster` returns them, and `raftq status`, `raftq doctor` and the web UI show them.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import msgspec
+
+from raftq_k8s.node.handover import StayReason
+from raftq_k8s.raft.types import MemberId
+
+POD_NOT_READY: Final = "leader-pod-not-ready"
+APPLICATION_UNHEALTHY: Final = "leader-application-unhealthy"
+NO_ENDPOINT: Final = "no-leader-endpoint"
+
+
+class HealthReport(msgspec.Struct, frozen=True):
+    """What an agent knows about its pod and about the application in that pod."""
+
+    pod_ready: bool | None = None
+    """Whether Kubernetes reports this pod as Ready. `None` outside of Kubernetes, and until the pod has been read."""
+    application_healthy: bool | None = None
+    """Whether the application passes `application_health_check`. `None` without that setting."""
+    leader_endpoints: tuple[str, ...] | None = None
+    """The Ready pods with the leader label, which are the endpoints of a Service that selects that label. `None`
+    outside of Kubernetes, and until the pods have been read."""
+    handover_blocked: str | None = None
+    """Why this agent keeps the leadership although it should hand over: `paused`, `starting`, `no-successor`,
+    `back-off`, `api-unavailable` or `transfer-failed`."""
+
+
+class RoutingProblem(msgspec.Struct, frozen=True):
+    """A reason why traffic does not reach a working application on the leader."""
+
+    code: str
+    """`leader-pod-not-ready`, `leader-application-unhealthy` or `no-leader-endpoint`."""
+    message: str
+    """The problem as a sentence."""
+
+
+def find_routing_problems(
+    leader: MemberId | None, health: HealthReport, leader_endpoints: Sequence[str] | None
+) -> Iterator[RoutingProblem]:
+    """Yield the problems, causes first. `health` is the leader's own report, and is empty if there is none."""
+    blocked = next((each for each in StayReason if each == health.handover_blocked), None)
+    stays = "" if blocked is None else f" Leadership stays there because {blocked.description}."
+    if health.pod_ready is False:
+        yield RoutingProblem(POD_NOT_READY, f"The leader's pod {leader} is not ready.{stays}")
+        stays = ""
+    if health.application_healthy is False:
+        message = f"The application in the leader's pod {leader} fails its health check.{stays}"
+        yield RoutingProblem(APPLICATION_UNHEALTHY, message)
+    if leader_endpoints is not None and not leader_endpoints:
+        yield RoutingProblem(NO_ENDPOINT, "Services that select the leader label have no endpoint.")

@@ -1,0 +1,118 @@
+"""Tracks which pods of the StatefulSet are Ready.
+
+The source is the watch of the pods, so an idle agent sends no request for this. A watch can be late or broken. The pods
+are therefore listed before a decision is based on them (`refresh`), and when the label controller's periodic list shows
+a version of a pod that the watch has not delivered.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple
+
+from raftq_k8s.control_loop import ControlLoop
+from raftq_k8s.kube.client import KubeClient, KubeError, Pod
+from raftq_k8s.kube.label_protocol import LEADER, ObservedPod, ObservedPods, PodSet
+from raftq_k8s.node.handover import PodHealth
+from raftq_k8s.raft.types import MemberId
+
+_COMPARE_INTERVAL_S: Final = 30.0
+
+log = logging.getLogger(__name__)
+
+
+class WatchedPod(NamedTuple):
+    metadata: ObservedPod
+    health: PodHealth
+
+    @classmethod
+    def of(cls, pod: Pod, pod_set: PodSet) -> "WatchedPod":
+        metadata = pod_set.pod(pod.metadata)
+        return cls(metadata, PodHealth(pod.is_ready, metadata.terminating, _probe_time_s(pod)))
+
+
+class PodReadiness:
+    def __init__(self, client: KubeClient, pod_set: PodSet, listed_pods: Callable[[], ObservedPods]) -> None:
+        """`listed_pods` returns the metadata that the label controller has last read."""
+        self._client = client
+        self._pod_set = pod_set
+        self._listed_pods = listed_pods
+        self._pods: dict[MemberId, WatchedPod] = {}
+        self._changed: set[MemberId] = set()
+        """Pods for which the watch has delivered an event since the last list was requested."""
+        self._listing = asyncio.Lock()
+        self._loop = ControlLoop(log)
+        self.on_change: Callable[[], object] = lambda: None
+
+    def health(self, name: MemberId) -> PodHealth | None:
+        """Return the last known state of a pod, or `None` if the pod is unknown."""
+        pod = self._pods.get(name)
+        return pod.health if pod is not None and pod.metadata.ours else None
+
+    def unready(self) -> frozenset[MemberId]:
+        """Return the pods that are known not to be Ready."""
+        return frozenset(name for name, pod in self._pods.items() if not pod.health.ready)
+
+    def ready_leaders(self) -> tuple[MemberId, ...] | None:
+        """Return the Ready pods with the leader label, which are the endpoints of a Service that selects that label.
+
+        Return `None` before any pod is known.
+        """
+        ready = (name for name, pod in self._pods.items() if pod.metadata.role == LEADER and pod.health.ready)
+        return tuple(sorted(ready)) if self._pods else None
+
+    def pod_changed(self, pod: WatchedPod, deleted: bool) -> None:
+        """Record an event of the watch."""
+        name = pod.metadata.name
+        self._changed.add(name)
+        if deleted:
+            self._pods.pop(name, None)
+        else:
+            self._pods[name] = pod
+        self.on_change()
+
+    async def refresh(self) -> None:
+        """List the pods. Raises `KubeError`."""
+        async with self._listing:
+            self._changed.clear()
+            found = await self._client.list_pods_with_status(self._pod_set.selector)
+            listed = {MemberId(pod.metadata.name): WatchedPod.of(pod, self._pod_set) for pod in found}
+            # An event that arrived meanwhile may be newer than the list. If it is older, another event will follow.
+            self._pods = {name: pod for name, pod in listed.items() if name not in self._changed} | {
+                name: pod for name, pod in self._pods.items() if name in self._changed
+            }
+        self.on_change()
+
+    async def run(self) -> None:
+        """Repair what the watch has missed, until cancelled."""
+        while True:
+            await asyncio.sleep(_COMPARE_INTERVAL_S)
+            await self.refresh_if_outdated()
+
+    async def refresh_if_outdated(self) -> None:
+        listed = {name: pod for name, pod in self._listed_pods().items() if isinstance(pod, ObservedPod)}
+        if _versions(listed) == _versions({name: pod.metadata for name, pod in self._pods.items()}):
+            return
+        try:
+            await self.refresh()
+        except KubeError as error:
+            self._loop.report("cannot read the readiness of the pods", error)
+        else:
+            self._loop.resolved()
+
+
+def _versions(pods: Mapping[MemberId, ObservedPod]) -> dict[MemberId, str]:
+    return {name: pod.resource_version for name, pod in pods.items()}
+
+
+def _probe_time_s(pod: Pod) -> float:
+    """Return the longest time that a readiness probe needs to report a change, with one period as a margin."""
+    probes = (each.readiness_probe for each in (*pod.spec.containers, *pod.spec.init_containers))
+    return max(
+        (
+            (max(probe.failure_threshold, probe.success_threshold) + 1) * probe.period_seconds + probe.timeout_seconds
+            for probe in probes
+            if probe is not None
+        ),
+        default=0.0,
+    )
