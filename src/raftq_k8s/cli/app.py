@@ -31,7 +31,7 @@ _COMMANDS = {
     "leases": ["leases"],
     "cluster": ["members", "transfer", "drain", "pause", "resume", "recover"],
     "data": ["data"],
-    "doctor": ["doctor"],
+    "doctor.command": ["doctor"],
     "report": ["report"],
     "proxy": ["proxy"],
     "demo": ["demo"],

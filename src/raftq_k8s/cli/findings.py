@@ -25,6 +25,22 @@ class Finding(msgspec.Struct, frozen=True):
     advice: str = ""
     """What to do, in a sentence. Commands follow on lines of their own."""
 
+    @classmethod
+    def ok(cls, check: str, found: str, advice: str = "") -> "Finding":
+        return cls(Severity.OK, check, found, advice)
+
+    @classmethod
+    def warning(cls, check: str, found: str, advice: str = "") -> "Finding":
+        return cls(Severity.WARNING, check, found, advice)
+
+    @classmethod
+    def error(cls, check: str, found: str, advice: str = "") -> "Finding":
+        return cls(Severity.ERROR, check, found, advice)
+
+    @classmethod
+    def skipped(cls, check: str, found: str, advice: str = "") -> "Finding":
+        return cls(Severity.SKIPPED, check, found, advice)
+
 
 _SYMBOLS = {
     Severity.OK: ("✓", "green"),

@@ -22,8 +22,9 @@ import typer
 
 from raftq_k8s.agent.config import ConfigError
 from raftq_k8s.agent.config_loader import load_config
-from raftq_k8s.cli import doctor, findings, history, status
+from raftq_k8s.cli import findings, history, status
 from raftq_k8s.cli.client_options import Servers, TokenFile, make_client, make_transport
+from raftq_k8s.cli.doctor.command import examine
 from raftq_k8s.cli.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.output import Exit, Panel, as_text, fail, format_bytes
 from raftq_k8s.client import Client, ClientError
@@ -112,7 +113,7 @@ def report(
 
 async def collect(servers: list[str] | None, token_file: Path | None) -> dict[str, str]:
     """Texts by the name of their file. Raises `TokenUnreadable`."""
-    files = {"doctor.txt": as_text(findings.draw(await doctor.examine(servers, token_file, ())))}
+    files = {"doctor.txt": as_text(findings.draw(await examine(servers, token_file, ())))}
     async with make_client(servers, token_file, _TIMEOUT_S) as client:
         addresses = await _name_servers(client, servers or [DEFAULT_ENDPOINT])
         with contextlib.suppress(ClientError):

@@ -1,0 +1,265 @@
+"""Checks of an agent's environment: its settings, volume, CPU, DNS, peers, certificates and Kubernetes permissions.
+
+They run in the agent's pod, and use the agent's own code.
+"""
+
+import asyncio
+import os
+import shutil
+import socket
+import tempfile
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from statistics import median
+
+from raftq_k8s.agent.config import ConfigError, ResolvedConfig, resolve
+from raftq_k8s.agent.config_loader import load_config
+from raftq_k8s.cli.findings import Finding
+from raftq_k8s.cli.output import format_milliseconds, format_seconds
+from raftq_k8s.discovery.source import DiscoveryFailed, DnsSource, local_cluster_domain
+from raftq_k8s.kube import object_names
+from raftq_k8s.kube.bootstrap_record import parse_config_map
+from raftq_k8s.kube.client import KubeClient, KubeClientConfig, KubeError, KubeNotFound, NotInCluster
+from raftq_k8s.kube.direct_route import OwnRoute
+from raftq_k8s.reloading_file import UnusableFile
+from raftq_k8s.transport.authentication import PeerTls, ServiceZone, TlsFiles
+
+_CONNECT_TIMEOUT_S = 1.5
+_TEST_WRITES = 5
+_SLOW_WRITE_MS = 25.0
+_MIN_FREE_BYTES = 512 << 20
+_MIN_FREE_SHARE = 0.1
+_MAX_THROTTLED_SHARE = 0.01
+_RENEW_BEFORE_S = 14 * 86_400
+_CPU_STATISTICS = Path("/sys/fs/cgroup/cpu.stat")
+
+
+def check_settings(flags: Sequence[str]) -> tuple[ResolvedConfig | None, Finding]:
+    """Resolved settings of an agent here, `None` if they are not valid."""
+    try:
+        loaded = load_config(list(flags), os.environ)
+        if not (loaded.peers or loaded.service):
+            found = "none here, so only the cluster is checked (in a pod: kubectl exec POD -- raftq doctor)"
+            return None, Finding.skipped("settings", found)
+        planned = resolve(loaded)
+    except ConfigError as error:
+        unset = "" if flags else ", or unset the variables RAFTQ_… if no agent is meant to run here"
+        return None, Finding.error("settings", str(error), f"correct the setting{unset}")
+    members = f"{planned.name}, one of {len(planned.bootstrap_rule.expected)} members"
+    if planned.warnings:
+        return planned, Finding.warning("settings", f"{members}; {'; '.join(planned.warnings)}")
+    return planned, Finding.ok("settings", members)
+
+
+def check_volume(folder: Path) -> list[Finding]:
+    try:
+        usage = shutil.disk_usage(folder)
+        write_ms = _measure_write_ms(folder)
+    except OSError as error:
+        advice = "check that the volume is mounted there and writable for this user (fsGroup)"
+        return [Finding.error("volume", f"{folder}: {(error.strerror or str(error)).lower()}", advice)]
+    found = f"{folder}: {usage.free / (1 << 30):.1f} of {usage.total / (1 << 30):.1f} GiB free"
+    space = Finding.ok("volume", found)
+    if usage.free < min(_MIN_FREE_BYTES, _MIN_FREE_SHARE * usage.total):
+        space = Finding.error("volume", found, "enlarge the volume: if it is full, writes fail")
+    found = f"a synced write takes {format_milliseconds(write_ms)}"
+    speed = Finding.ok("disk", found)
+    if write_ms > _SLOW_WRITE_MS:
+        speed = Finding.warning("disk", found, "use a faster storage class: each write waits for two of these in a row")
+    return [space, speed]
+
+
+_sync = getattr(os, "fdatasync", os.fsync)  # macOS lacks the first one
+
+
+def _measure_write_ms(folder: Path) -> float:
+    """Median time until a small write is on disk. The file has no name and disappears with this process."""
+    durations = []
+    with tempfile.TemporaryFile(dir=folder) as file:
+        for _ in range(_TEST_WRITES):
+            began = time.perf_counter()
+            file.write(b"\0" * 4096)
+            file.flush()
+            _sync(file.fileno())
+            durations.append((time.perf_counter() - began) * 1000)
+    return median(durations)
+
+
+def check_cpu() -> list[Finding]:
+    try:
+        return check_throttling(_CPU_STATISTICS.read_text())
+    except OSError:
+        return []
+
+
+def check_throttling(statistics: str) -> list[Finding]:
+    """`statistics`: content of a control group's `cpu.stat`. Nothing is found without a CPU limit."""
+    counts = {name: int(count) for name, _, count in (line.partition(" ") for line in statistics.splitlines())}
+    periods, throttled = counts.get("nr_periods", 0), counts.get("nr_throttled", 0)
+    if not periods:
+        return []
+    found = f"throttled in {throttled / periods:.1%} of the periods"
+    if throttled > _MAX_THROTTLED_SHARE * periods:
+        advice = "remove the CPU limit: a leader that is throttled for an election timeout is replaced"
+        return [Finding.warning("cpu", found, advice)]
+    return [Finding.ok("cpu", found)]
+
+
+async def check_dns(planned: ResolvedConfig) -> list[Finding]:
+    settings = planned.config
+    if planned.peers:
+        missing = await _unresolved(planned)
+        advice = "correct the setting peers, or DNS"
+    else:
+        dns = DnsSource(
+            settings.service,
+            settings.namespace,
+            expected=planned.bootstrap_rule.expected,
+            domain=local_cluster_domain(),
+            port=settings.raft_port,
+        )
+        try:
+            missing = sorted(set(planned.bootstrap_rule.expected) - {peer.member for peer in await dns.discover()})
+        except DiscoveryFailed as error:
+            return [Finding.error("DNS", str(error), "check /etc/resolv.conf and the cluster's DNS")]
+        advice = f"check that the pods exist, and that {settings.service} is headless with publishNotReadyAddresses"
+    if missing:
+        return [Finding.error("DNS", f"no address for {', '.join(missing)}", advice)]
+    return [Finding.ok("DNS", "all members have addresses")]
+
+
+async def _unresolved(planned: ResolvedConfig) -> list[str]:
+    loop = asyncio.get_running_loop()
+    missing = []
+    for member, address in planned.peers.items():
+        try:
+            await loop.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
+        except OSError:
+            missing.append(f"{member} ({address.host})")
+    return missing
+
+
+async def check_peers(planned: ResolvedConfig) -> list[Finding]:
+    """Whether the Raft ports of the other members accept connections."""
+    if planned.peers:
+        addresses = {member: (at.host, at.port) for member, at in planned.peers.items()}
+    else:
+        settings = planned.config
+        zone = f"{settings.service}.{settings.namespace}.svc.{local_cluster_domain()}"
+        addresses = {member: (f"{member}.{zone}", settings.raft_port) for member in planned.bootstrap_rule.expected}
+    others = {member: address for member, address in addresses.items() if member != planned.name}
+    if not others:
+        return []
+    errors = await asyncio.gather(*(_connection_error(host, port) for host, port in others.values()))
+    failed = [f"{member}: {error}" for member, error in zip(others, errors, strict=True) if error]
+    if failed:
+        advice = "check that the agents run there, and that NetworkPolicies allow the Raft port"
+        return [Finding.error("peers", "; ".join(failed), advice)]
+    return [Finding.ok("peers", f"the Raft ports of {', '.join(others)} accept connections")]
+
+
+async def _connection_error(host: str, port: int) -> str | None:
+    try:
+        async with asyncio.timeout(_CONNECT_TIMEOUT_S):
+            _, writer = await asyncio.open_connection(host, port)
+    except TimeoutError:
+        return f"no connection to {host}:{port} within {_CONNECT_TIMEOUT_S:g} s"
+    except OSError as error:
+        return f"{host}:{port}: {os.strerror(error.errno).lower() if error.errno and error.errno > 0 else error}"
+    writer.close()
+    return None
+
+
+async def check_certificates(planned: ResolvedConfig) -> list[Finding]:
+    settings = planned.config
+    if not settings.tls_cert:
+        if settings.peer_secret_file:
+            return [Finding.skipped("certificates", "members authenticate with a shared secret")]
+        advice = "create certificates (raftq certs), or restrict the Raft port with a NetworkPolicy"
+        return [Finding.warning("certificates", "members do not authenticate each other", advice)]
+    files = TlsFiles(Path(settings.tls_cert), Path(settings.tls_key), Path(settings.tls_ca))
+    zone = ServiceZone(settings.service, settings.namespace) if settings.service else ServiceZone()
+    try:
+        expires_at = PeerTls(files, planned.name, zone).expires_at
+    except (UnusableFile, OSError) as error:
+        advice = "issue a new certificate with the authority that all members trust"
+        return [Finding.error("certificates", str(error), advice)]
+    return [check_expiry(expires_at, time.time())]
+
+
+def check_expiry(expires_at: float, now_s: float) -> Finding:
+    """Both arguments in seconds since the epoch."""
+    remaining_s = expires_at - now_s
+    renew = "renew it: agents load the new file without a restart"
+    if remaining_s <= 0:
+        return Finding.error("certificates", f"expired {format_seconds(-remaining_s)} ago", renew)
+    found = f"valid for {format_seconds(remaining_s)}"
+    if remaining_s < _RENEW_BEFORE_S:
+        return Finding.warning("certificates", found, renew)
+    return Finding.ok("certificates", found)
+
+
+async def check_kubernetes(planned: ResolvedConfig) -> list[Finding]:
+    if not planned.kubernetes:
+        return [Finding.skipped("kubernetes", "no pods are labelled (setting kubernetes)")]
+    try:
+        api = KubeClient(KubeClientConfig.in_cluster())
+    except NotInCluster as error:
+        return [Finding.error("kubernetes", str(error), "mount a service account, or set kubernetes to off")]
+    try:
+        found = [await check_rights(api, planned), await check_bootstrap_record(api, planned)]
+        return found if planned.direct_route is None else [*found, await check_direct_route(api, planned.direct_route)]
+    finally:
+        await api.close()
+
+
+async def check_rights(api: KubeClient, planned: ResolvedConfig) -> Finding:
+    """Asks the API itself (SelfSubjectAccessReview), so it does not matter which Role grants a right."""
+    needed = [
+        *((verb, "pods", "") for verb in ("list", "watch")),
+        *((verb, "pods", name) for name in planned.bootstrap_rule.expected for verb in ("get", "patch")),
+        ("get", "statefulsets.apps", planned.name_prefix),
+        *((verb, "configmaps", object_names.bootstrap_record(planned.name_prefix)) for verb in ("get", "patch")),
+    ]
+    if planned.config.auth_secret:
+        needed += [(verb, "secrets", object_names.auth_secret(planned.name_prefix)) for verb in ("get", "patch")]
+    try:
+        granted = [await api.is_allowed(*right) for right in needed]
+    except KubeError as error:
+        advice = "check NetworkPolicies and the token: elections continue, but the leader label does not move"
+        return Finding.error("kubernetes", str(error), advice)
+    if missing := [" ".join(right).strip() for right, may in zip(needed, granted, strict=True) if not may]:
+        advice = "bind the chart's Role (rbac.create): without it the label cannot move, and no cluster starts"
+        return Finding.error("kubernetes", f"missing rights: {', '.join(missing)}", advice)
+    return Finding.ok("kubernetes", "the service account has all rights")
+
+
+async def check_direct_route(api: KubeClient, route: OwnRoute) -> Finding:
+    """Whether this member could write its address into the EndpointSlices."""
+    names = [each.slice_name for each in route.endpoints]
+    advice = f"bind the chart's Role {route.service}, or set directRoute.enabled=false: the route by label remains"
+    try:
+        for name in names:
+            for verb in ("create", "patch"):
+                if not await api.is_allowed(verb, "endpointslices.discovery.k8s.io", name):
+                    return Finding.warning("direct route", f"missing right: {verb} endpointslices {name}", advice)
+    except KubeError as error:
+        return Finding.warning("direct route", str(error), "check NetworkPolicies and the token")
+    return Finding.ok("direct route", f"this member may write {' and '.join(names)}")
+
+
+async def check_bootstrap_record(api: KubeClient, planned: ResolvedConfig) -> Finding:
+    """Whether the ConfigMap exists that decides which cluster is bootstrapped."""
+    name = object_names.bootstrap_record(planned.name_prefix)
+    try:
+        found = parse_config_map(await api.get_config_map(name))
+    except KubeNotFound:
+        advice = "create it, for example by `helm upgrade`: without it a new cluster is not bootstrapped"
+        return Finding.error("bootstrap", f"ConfigMap {name} does not exist", advice)
+    except KubeError as error:
+        return Finding.skipped("bootstrap", f"cannot read ConfigMap {name}: {error}")
+    if found.invalid is not None:
+        return Finding.error("bootstrap", f"ConfigMap {name}: {found.invalid}", "remove its data")
+    cluster = "no cluster yet" if found.record is None else f"cluster {found.record.cluster}"
+    return Finding.ok("bootstrap", f"ConfigMap {name} names {cluster}")

@@ -1,0 +1,104 @@
+"""Each problem of the cluster is reported with advice."""
+
+import re
+
+import pytest
+
+from raftq_k8s.api.cluster_view import LabelReport
+from raftq_k8s.cli.doctor.cluster import MemberReport, check_members, clock_difference_s
+from raftq_k8s.cli.findings import Severity
+from raftq_k8s.raft.types import MemberId
+from tests.support.cli.cluster_views import cluster
+
+AWAY = {"role": "away", "answered_s_ago": None}
+
+
+def reports(*members, **fields):
+    """Of raftq-0 with these fields, and of the others."""
+    healthy = {MemberId(f"raftq-{number}"): MemberReport(0.0, 0) for number in members or range(3)}
+    return healthy | {MemberId("raftq-0"): healthy["raftq-0"]._replace(**fields)}
+
+
+def states(findings):
+    return {finding.check: finding.state for finding in findings}
+
+
+def test_healthy_cluster_needs_nothing():
+    findings = list(check_members(cluster(), reports()))
+    assert {finding.state for finding in findings} == {Severity.OK}
+    assert not any(finding.advice for finding in findings)
+
+
+@pytest.mark.parametrize(
+    ("seen", "members_say", "check", "state"),
+    [
+        (cluster(leader=None, leaderless_s=9.0), reports(), "leader", Severity.ERROR),
+        (cluster(by_member={2: AWAY}, tolerates=0), reports(), "voters", Severity.ERROR),
+        (cluster(members=2), reports(), "voters", Severity.WARNING),
+        (cluster(by_member={2: {"lag": 50_000}}), reports(), "lag", Severity.WARNING),
+        (cluster(), reports(0), "http", Severity.SKIPPED),
+        (cluster(), reports(clock_ahead_s=-7.0), "clocks", Severity.WARNING),
+        (cluster(by_member={0: {"volume_full": True}}), reports(), "volumes", Severity.ERROR),
+        (cluster(by_member={0: {"other_clusters": {"raftq-1": "other"}}}), reports(), "clusters", Severity.ERROR),
+        (cluster(by_member={0: {"slow_sync_ms": 300.0}}), reports(), "disks", Severity.WARNING),
+        (cluster(), reports(stalls=3), "stalls", Severity.WARNING),
+        (cluster(label=LabelReport(), by_member={0: {"label": "pending"}}), reports(), "label", Severity.ERROR),
+        (cluster(label=LabelReport(labelled_leaders=2)), reports(), "label", Severity.ERROR),
+        (cluster(by_member={0: {"version": "0.2.0"}}), reports(), "versions", Severity.WARNING),
+        (cluster(by_member={0: {"commit": "530d61d"}}), reports(), "versions", Severity.WARNING),
+        (cluster(paused="new disks"), reports(), "pause", Severity.WARNING),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_problem_is_found_with_advice(seen, members_say, check, state):
+    findings = list(check_members(seen, members_say))
+    assert states(findings)[check] is state
+    assert all(finding.advice for finding in findings if finding.state in (Severity.ERROR, Severity.WARNING))
+
+
+@pytest.mark.parametrize(
+    ("by_member", "members_say", "leaderless_s", "recovers"),
+    [
+        ({}, reports(), 90.0, False),
+        ({0: {"slow_sync_ms": 300.0}}, reports(), 90.0, False),
+        ({1: AWAY, 2: AWAY}, reports(), 90.0, False),
+        ({1: AWAY, 2: AWAY | {"answered_s_ago": 0.0}}, reports(0), 90.0, False),
+        ({1: AWAY, 2: AWAY}, reports(0), 9.0, False),
+        ({1: AWAY, 2: AWAY}, reports(0), 90.0, True),
+    ],
+    ids=[
+        *("a quorum is connected", "slow disks", "a quorum can be reached from here", "a quorum answers"),
+        *("a restart", "a quorum is gone"),
+    ],
+)
+def test_recovery_is_advised_only_if_quorum_is_gone(by_member, members_say, leaderless_s, recovers, snapshot):
+    seen = cluster(by_member=by_member, leader=None, leaderless_s=leaderless_s)
+    [leader] = [finding for finding in check_members(seen, members_say) if finding.check == "leader"]
+    snapshot(leader.advice)
+    assert ("raftq recover" in leader.advice) == recovers
+
+
+def test_slow_disk_is_named_with_its_duration():
+    seen = cluster(by_member={1: {"slow_sync_ms": 300.0}, 2: {"slow_sync_ms": 1234.0}})
+    [disks] = [finding for finding in check_members(seen, reports()) if finding.check == "disks"]
+    assert re.search(r"raftq-1.*300 ms.*raftq-2.*1\.2 s", disks.found)
+
+
+def test_missing_label_is_explained_by_the_application(snapshot):
+    findings = {each.check: each for each in check_members(cluster(label=LabelReport(labelled_leaders=0)), reports())}
+    snapshot(findings["label"].advice)
+
+
+@pytest.mark.parametrize(
+    ("date_s", "began_s", "ended_s", "ahead_s"),
+    [(100, 100.9, 101.2, 0), (100, 99.0, 109.0, 0), (107, 100.0, 101.5, 5.5), (100, 104.5, 104.6, -3.5)],
+    ids=["whole seconds", "a slow answer", "ahead", "behind"],
+)
+def test_slow_response_is_not_a_wrong_clock(date_s, began_s, ended_s, ahead_s):
+    assert clock_difference_s(date_s, began_s, ended_s) == ahead_s
+
+
+def test_missing_voter_is_named_with_remaining_tolerance():
+    seen = cluster(members=5, by_member={4: AWAY}, tolerates=1)
+    [voters] = [finding for finding in check_members(seen, reports()) if finding.check == "voters"]
+    assert re.search(r"raftq-4.*\b5\b.*\b1\b", voters.found)

@@ -1,0 +1,152 @@
+"""Each problem of the agent's environment is reported with advice."""
+
+import dataclasses
+import re
+
+import pytest
+
+from raftq_k8s.cli.doctor.environment import (
+    check_bootstrap_record,
+    check_direct_route,
+    check_dns,
+    check_expiry,
+    check_peers,
+    check_rights,
+    check_settings,
+    check_throttling,
+    check_volume,
+)
+from raftq_k8s.cli.findings import Severity
+from raftq_k8s.kube.client import ConfigMap, KubeNotFound, KubeUnreachable, ObjectMeta, PodReference
+from raftq_k8s.kube.direct_route import own_route
+
+DAY_S = 86_400
+
+
+@pytest.mark.parametrize(
+    ("days", "state"),
+    [(-1, Severity.ERROR), (0, Severity.ERROR), (3, Severity.WARNING), (13.9, Severity.WARNING), (90, Severity.OK)],
+)
+def test_certificate_is_reported_before_it_expires(days, state):
+    assert check_expiry(days * DAY_S, 0.0).state is state
+
+
+@dataclasses.dataclass
+class Api:
+    granted: object
+
+    async def is_allowed(self, verb, resource, name=""):
+        if isinstance(self.granted, Exception):
+            raise self.granted
+        return (verb, resource, name) not in self.granted
+
+
+class ConfigMaps:
+    """A Kubernetes API that returns one ConfigMap, or an error."""
+
+    def __init__(self, found):
+        self._found = found
+
+    async def get_config_map(self, name):
+        if isinstance(self._found, Exception):
+            raise self._found
+        return ConfigMap(ObjectMeta(name, "uid", "1"), self._found)
+
+
+@pytest.mark.parametrize(
+    ("found", "state"),
+    [
+        (None, Severity.OK),
+        (KubeNotFound("404"), Severity.ERROR),
+        (KubeUnreachable("no response"), Severity.SKIPPED),
+        ({"term": "many"}, Severity.ERROR),
+    ],
+    ids=["empty", "missing", "unreachable", "invalid"],
+)
+async def test_bootstrap_record_is_checked(planned, found, state, snapshot):
+    finding = await check_bootstrap_record(ConfigMaps(found), planned)
+    assert (finding.state, "raftq-bootstrap" in finding.found) == (state, True)
+    snapshot(finding.found)
+
+
+class Rights:
+    """A Kubernetes API that grants the rights to patch, and to create this slice."""
+
+    async def is_allowed(self, verb, resource, name):
+        assert resource == "endpointslices.discovery.k8s.io"
+        return verb == "patch" or name.endswith("ipv4")
+
+
+@pytest.mark.parametrize(
+    ("addresses", "state", "named"),
+    [(["10.0.0.1"], Severity.OK, ["direct-ipv4"]), (["10.0.0.1", "fd00::1"], Severity.WARNING, ["direct-ipv6"])],
+)
+async def test_rights_for_the_direct_route_are_checked(addresses, state, named):
+    route = own_route("direct", PodReference("raftq-0", "u"), "", addresses, ())
+    finding = await check_direct_route(Rights(), route)
+    assert (finding.state, re.findall(r"direct-ipv\d", finding.found)) == (state, named)
+    assert ("create endpointslices" in finding.found) == (state is Severity.WARNING)
+
+
+async def test_missing_rights_are_named(planned):
+    lacking = {("patch", "pods", "raftq-1"), ("list", "pods", ""), ("get", "configmaps", "raftq-bootstrap")}
+    finding = await check_rights(Api(lacking), planned)
+    assert finding.state is Severity.ERROR
+    assert "list pods, patch pods raftq-1, get configmaps raftq-bootstrap" in finding.found
+    assert (await check_rights(Api(set()), planned)).state is Severity.OK
+    assert (await check_rights(Api(KubeUnreachable("no answer in time")), planned)).state is Severity.ERROR
+
+
+@pytest.mark.parametrize(
+    ("statistics", "states"),
+    [
+        ("usage_usec 7\n", []),
+        ("nr_periods 1000\nnr_throttled 2\n", [Severity.OK]),
+        ("nr_periods 1000\nnr_throttled 200\nthrottled_usec 9\n", [Severity.WARNING]),
+    ],
+    ids=["no limit", "hardly ever", "often"],
+)
+def test_throttled_cpu_is_a_warning(statistics, states):
+    assert [finding.state for finding in check_throttling(statistics)] == states
+
+
+def test_volume_check_leaves_no_files(tmp_path):
+    assert [finding.check for finding in check_volume(tmp_path)] == ["volume", "disk"]
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_missing_volume_is_an_error(tmp_path):
+    tmp_path.rmdir()
+    [finding] = check_volume(tmp_path)
+    assert finding.state is Severity.ERROR
+    assert "no such file or directory" in finding.found
+
+
+async def test_unreachable_peer_is_named(planned):
+    [names] = await check_dns(planned)
+    [peers] = await check_peers(planned)
+    assert (names.state, peers.state) == (Severity.ERROR, Severity.ERROR)
+    assert "raftq-1" in names.found
+    assert "raftq-1" in peers.found
+
+
+def test_inconsistent_settings_are_an_error():
+    planned, finding = check_settings(["--name", "raftq", "--service", "raftq-headless", "--namespace", "n"])
+    assert planned is None
+    assert finding.state is Severity.ERROR
+
+
+def test_settings_from_variables_are_named_as_such(monkeypatch):
+    monkeypatch.setenv("RAFTQ_PEERS", "raftq-0=127.0.0.1:7400")
+    monkeypatch.setenv("RAFTQ_NAME", "no-ordinal")
+    _, finding = check_settings([])
+    assert "RAFTQ_" in finding.advice
+    _, finding = check_settings(["--name", "raftq"])
+    assert "RAFTQ_" not in finding.advice
+
+
+def test_without_settings_only_the_cluster_is_checked(monkeypatch):
+    for variable in ("RAFTQ_PEERS", "RAFTQ_SERVICE", "RAFTQ_NAME"):
+        monkeypatch.delenv(variable, raising=False)
+    planned, finding = check_settings([])
+    assert (planned, finding.state) == (None, Severity.SKIPPED)
