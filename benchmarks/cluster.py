@@ -20,9 +20,9 @@ import msgspec
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 
-from benchmarks import application, elections, leader_services, leases
+from benchmarks import application, elections, leader_services, leases, web
 from tests.support import timeouts
-from tests.support.cluster import cluster_access, cluster_faults
+from tests.support.cluster import cluster_access, cluster_faults, web_example
 from tests.support.cluster.acknowledged_writes import AcknowledgedWrites
 from tests.support.cluster.cluster_access import CHART, Access, Image, Object, Place, helm
 from tests.support.cluster.cluster_faults import Faults
@@ -108,7 +108,7 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks cluster",
         description="Measure the image RAFTQ_E2E_IMAGE on the Kubernetes cluster of KUBECONFIG. Everything takes about "
-        "two hours. Goals are those of the project for its test cluster.",
+        "three hours. Goals are those of the project for its test cluster.",
     )
     parser.add_argument("rows", nargs="*", metavar="ROW", help=f"of {', '.join(ROWS)} [all]")
     parser.add_argument("--json", action="store_true", help="print all figures and values as a JSON array at the end")
@@ -120,7 +120,7 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
         help="kills of the leader or the application; slower rows take a tenth [50]",
     )
     parser.add_argument(
-        "--idle-seconds", type=float, default=600.0, metavar="S", help="length of the rows idle and throttled [600]"
+        "--idle-seconds", type=float, default=600.0, metavar="S", help="length of the rows that only watch [600]"
     )
     options = parser.parse_args(arguments)
     if unknown := [row for row in options.rows if row not in ROWS]:
@@ -459,6 +459,51 @@ def _measure_rollout(stage: Stage) -> Iterator[Figure]:
         yield figure(what, "requests", "0", [len(load.failures)])
 
 
+# ---------------------------------------------------------------------------------------------- the user's application
+
+
+def _web_rounds(
+    measure: Callable[[web_example.WebExample, Faults], float], stage: Stage, rounds: int, *values: str
+) -> list[float]:
+    with web_example.installed(stage.access, stage.image, *values) as example:
+        return [measure(example, stage.faults) for _ in range(rounds)]
+
+
+def _measure_web_outage(
+    measure: Callable[[web_example.WebExample, Faults], float], what: str, goal: str, stage: Stage
+) -> Iterator[Figure]:
+    seconds = _web_rounds(measure, stage, stage.rounds)
+    yield figure(f"leader's application {what} → last failed connection", "s", f"median {goal}", seconds)
+
+
+def _failed_connections(what: str, goal: str, counts: Sequence[float]) -> Iterator[Figure]:
+    yield figure(f"failed connections {what}", "connections", "", counts)
+    yield figure(f"rounds with a failure {what}", f"of {len(counts)}", goal, [sum(map(bool, counts))])
+
+
+def _measure_web_deletion(stage: Stage) -> Iterator[Figure]:
+    what = "when the leader's pod is deleted"
+    yield from _failed_connections(what, "1 in 20", _web_rounds(web.delete_leader, stage, stage.rounds))
+    without_hook = _web_rounds(web.delete_leader, stage, stage.few_rounds, "--set", "drainSeconds=0")
+    yield from _failed_connections(f"{what}, with drainSeconds=0", "", without_hook)
+
+
+def _measure_web_rollout(stage: Stage) -> Iterator[Figure]:
+    yield from _failed_connections("in a rollout", "1 in 20", _web_rounds(web.roll_out, stage, stage.rounds))
+
+
+def _measure_web_slow_proxy(stage: Stage) -> Iterator[Figure]:
+    with stage.faults.proxy_sync(10):
+        counts = _web_rounds(web.roll_out, stage, max(1, stage.rounds // 4), "--set", "drainSeconds=12")
+    yield from _failed_connections("in a rollout with minSyncPeriod 10 s and drainSeconds=12", "0", counts)
+
+
+def _measure_web_broken(stage: Stage) -> Iterator[Figure]:
+    with web_example.installed(stage.access, stage.image) as example:
+        count = web.break_all(example, stage.idle_seconds)
+    yield figure(f"elections in {stage.idle_seconds:g} s in which all applications are unready", "", "1", [count])
+
+
 # -------------------------------------------------------------------------------------------------------------- install
 
 
@@ -557,6 +602,13 @@ def _busy_pods(image: Image) -> Object:
 ROWS: dict[str, Callable[[Stage], Iterator[Figure]]] = {
     "install": _measure_install,
     "kill": _measure_kills,
+    "web-unready": partial(_measure_web_outage, web.make_unready, "unready, from the pod's mark", "2"),
+    "web-frozen": partial(_measure_web_outage, web.freeze, "frozen, from the pod's mark", "2"),
+    "web-crash": partial(_measure_web_outage, web.crash_again, "killed in restart back-off", "3"),
+    "web-delete": _measure_web_deletion,
+    "web-rollout": _measure_web_rollout,
+    "web-slow-proxy": _measure_web_slow_proxy,
+    "web-broken": _measure_web_broken,
     "lease": _measure_lease,
     "lease-release": _measure_released_leases,
     "lease-clients": _measure_lease_clients,

@@ -205,6 +205,10 @@ class Faults:
         """Every request takes up to so much longer."""
         return self._undone(("slow-apiserver", str(milliseconds)), ("slow-apiserver", "off"))
 
+    def proxy_sync(self, seconds: int) -> AbstractContextManager[None]:
+        """Restart every kube-proxy with this `minSyncPeriod`."""
+        return self._undone(("proxy-sync", str(seconds)), ("proxy-sync", "off"))
+
     def heal(self) -> None:
         """Undo every fault on the cluster, also those of others."""
         self._fault("heal")

@@ -50,6 +50,7 @@ def test_services_route_to_the_successor_alone(slices, is_routed):
 
 
 ME = "raftq-2"
+PEERS = "raftq-0=127.0.0.1:7400"
 
 
 def member(ordinal, kind="voter", connected=True, lag=0):
@@ -83,6 +84,12 @@ FIVE = [member(ordinal) for ordinal in range(5)]
 )
 def test_successor_stays_then_is_updated_then_has_the_lowest_ordinal(seen, best):
     assert choose_successor(ME, FIVE, seen) == best
+
+
+def test_ready_pod_is_preferred_to_an_updated_one():
+    seen = pods("old", "old", "old", "new", "new")
+    assert choose_successor(ME, FIVE, seen, {"raftq-0", "raftq-3", "raftq-4"}) == "raftq-1"
+    assert choose_successor(ME, FIVE, seen, set(seen)) == "raftq-3"
 
 
 def test_member_that_lags_is_no_successor():
@@ -119,10 +126,21 @@ async def api():
 async def controllers(api, monkeypatch, tmp_path):
     client = KubeClient(KubeClientConfig(api.url, "test"))
     monkeypatch.setattr(pod_controllers, "_create_client", lambda resolved: client)
-    peers = "raftq-0=127.0.0.1:7400"
-    config = AgentConfig(name="raftq-0", peers=peers, data=str(tmp_path), kubernetes="on", pod_selector="app=raftq")
+    config = AgentConfig(name="raftq-0", peers=PEERS, data=str(tmp_path), kubernetes="on", pod_selector="app=raftq")
     yield PodControllers(resolve(config), FakeNode(), None, SimpleNamespace(join_recovered=None))
     await client.close()
+
+
+@pytest.mark.parametrize(
+    ("setting", "application", "is_followed"),
+    [("auto", None, True), ("auto", object(), False), ("on", object(), True), ("off", None, False)],
+)
+async def test_readiness_is_followed_unless_the_agent_starts_the_application(
+    controllers, tmp_path, setting, application, is_followed
+):
+    config = AgentConfig(name="raftq-0", peers=PEERS, data=str(tmp_path), follow_pod_readiness=setting)
+    created = PodControllers(resolve(config), FakeNode(), application, SimpleNamespace(join_recovered=None))
+    assert (created.followed_readiness is not None) is is_followed
 
 
 async def test_api_that_fails_may_show_the_route_later(api, controllers):

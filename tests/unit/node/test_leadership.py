@@ -93,6 +93,13 @@ def test_transfer_is_the_reason_on_every_node() -> None:
         assert history(cluster, name)[-1].duration_ms <= CONFIG.heartbeat
 
 
+def test_only_the_leader_that_resigns_records_the_cause() -> None:
+    cluster, old = led()
+    cluster[old].driver.resign(cluster.now)
+    cluster.advance(200)
+    assert {name: history(cluster, name)[-1].cause for name in "abc"} == {**dict.fromkeys("abc"), old: "shutdown"}
+
+
 def test_failed_transfer_is_no_later_reason() -> None:
     cluster, old = led()
     target, other = cluster.others(old)

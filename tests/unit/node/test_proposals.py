@@ -430,6 +430,7 @@ def test_53_leader_with_a_full_disk_resigns_to_a_voter_with_space() -> None:
     assert cluster.elect() not in full
     cluster.advance(500)
     assert isinstance(cluster[full[-1]].resolved[token], Applied)
+    assert "disk-full" in [each.cause for name in full for each in cluster[name].driver.failovers.recent(0.0, 0.0)]
 
 
 def test_70_writes_are_rejected_if_a_quorum_needs_a_full_disk() -> None:

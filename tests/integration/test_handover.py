@@ -1,0 +1,115 @@
+"""Three agents with a fake Kubernetes API: leadership and label follow the readiness of the pods."""
+
+import asyncio
+import contextlib
+
+import pytest
+from aiohttp import ClientSession
+
+from raftq_k8s.agent import pod_controllers
+from raftq_k8s.agent.agent import Agent
+from raftq_k8s.agent.config import AgentConfig, resolve
+from raftq_k8s.agent.process import MemberLogFilter
+from raftq_k8s.cli.local_cluster import free_ports
+from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from tests.support.kube.fake_kube_api import FakeKubeApi
+from tests.support.waiting import until
+
+PODS = ("raftq-0", "raftq-1", "raftq-2")
+
+
+class Cluster:
+    def __init__(self, api, http, ports, agents):
+        self.api, self.agents = api, agents
+        self._http, self._ports = http, ports
+
+    async def request(self, pod, path, method="GET", **options):
+        async with self._http.request(method, f"http://127.0.0.1:{self._ports[pod]}{path}", **options) as response:
+            return await response.json()
+
+    async def wait_routed(self, unready=()):
+        """Wait until every agent has seen these pods unready and one endpoint. Return that endpoint."""
+
+        async def routed():
+            seen = [(await self.request(pod, "/v1/status"))["health"] for pod in PODS]
+            is_current = all(
+                health["pod_ready"] is (pod not in unready) for pod, health in zip(PODS, seen, strict=True)
+            )
+            endpoints = {tuple(health["leader_endpoints"] or ()) for health in seen}
+            return is_current and endpoints == {tuple(self.api.labelled())} and next(iter(self.api.labelled()), None)
+
+        return await until(routed, "a Ready pod with the label", every_s=0.05)
+
+    async def wait_blocked(self, leader, reason):
+        async def blocked():
+            return (await self.request(leader, "/v1/status"))["health"]["handover_blocked"] == reason
+
+        await until(blocked, f"the leader to stay because of {reason}", every_s=0.05)
+
+    async def causes(self, pod):
+        return [failover["cause"] for failover in (await self.request(pod, "/v1/cluster"))["failovers"]]
+
+
+@pytest.fixture
+async def cluster(monkeypatch, tmp_path):
+    ports = free_ports(6)
+    raft_ports, http_ports = dict(zip(PODS, ports[:3], strict=True)), dict(zip(PODS, ports[3:], strict=True))
+    async with FakeKubeApi() as api, ClientSession() as http, contextlib.AsyncExitStack() as stack:
+        api.create_config_map("raftq-bootstrap")
+        monkeypatch.setattr(pod_controllers, "_create_client", lambda _: KubeClient(KubeClientConfig(api.url, "test")))
+        agents = {}
+        for pod in PODS:
+            uid = api.create(pod)["uid"]
+            api.set_ready(pod, True)
+            (tmp_path / pod).mkdir()
+            config = AgentConfig(
+                name=pod,
+                peers=",".join(f"{name}=127.0.0.1:{port}" for name, port in raft_ports.items()),
+                data=str(tmp_path / pod),
+                raft_host="127.0.0.1",
+                raft_port=raft_ports[pod],
+                http_host="127.0.0.1",
+                http_port=http_ports[pod],
+                kubernetes="on",
+                pod_selector="app=raftq",
+                pod_uid=uid,
+                profile="steady",
+                endpoint_settle_ms=0,
+            )
+            agents[pod] = Agent(resolve(config))
+            stack.push_async_callback(agents[pod].close)
+            stack.push_async_callback(agents[pod].close_http)
+        await asyncio.gather(*(agent.start(MemberLogFilter(pod)) for pod, agent in agents.items()))
+        yield Cluster(api, http, http_ports, agents)
+        assert api.most_labelled_at_once() == 1
+
+
+async def test_label_moves_to_the_only_ready_pod_and_stays_when_none_is_left(cluster):
+    first = await cluster.wait_routed()
+    unready, ready = (pod for pod in PODS if pod != first)
+    cluster.api.set_ready(unready, False)
+    cluster.api.set_ready(first, False)
+    assert await cluster.wait_routed({first, unready}) == ready
+    assert (await cluster.causes(unready))[-1] == "pod-not-ready"
+
+    cluster.api.set_ready(ready, False)
+    await cluster.wait_blocked(ready, "no-successor")
+    problems = (await cluster.request(first, "/v1/cluster"))["routing_problems"]
+    assert [problem["code"] for problem in problems] == ["leader-pod-not-ready", "no-leader-endpoint"]
+
+
+async def test_requested_transfer_and_shutdown_choose_a_ready_pod(cluster):
+    first = await cluster.wait_routed()
+    unready, ready = (pod for pod in PODS if pod != first)
+    cluster.api.set_ready(unready, False)
+    await cluster.wait_routed({unready})
+    assert (await cluster.request(first, "/v1/transfer", "POST", json={}))["leader"] == ready
+    await until(lambda: cluster.api.labelled() == {ready}, "the label")
+    assert (await cluster.causes(unready))[-1] == "requested"
+
+    for pod, is_ready in ((unready, True), (first, False)):
+        cluster.api.set_ready(pod, is_ready)
+    await cluster.wait_routed({first})
+    await cluster.request(ready, "/v1/drain", "POST")
+    await until(lambda: cluster.api.labelled() == {unready}, "the label")
+    assert (await cluster.causes(first))[-2:] == ["requested", "shutdown"]

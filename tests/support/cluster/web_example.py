@@ -1,0 +1,119 @@
+"""The web server of `examples/web` in the agents' pods, and clients that connect to it through its Service."""
+
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from typing import NamedTuple, Self
+
+from tests.support import timeouts
+from tests.support.cluster.cluster_access import Access, Image, Place
+from tests.support.cluster.raftq_release import Release, namespace
+from tests.support.cluster.route_history import Changed
+from tests.support.paths import REPOSITORY
+from tests.support.waiting import Unanswered, eventually
+
+EXAMPLE = REPOSITORY / "examples" / "web"
+CONTAINER = "web"
+PORT = 8080
+
+
+class WebExample:
+    """A release that is installed as the guide "Route traffic to the leader" describes."""
+
+    def __init__(self, release: Release, image: Image, *values: str) -> None:
+        self.release = release
+        release.kubectl("create", "configmap", "web", f"--from-file={EXAMPLE / 'server.py'}")
+        release.kubectl("apply", "--filename", str(EXAMPLE / "service.yaml"))
+        example = ("--values", str(EXAMPLE / "values.yaml"), "--set-string", f"extraContainers[0].image={image.name}")
+        release.install(image, *example, *values)
+        self.service = release.services["web"]
+
+    def answering_pod(self) -> str:
+        """Return the pod that answers a new connection to the Service. Raises `Unanswered`."""
+        pod: str = self.release.json(self.service, "/")["pod"]
+        return pod
+
+    def wait_routed(self, *, away_from: str = "") -> str:
+        """Wait until the Service routes to the server of the pod that leads, and return that pod."""
+
+        def routed() -> str | None:
+            leader = self.release.leading()
+            return leader.name if leader and away_from != leader.name == self.answering_pod() else None
+
+        return eventually(routed, "the Service web to route to the leader", timeouts.RECOVERY_S)
+
+    def set_ready(self, pod: str, ready: bool) -> None:
+        command = ("rm", "-f") if ready else ("touch",)
+        self.release.kubectl("exec", pod, "--container", CONTAINER, "--", *command, "/tmp/unready")
+
+    def wait_marked_unready(self, pod: str, since: float) -> float:
+        """Return the time at which the watch first showed the pod as not Ready."""
+
+        def marked_at() -> float | None:
+            changes = (each for each in self.release.watch.pods.history if isinstance(each, Changed))
+            return next((at for at, shown in changes if at >= since and shown.name == pod and not shown.ready), None)
+
+        return eventually(marked_at, f"{pod} to become unready")
+
+    def replace(self, pod: str) -> None:
+        """Replace a pod, which resets its restart back-off and makes the cluster forget its handovers."""
+        self.release.kubectl("delete", "pod", pod, "--grace-period=1")
+        self.release.wait_settled()
+
+
+@contextmanager
+def installed(access: Access, image: Image, *values: str) -> Iterator[WebExample]:
+    """Install the example in a namespace of its own. At the end, check that traffic never had two leaders."""
+    with namespace("web") as name, Release(access, name) as release:
+        yield WebExample(release, image, *values)
+        release.assert_never_two_leaders()
+
+
+class Attempt(NamedTuple):
+    started_at: float
+    pod: str | None
+    """The pod that answered, or `None` if the request failed."""
+
+
+class Visitors:
+    """Opens a new connection at a fixed interval, whether or not the earlier ones have been answered."""
+
+    INTERVAL_S = 0.02
+    _TIMEOUT_S = 0.9
+    """Shorter than the second after which TCP repeats a connection attempt, which would hide a failure."""
+
+    def __init__(self, access: Access, place: Place) -> None:
+        self.attempts: list[Attempt] = []
+        self._access = access
+        self._place = place
+        self._ended = threading.Event()
+        self._thread = threading.Thread(target=self._run)
+
+    def __enter__(self) -> Self:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._ended.set()
+        self._thread.join()
+
+    @property
+    def failed_at(self) -> list[float]:
+        """When each of the failed connections was opened."""
+        return sorted(each.started_at for each in self.attempts if each.pod is None)
+
+    def _run(self) -> None:
+        with ThreadPoolExecutor(64) as threads:
+            while not self._ended.wait(self.INTERVAL_S):
+                threads.submit(self._visit)
+
+    def _visit(self) -> None:
+        started_at = time.monotonic()
+        try:
+            answer = self._access.ask(self._place, "GET", "/", timeout_s=self._TIMEOUT_S)
+            pod = answer.json()["pod"] if answer.status == 200 else None
+        except Unanswered:
+            pod = None
+        self.attempts.append(Attempt(started_at, pod))

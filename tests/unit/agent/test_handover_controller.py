@@ -1,0 +1,209 @@
+"""What the handover controller collects for its decision, and what it does when a step fails."""
+
+import contextlib
+import time
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+
+from raftq_k8s.agent.handover_controller import HandoverController
+from raftq_k8s.api.peer_health import PeerHealth
+from raftq_k8s.kube.client import KubeUnreachable
+from raftq_k8s.node.errors import TransferFailed
+from raftq_k8s.node.handover import PodHealth
+from raftq_k8s.node.status import UNSTARTED, Failover, MemberStatus
+
+NAMES = ("raftq-0", "raftq-1", "raftq-2")
+
+
+class FakeReadiness:
+    def __init__(self):
+        self.watched = dict.fromkeys(NAMES, True)
+        self.listed = {}
+        """Changes that only a list shows."""
+        self.error = None
+        self.lists = 0
+
+    def show(self, name, ready):
+        self.watched[name] = ready
+        self.on_change()
+
+    def health(self, name):
+        return PodHealth(self.watched[name], probe_time_s=10.0)
+
+    def unready(self):
+        return {name for name, ready in self.watched.items() if not ready}
+
+    async def refresh(self):
+        self.lists += 1
+        if self.error is not None:
+            raise self.error
+        self.watched |= self.listed
+
+
+class Leader:
+    """The node raftq-0, which leads two other voters, and its controller. Its pod was Ready and no longer is."""
+
+    def __init__(self, health_check=None, application=None):
+        self.now = 1000.0
+        self.state = SimpleNamespace(paused=None)
+        self.voters = {name: MemberStatus(name, "i", "voter", True, 1, 0, 1.0, 1.0, name) for name in NAMES}
+        self.members = SimpleNamespace(statuses=lambda: tuple(self.voters.values()))
+        self.changes = {}
+        self.history = (Failover(time.time() - 100, None, "raftq-0", 1, "first", 1.0),)
+        self.answers = {name: PeerHealth() for name in NAMES[1:]}
+        self.may_lead, self.transfer_fails, self.transfers, self.asked = True, False, [], 0
+        self.pods = FakeReadiness()
+        self.controller = HandoverController(
+            self,
+            "raftq-0",
+            pods=self.pods,
+            health_check=health_check,
+            application=application,
+            may_lead=lambda: self.may_lead,
+            ask=self.ask,
+            clock=lambda: self.now,
+        )
+        self.pods.show("raftq-0", True)
+        self.pods.show("raftq-0", False)
+
+    def status(self):
+        return msgspec.structs.replace(UNSTARTED, **{"established": True, "quorum_left_ms": 100.0, **self.changes})
+
+    def failovers(self):
+        return self.history
+
+    async def ask(self, address):
+        self.asked += 1
+        return self.answers[address]
+
+    async def transfer_leadership(self, target, timeout_s, *, cause):
+        self.transfers.append((target, cause))
+        if self.transfer_fails:
+            raise TransferFailed("not in time")
+        return target
+
+    async def check(self, after_s=0.0):
+        """Return the targets of all transfers so far, and why the leader stays."""
+        self.now += after_s
+        await self.controller.check()
+        return [target for target, _ in self.transfers], self.controller.blocked
+
+
+@pytest.fixture
+def leader():
+    return Leader()
+
+
+async def test_unready_leader_transfers_with_its_cause_and_tells_the_others(leader):
+    await leader.check()
+    leader.now += 3
+    assert leader.transfers == [("raftq-1", "pod-not-ready")]
+    assert leader.controller.peer_health() == PeerHealth(True, True, (3.0,))
+
+
+async def test_ready_leader_sends_no_request(leader):
+    leader.pods.show("raftq-0", True)
+    assert await leader.check() == ([], None)
+    assert (leader.asked, leader.pods.lists) == (0, 0)
+
+
+@pytest.mark.parametrize("changes", [{"established": False}, {"quorum_left_ms": 0.0}, {"transferring": True}], ids=str)
+async def test_only_a_leader_that_is_not_transferring_acts(leader, changes):
+    leader.changes = changes
+    assert await leader.check() == ([], None)
+
+
+async def test_shutdown_is_not_disturbed_and_is_told_to_the_others(leader):
+    leader.may_lead = False
+    assert await leader.check() == ([], None)
+    assert not leader.controller.peer_health().may_lead
+
+
+async def test_paused_leader_stays_until_the_pause_ends(leader):
+    leader.state.paused = ""
+    assert await leader.check() == ([], "paused")
+    leader.state.paused = None
+    assert await leader.check() == (["raftq-1"], None)
+
+
+async def test_api_is_not_asked_while_no_pod_is_ready(leader):
+    leader.pods.watched = dict.fromkeys(NAMES, False)
+    assert await leader.check() == ([], "no-successor")
+    assert leader.pods.lists == 0
+
+
+@pytest.mark.parametrize(("listed", "targets"), [({"raftq-0": True}, []), ({"raftq-1": False}, ["raftq-2"])])
+async def test_list_corrects_a_late_watch(leader, listed, targets):
+    leader.pods.listed = listed
+    assert await leader.check() == (targets, None)
+
+
+async def test_leader_stays_while_the_api_is_unavailable(leader):
+    leader.pods.error = KubeUnreachable("no connection")
+    leader.pods.error.retry_after_s = 5.0
+    assert await leader.check() == ([], "api-unavailable")
+    leader.pods.error = None
+    assert await leader.check(4.0) == ([], "api-unavailable")
+    assert await leader.check(1.0) == (["raftq-1"], None)
+
+
+async def test_failed_health_check_needs_no_api_but_an_answer_of_the_successor():
+    leader = Leader(SimpleNamespace(has_failed=True, is_healthy=False))
+    leader.pods.error, leader.answers["raftq-1"] = KubeUnreachable("no connection"), None
+    await leader.check()
+    assert leader.transfers == [("raftq-2", "application-unhealthy")]
+    assert not leader.controller.peer_health().application_healthy
+
+
+async def test_without_a_health_check_a_ready_pod_need_not_answer(leader):
+    leader.answers["raftq-1"] = None
+    assert await leader.check() == (["raftq-1"], None)
+
+
+@pytest.mark.parametrize("answer", [PeerHealth(may_lead=False), PeerHealth(application_healthy=False)], ids=str)
+async def test_member_that_says_that_it_cannot_take_over_is_skipped(leader, answer):
+    leader.answers["raftq-1"] = answer
+    assert await leader.check() == (["raftq-2"], None)
+
+
+@pytest.mark.parametrize("changes", [{"volume_full": True}, {"connected": False}, {"kind": "learner"}], ids=str)
+async def test_member_that_raft_cannot_use_is_skipped(leader, changes):
+    leader.voters["raftq-1"] = msgspec.structs.replace(leader.voters["raftq-1"], **changes)
+    assert await leader.check() == (["raftq-2"], None)
+
+
+async def test_back_off_counts_the_handovers_of_all_members(leader):
+    leader.answers = {"raftq-1": PeerHealth(handover_ages_s=(15.0,)), "raftq-2": PeerHealth(True, False, (30.0,))}
+    assert await leader.check() == ([], "back-off")
+
+
+async def test_previous_leader_is_distrusted_after_an_election_of_an_unready_pod(leader):
+    leader.pods.watched["raftq-2"] = False
+    leader.history += (Failover(time.time(), "raftq-1", "raftq-0", 2, "transfer", 1.0),)
+    assert await leader.check(after_s=60.0) == ([], "no-successor")
+
+
+async def test_failed_transfer_is_repeated_later_to_another_member(leader):
+    leader.transfer_fails = True
+    assert await leader.check() == (["raftq-1"], "transfer-failed")
+    assert await leader.check(0.1) == (["raftq-1"], "transfer-failed")
+    assert await leader.check(1.0) == (["raftq-1", "raftq-2"], "transfer-failed")
+    assert leader.controller.peer_health().handover_ages_s == ()
+
+
+async def test_application_that_the_agent_started_is_stopped_first():
+    @contextlib.asynccontextmanager
+    async def suspended():
+        leader.transfers.append(("suspended", None))
+        yield
+
+    leader = Leader(application=SimpleNamespace(suspended=suspended))
+    assert await leader.check() == (["suspended", "raftq-1"], None)
+
+
+async def test_transfer_without_a_target_avoids_an_unready_pod(leader):
+    assert leader.controller.ready_successor() is None
+    leader.pods.show("raftq-1", False)
+    assert leader.controller.ready_successor() == "raftq-2"

@@ -1,0 +1,95 @@
+"""The rules by which an unhealthy leader hands over, one at a time."""
+
+import math
+
+import pytest
+
+from raftq_k8s.node.handover import (
+    CALM_S,
+    MAX_BACK_OFF_S,
+    HandOver,
+    LeaderHealth,
+    Peer,
+    PodHealth,
+    Stay,
+    back_off_left_s,
+    decide_handover,
+)
+
+READY, UNREADY = PodHealth(True, probe_time_s=10.0), PodHealth(False, probe_time_s=10.0)
+TERMINATING = PodHealth(True, terminating=True)
+A, B = Peer(name="raftq-1", pod=READY), Peer(name="raftq-2", pod=READY)
+
+
+def decide(*peers, handovers=(), **leader):
+    return decide_handover(LeaderHealth(**{"pod": UNREADY, **leader}), peers, handovers)
+
+
+def test_unready_leader_hands_over_at_once():
+    assert decide(A, B) == HandOver("raftq-1", "pod-not-ready")
+
+
+@pytest.mark.parametrize("pod", [READY, None, PodHealth(False, terminating=True)], ids=["ready", "unknown", "deleted"])
+def test_leader_has_no_cause_unless_its_running_pod_is_known_to_be_unready(pod):
+    assert decide(A, B, pod=pod) is None
+
+
+@pytest.mark.parametrize(
+    "no_better",
+    [{"pod": UNREADY}, {"pod": None}, {"pod": TERMINATING}, {"pod": READY, "application_healthy": False}],
+    ids=["unready", "unknown", "terminating", "unhealthy"],
+)
+def test_pod_that_is_no_better_is_no_successor(no_better):
+    peer = Peer(name="raftq-1", **no_better)
+    assert decide(peer) == Stay("no-successor")
+    assert decide(peer, B).successor == "raftq-2"
+
+
+@pytest.mark.parametrize("cause", [{}, {"pod": READY, "application_failed": True}], ids=["readiness", "health check"])
+def test_pause_and_back_off_hold_for_both_causes(cause):
+    assert decide(A, paused=True, **cause) == Stay("paused")
+    assert decide(A, handovers=[9.0], **cause) == Stay("back-off")
+    assert decide(A, handovers=[10.0], **cause).successor == "raftq-1"
+
+
+def test_failed_health_check_prefers_a_ready_pod_but_needs_none():
+    """No pod is known without Kubernetes, and some applications are ready only while they lead."""
+    for pod in (UNREADY, None):
+        assert decide(Peer(name="raftq-1", pod=pod), application_failed=True) == HandOver(
+            "raftq-1", "application-unhealthy"
+        )
+    assert decide(Peer(name="raftq-1", pod=UNREADY), B, application_failed=True).successor == "raftq-2"
+
+
+def test_new_member_waits_for_its_first_probe():
+    never_ready = {"unready_for_s": math.inf, "leader_for_s": 1.0}
+    assert decide(A, member_for_s=9.0, **never_ready) == Stay("starting")
+    assert decide(A, member_for_s=10.0, **never_ready).successor == "raftq-1"
+    assert decide(A, member_for_s=5.0, leader_for_s=5.0, unready_for_s=0.1).successor == "raftq-1"
+
+
+def test_leader_that_was_elected_unready_distrusts_only_the_previous_leader():
+    elected_unready = {"unready_for_s": 100.0, "leader_for_s": 1.0}
+    previous = Peer(name="raftq-1", pod=READY, since_leading_s=9.0)
+    assert decide(previous, **elected_unready) == Stay("no-successor")
+    assert decide(previous, B, **elected_unready).successor == "raftq-2"
+    assert decide(Peer(name="raftq-1", pod=READY, since_leading_s=10.0), **elected_unready).successor == "raftq-1"
+    assert decide(previous, unready_for_s=0.1, leader_for_s=9.0).successor == "raftq-1"
+
+
+@pytest.mark.parametrize("recently", ["since_leading_s", "since_attempt_s"])
+def test_pod_that_was_tried_longest_ago_is_chosen(recently):
+    assert decide(Peer(name="raftq-1", pod=READY, **{recently: 500.0}), B).successor == "raftq-2"
+
+
+def test_back_off_doubles_up_to_its_maximum():
+    ages_s, waits_s = [], []
+    for _ in range(9):
+        waits_s.append(wait_s := back_off_left_s(ages_s))
+        ages_s = [0.0, *(age_s + wait_s for age_s in ages_s)]
+    assert waits_s == [0, 10, 20, 40, 80, 160, 320, MAX_BACK_OFF_S, MAX_BACK_OFF_S]
+
+
+def test_back_off_starts_again_after_a_calm_period():
+    assert back_off_left_s([0.0, 20 + CALM_S - 1, 30 + CALM_S]) == 40
+    assert back_off_left_s([0.0, 20 + CALM_S, 30 + CALM_S]) == 10
