@@ -33,7 +33,8 @@ externalScaling: false
 ordinalsStart: 0
 
 # Raft timeouts. fast: heartbeat 100 ms, election timeout 400-800 ms, for an agent alone in its pod. steady: 250 ms and
-# 1000-2000 ms, beside an application whose pod may be throttled. Default: fast, or steady with extraContainers.
+# 1000-2000 ms, beside an application whose pod may be throttled. Default: fast, or steady with extraContainers or
+# a native sidecar.
 profile: ""
 
 # Ordinals of pods that vote and store data, but never lead, for example `[2]` for NAME-2 on a slow or distant node.
@@ -248,8 +249,15 @@ updateStrategy:
   type: RollingUpdate
 
 # Seconds until a stopping pod is killed. Default: the longest time that an orderly stop can take with the timeouts in
-# use, for example 56 s; usually it takes 4 s. A lower value is raised to that.
+# use, for example 56 s; usually it takes 4 s. A lower value is raised to that. If the chart adds a preStop hook, it also
+# adds `drainSeconds` to this time, so that the application has as long as before to exit after SIGTERM.
 terminationGracePeriodSeconds: null
+
+# Seconds for which a stopping pod keeps serving, until traffic has left it. Set it to at least 2 s more than
+# kube-proxy's `minSyncPeriod`, which is 1 s by default. It applies to the agent and, from Kubernetes 1.30 on, to
+# extraContainers and native sidecars: the chart adds a `preStop` sleep to those that have no `preStop` hook, unless the
+# agent starts the application. 0 adds no hook, and the agent drains for its default of 3 s.
+drainSeconds: 3
 
 # Security context of the pods, which satisfies the `restricted` Pod Security Standard. OpenShift assigns users itself:
 # there, these three are left out.
@@ -317,9 +325,15 @@ extraEnv: []
 extraContainers: []
 # URL or HOST:PORT of an application in extraContainers that every agent checks, for example
 # `http://localhost:8080/healthz`. Leadership moves to a pod with a healthy application when the leader's has failed for
-# 30 s, or RAFTQ_APPLICATION_UNHEALTHY_AFTER_MS in extraEnv.
+# `applicationHealthCheckToleranceSeconds`.
 applicationHealthCheck: ""
-# Containers that run before the agent starts, or beside it with `restartPolicy: Always` (from Kubernetes 1.29 on).
+# Seconds for which the leader's application may be unhealthy before leadership moves, from 0.1 to 3600. Default: 30.
+applicationHealthCheckToleranceSeconds: null
+# true: a leader whose pod is not Ready transfers leadership to a Ready pod. false: pod readiness does not affect
+# leadership. Default: true, unless the agent starts the application.
+followPodReadiness: null
+# Containers that run before the agent starts. With `restartPolicy: Always` (from Kubernetes 1.29 on), a container is a
+# native sidecar: it runs beside the agent, and counts as an application for `profile` and `drainSeconds`.
 extraInitContainers: []
 # Additional volumes of the pod.
 extraVolumes: []

@@ -55,7 +55,7 @@ Helm takes about half a second for each look-up.
 {{- end -}}
 {{- end -}}
 
-{{/* Defaults of the values that 8fbebe1 or 530d61d did not have, as far as templates need them. */}}
+{{/* Defaults of the values that an earlier release did not have, as far as templates need them. */}}
 {{- define "raftq.laterValues" -}}
 externalScaling: false
 ordinalsStart: 0
@@ -71,6 +71,15 @@ monitoring:
   prometheusRule: {enabled: false}
   grafanaDashboard: {create: false, labels: {grafana_dashboard: "1"}}
 podDisruptionBudget: {unhealthyPodEvictionPolicy: AlwaysAllow}
+drainSeconds: 3
+{{- end -}}
+
+{{/* Current names of the agent's settings by their earlier names, as in agent/earlier_settings.py. */}}
+{{- define "raftq.renamedSettings" -}}
+application_signal: application_status_source
+birth_replicas: initial_cluster_size
+maximum_election_ms: maximum_election_timeout_ms
+minimum_election_ms: minimum_election_timeout_ms
 {{- end -}}
 
 {{/* Not empty if 8fbebe1 installed this release, or if it uses values of 8fbebe1. */}}
@@ -143,10 +152,10 @@ selector. The Service has it too, and stays when the StatefulSet is replaced.
 {{/* What NOTES.txt says about values that have another name or meaning today. */}}
 {{- define "raftq.earlierNotes" -}}
 {{- $name := include "raftq.name" . -}}
-{{- $shutdown := include "raftq.shutdownSeconds" . | int -}}
+{{- $shutdown := include "raftq.minimumGracePeriodSeconds" . | int -}}
 {{- if lt (int .Values.terminationGracePeriodSeconds | default $shutdown) $shutdown }}
 
-WARNING: terminationGracePeriodSeconds {{ .Values.terminationGracePeriodSeconds }} is too short for an orderly stop, so the pods have {{ $shutdown }}. Set it to null.
+WARNING: terminationGracePeriodSeconds {{ .Values.terminationGracePeriodSeconds }} is too short for an orderly stop, so the pods have {{ include "raftq.gracePeriodSeconds" . }}. Set it to null.
 {{- end }}
 {{- if include "raftq.isEarlier" . }}
 

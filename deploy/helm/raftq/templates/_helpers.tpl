@@ -141,6 +141,7 @@ them the old image.
 - name: RAFTQ_APPLICATION_HEALTH_CHECK
   value: {{ . | quote }}
 {{- end }}
+{{- include "raftq.applicationEnvironment" . }}
 {{- with .Values.clusterDomain }}
 - name: RAFTQ_CLUSTER_DOMAIN
   value: {{ . | quote }}
@@ -157,37 +158,7 @@ them the old image.
 {{- end -}}
 
 {{- define "raftq.profile" -}}
-{{- .Values.profile | default (.Values.extraContainers | empty | ternary "fast" "steady") -}}
-{{- end -}}
-
-{{/* Value of an agent's setting as extraArgs (`--a=1` or `--a`, `1`) or extraEnv give it: context, name, default. */}}
-{{- define "raftq.setting" -}}
-{{- $value := index . 2 -}}
-{{- range include "raftq.variables" (index . 0).Values.extraEnv | fromYamlArray -}}
-{{- if eq .name (printf "RAFTQ_%s" (index $ 1 | upper)) -}}
-{{- $value = .value | default $value -}}
-{{- end -}}
-{{- end -}}
-{{- $option := index . 1 | replace "_" "-" | printf "--%s" -}}
-{{- range $argument := join "=" (index . 0).Values.extraArgs | splitList "=--" -}}
-{{- $words := trimPrefix "--" $argument | printf "--%s" | splitList "=" -}}
-{{- if eq (first $words) $option -}}
-{{- $value = last $words -}}
-{{- end -}}
-{{- end -}}
-{{- $value -}}
-{{- end -}}
-
-{{/* Longest time that an orderly stop can take: the steps of shutdown.py, and those that close the agent. */}}
-{{- define "raftq.shutdownSeconds" -}}
-{{- $election := include "raftq.profile" . | eq "steady" | ternary 2000 800 -}}
-{{- $election = include "raftq.setting" (list . "maximum_election_ms" $election) -}}{{/* its name in 8fbebe1 */}}
-{{- $election = include "raftq.setting" (list . "maximum_election_timeout_ms" $election) | float64 -}}
-{{- $quorum := include "raftq.setting" (list . "quorum_wait_ms" 10000) | float64 -}}
-{{- $application := include "raftq.setting" (list . "application_stop_timeout_ms" 10000) | float64 -}}
-{{- $settle := include "raftq.setting" (list . "endpoint_settle_ms" 3000) | float64 -}}
-{{- /* 29 s: label 1, routes 5, open requests 3, leaving the cluster after scaling down 15, volume 5. */ -}}
-{{- divf (addf (mulf 4 $election) $quorum $application $settle 29000) 1000 | ceil | int -}}
+{{- .Values.profile | default (include "raftq.applicationContainers" . | fromJsonArray | empty | ternary "fast" "steady") -}}
 {{- end -}}
 
 {{/* Namespace, labels and annotations of one Service: context, component, and the labels and annotations of its own. */}}

@@ -47,7 +47,7 @@ spec:
       # The agent mounts a token of its own. Other containers get none, except in a release that 8fbebe1 installed.
       automountServiceAccountToken: {{ and .Values.extraContainers (include "raftq.isEarlier" .) | empty | not }}
       enableServiceLinks: false
-      terminationGracePeriodSeconds: {{ max (int64 .Values.terminationGracePeriodSeconds) (include "raftq.shutdownSeconds" . | int64) }}
+      terminationGracePeriodSeconds: {{ include "raftq.gracePeriodSeconds" . }}
       {{- if .Values.podSecurityContext }}
       securityContext:
         {{- include "raftq.podSecurityContext" . | nindent 8 }}
@@ -84,7 +84,7 @@ spec:
       {{- end }}
       {{- with .Values.extraInitContainers }}
       initContainers:
-        {{- include "raftq.containers" . | nindent 8 }}
+        {{- include "raftq.containersWithDrainHook" (list $ .) | nindent 8 }}
       {{- end }}
       containers:
         - name: agent
@@ -156,7 +156,7 @@ spec:
             {{- toYaml . | nindent 12 }}
             {{- end }}
         {{- with .Values.extraContainers }}
-        {{- include "raftq.containers" . | nindent 8 }}
+        {{- include "raftq.containersWithDrainHook" (list $ .) | nindent 8 }}
         {{- end }}
       volumes:
         - name: {{ include "raftq.volume" (list . "kubernetes-api") }}

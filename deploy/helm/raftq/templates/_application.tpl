@@ -1,0 +1,95 @@
+{{/*
+The user's application in the agents' pods. It consists of extraContainers and of the native sidecars, which are the
+extraInitContainers with `restartPolicy: Always`.
+*/}}
+
+{{/* Return the containers of the application as a JSON list. */}}
+{{- define "raftq.applicationContainers" -}}
+{{- $containers := .Values.extraContainers | default list -}}
+{{- range .Values.extraInitContainers -}}
+{{- if eq "Always" (.restartPolicy | default "") }}{{ $containers = append $containers . }}{{ end -}}
+{{- end -}}
+{{- toJson $containers -}}
+{{- end -}}
+
+{{/*
+Not empty if the agent starts and stops the application, as `SidecarOptions.is_enabled` in programs/factory.py decides.
+A hook whose value the chart cannot know (`valueFrom` or `$(VARIABLE)`) counts as set, and such a mode counts as auto.
+*/}}
+{{- define "raftq.agentStartsApplication" -}}
+{{- $settings := include "raftq.givenSettings" . | fromJson -}}
+{{- $hasHook := false -}}
+{{- range $name, $value := pick $settings "application_exec" "application_webhook" "application_file" "application_watchdog" -}}
+{{- if ne (toJson $value) `""` }}{{ $hasHook = true }}{{ end -}}
+{{- end -}}
+{{- if hasKey $settings "application_status_source" -}}
+{{- if ne "hook" ($settings.application_status_source | default "" | lower) }}{{ $hasHook = true }}{{ end -}}
+{{- end -}}
+{{- $mode := $settings.application_mode | default "auto" | lower -}}
+{{- if and (ne $mode "off") (or $hasHook (has $mode (list "exclusive" "fenced"))) }}true{{ end -}}
+{{- end -}}
+
+{{/*
+Return the names of the containers that need a preStop hook, as a JSON list. Without a hook they get SIGTERM while
+kube-proxy still sends them new connections. An application that the agent starts needs none, because the agent stops it
+before it transfers leadership.
+*/}}
+{{- define "raftq.containersToDrain" -}}
+{{- $names := list -}}
+{{- if and (int .Values.drainSeconds) (not (include "raftq.agentStartsApplication" .)) -}}
+{{- range include "raftq.applicationContainers" . | fromJsonArray -}}
+{{- if not (.lifecycle).preStop }}{{ $names = append $names .name }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- toJson $names -}}
+{{- end -}}
+
+{{/* Not empty if the chart adds a preStop hook. The action `sleep` is enabled by default from Kubernetes 1.30 on. */}}
+{{- define "raftq.addsDrainHook" -}}
+{{- if and (include "raftq.containersToDrain" . | fromJsonArray) (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) }}true{{ end -}}
+{{- end -}}
+
+{{/* Render containers of the user, with the preStop hook where it is needed. Arguments: context, containers. */}}
+{{- define "raftq.containersWithDrainHook" -}}
+{{- $root := index . 0 -}}
+{{- $containers := deepCopy (index . 1) -}}
+{{- if include "raftq.addsDrainHook" $root -}}
+{{- $names := include "raftq.containersToDrain" $root | fromJsonArray -}}
+{{- $hook := dict "sleep" (dict "seconds" (int $root.Values.drainSeconds)) -}}
+{{- range $containers -}}
+{{- if has .name $names }}{{ $_ := set . "lifecycle" (set (.lifecycle | default dict) "preStop" $hook) }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- include "raftq.containers" $containers -}}
+{{- end -}}
+
+{{/* Render the agent's variables for the values that concern the application. Defaults are left to the agent. */}}
+{{- define "raftq.applicationEnvironment" -}}
+{{- if kindIs "bool" .Values.followPodReadiness -}}
+{{- include "raftq.variableUnlessGiven" (list . "follow_pod_readiness" (ternary "on" "off" .Values.followPodReadiness)) -}}
+{{- end -}}
+{{- $tolerance := .Values.applicationHealthCheckToleranceSeconds -}}
+{{- if not (kindIs "invalid" $tolerance) -}}
+{{- /* `--set` passes a fraction as a string, whose range the schema cannot check. */ -}}
+{{- if or (lt (float64 $tolerance) 0.1) (gt (float64 $tolerance) 3600.0) -}}
+{{- fail (printf "applicationHealthCheckToleranceSeconds %v is out of range: set a number from 0.1 to 3600, or null for the default of 30" $tolerance) -}}
+{{- end -}}
+{{- include "raftq.variableUnlessGiven" (list . "application_unhealthy_after_ms" (round (mulf $tolerance 1000) 0 | int64)) -}}
+{{- end -}}
+{{- if ne (include "raftq.drainMilliseconds" .) (include "raftq.defaultDrainMilliseconds" .) -}}
+{{- include "raftq.variableUnlessGiven" (list . "endpoint_settle_ms" (include "raftq.drainMilliseconds" .)) -}}
+{{- end -}}
+{{- end -}}
+
+{{/* What NOTES.txt says if containers need a preStop hook and the chart cannot add it. */}}
+{{- define "raftq.drainNotes" -}}
+{{- $names := include "raftq.containersToDrain" . | fromJsonArray -}}
+{{- if and $names (not (include "raftq.addsDrainHook" .)) }}
+
+WARNING: Kubernetes {{ .Capabilities.KubeVersion.Version }} has no preStop action `sleep` by default, so these containers stop before traffic has left
+their pod, and requests fail during rollouts: {{ join ", " $names }}. Until you run Kubernetes 1.30, add this hook to each of them:
+  lifecycle: {preStop: {exec: {command: [sleep, "{{ int .Values.drainSeconds }}"]}}}
+If an image has no `sleep` command, make the application keep serving for {{ int .Values.drainSeconds }} s after SIGTERM. Either delay counts
+against terminationGracePeriodSeconds, which is {{ include "raftq.gracePeriodSeconds" . }}.
+{{- end }}
+{{- end -}}
