@@ -83,7 +83,7 @@ def _describe_running(name: str, events: Sequence[Event], said: "LogMessage | No
         return Trouble("node", "its node does not answer", "see kubectl get nodes: the pod comes back with its node")
     if said is None or name != AGENT:
         return Trouble(WAITS, f"{name} runs, but is not ready", f"see its log: kubectl logs POD --container {name}")
-    if log_markers.NO_PEERS in said.text:
+    if said.text == log_markers.NO_PEERS:
         advice = "wait a minute; if it stays so, check the cluster's DNS, and the value clusterDomain"
         return Trouble(WAITS, f"{name} runs, but finds no other pod by DNS", advice)
     found = f"{name} runs, but is not ready: {quote(said.text)}"
@@ -146,6 +146,6 @@ def _parse(line: str) -> LogMessage | None:
         if (text := _TEXT_LINE.match(line)) is None:
             return LogMessage(line, is_problem=True)  # of another program, or of an agent that cannot run
         entry = _Line(text["message"], text["level"])
-    if log_markers.LOOP_STALLED in entry.message:  # a stall never keeps an agent from being ready
+    if entry.message.startswith(log_markers.LOOP_STALLED):  # a stall never keeps an agent from being ready
         return None
     return LogMessage(_REQUEST.sub("", entry.message), entry.level not in _INFORMATION)

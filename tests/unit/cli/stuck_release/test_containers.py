@@ -172,6 +172,12 @@ def test_agents_that_find_nobody_lead_to_the_dns(snapshot):
     snapshot(found)
 
 
+@pytest.mark.parametrize("marker", [log_markers.NO_PEERS, log_markers.LOOP_STALLED])
+def test_message_that_only_quotes_a_marker_is_reported_as_it_is(marker):
+    message = f"the hook printed: {marker}"
+    assert message in container_finding(RUNNING, log=line(message))
+
+
 def test_agent_that_only_waits_is_no_error(snapshot):
     [found] = findings([pod(0, container(RUNNING))], logs={"raftq-0": line("waiting for raftq-1", "INFO")})
     assert found.state.value == "warning"
