@@ -183,8 +183,8 @@ class FakePodsApi:
         return websocket
 
 
-def kubeconfig(port, user, namespace="shop"):
-    """As JSON, which is YAML, too."""
+def kubeconfig(port, user, namespace="shop", away=None):
+    """Return a kubeconfig as JSON, which is YAML, too. `away` is `host:port` of the second context's cluster."""
     return json.dumps(
         {
             "current-context": "here",
@@ -194,7 +194,7 @@ def kubeconfig(port, user, namespace="shop"):
             ],
             "clusters": [
                 {"name": "here", "cluster": {"server": f"http://127.0.0.1:{port}"}},
-                {"name": "away", "cluster": {"server": "http://127.0.0.1:1"}},
+                {"name": "away", "cluster": {"server": f"http://{away or f'127.0.0.1:{port}'}"}},
             ],
             "users": [{"name": "me", "user": user}],
         }

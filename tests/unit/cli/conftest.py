@@ -14,6 +14,7 @@ from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.storage.volume import MemoryVolume
 from tests.support.api.fake_raftq import FakeLeaderServices, fake_pods
+from tests.support.kube.closed_port import closed_port
 
 
 class NodeInThread:
@@ -57,6 +58,13 @@ class NodeInThread:
 def no_system_certificates(monkeypatch):
     """No test trusts them, and each connection to a Kubernetes API would spend most of its time loading them."""
     monkeypatch.setenv("SSL_CERT_FILE", os.devnull)
+
+
+@pytest.fixture
+def closed_address():
+    """Return `host:port` of a reserved port that refuses connections."""
+    with closed_port() as port:
+        yield f"127.0.0.1:{port}"
 
 
 @pytest.fixture(scope="session")

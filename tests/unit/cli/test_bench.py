@@ -66,11 +66,11 @@ async def test_load_counts_answers_and_failures():
         assert (await load(address, REQUESTS, clients=4, seconds=60.0)).failed > 0
 
 
-def test_unreachable_server_may_be_tried_again(capsys):
-    assert run(["bench", "puts", "--server", "http://127.0.0.1:1"]) == 3
+def test_unreachable_server_may_be_tried_again(capsys, closed_address):
+    assert run(["bench", "puts", "--server", f"http://{closed_address}"]) == 3
     output, error = capsys.readouterr()
     assert output == ""
-    assert re.fullmatch(r"raftq: .*127\.0\.0\.1:1\b.*Connection refused.*\n", error)
+    assert re.fullmatch(rf"raftq: .*{re.escape(closed_address)}\b.*Connection refused.*\n", error)
 
 
 def test_unknown_host_is_reported_in_words(capsys, monkeypatch):
@@ -101,8 +101,8 @@ async def test_refusing_server_exits_with_1(capsys):
         (["--server", "http://he..re:7480"], "http://HOST:PORT"),
     ],
 )
-def test_bad_arguments_are_refused_before_any_request(arguments, named, capsys):
-    assert run(["bench", "--server", "http://127.0.0.1:1", *arguments]) == 2
+def test_bad_arguments_are_refused_before_any_request(arguments, named, capsys, closed_address):
+    assert run(["bench", "--server", f"http://{closed_address}", *arguments]) == 2
     assert re.search(named, capsys.readouterr().err)
 
 

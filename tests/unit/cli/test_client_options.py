@@ -36,11 +36,11 @@ def test_token_in_the_environment_may_follow_an_empty_line(raftq, node, monkeypa
     assert raftq("data", "put", "a", "1", "--server", node.guarded_url)[0] == 0
 
 
-def test_unreachable_server_is_exit_code_3(raftq, monkeypatch):
+def test_unreachable_server_is_exit_code_3(raftq, monkeypatch, closed_address):
     monkeypatch.setattr(client_options, "Client", lambda url, **options: Client(url, **options | {"timeout_s": 0.3}))
-    code, out, err = raftq("data", "get", "colour", "--server", "http://127.0.0.1:9")
+    code, out, err = raftq("data", "get", "colour", "--server", f"http://{closed_address}")
     assert (code, out) == (3, "")
-    assert err.startswith("raftq: http://127.0.0.1:9: connection refused")
+    assert err.startswith(f"raftq: http://{closed_address}: connection refused")
     assert all(each in err for each in ("--server", "RAFTQ_SERVER", "raftq --namespace"))
     assert "raftq doctor" not in err
 
@@ -70,15 +70,15 @@ async def work():
     print("ready", file=sys.stderr, flush=True)
     print("for a reader", flush=True)
 
-sys.exit(run_work(Client("http://127.0.0.1:9"), work))
+sys.exit(run_work(Client(sys.argv[2]), work))
 """
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT], ids=lambda number: number.name)
-def test_signal_ends_a_command_that_waits_for_its_reader(number):
+def test_signal_ends_a_command_that_waits_for_its_reader(number, closed_address):
     output, writer = os.pipe()
     size = fcntl.fcntl(writer, fcntl.F_GETPIPE_SZ)
-    command = [sys.executable, "-c", PRINTS_TO_A_FULL_PIPE, str(size)]
+    command = [sys.executable, "-c", PRINTS_TO_A_FULL_PIPE, str(size), f"http://{closed_address}"]
     with processes.Popen(command, stdout=writer, stderr=subprocess.PIPE) as process:
         os.close(writer)
         try:
@@ -92,10 +92,20 @@ def test_signal_ends_a_command_that_waits_for_its_reader(number):
             os.close(output)
 
 
-def test_command_in_the_background_of_a_script_ignores_ctrl_c():
+def test_command_in_the_background_of_a_script_ignores_ctrl_c(closed_address):
     output, writer = os.pipe()
     size = fcntl.fcntl(writer, fcntl.F_GETPIPE_SZ)
-    command = ["sh", "-c", 'trap "" INT; exec "$@"', "sh", sys.executable, "-c", PRINTS_TO_A_FULL_PIPE, str(size)]
+    command = [
+        "sh",
+        "-c",
+        'trap "" INT; exec "$@"',
+        "sh",
+        sys.executable,
+        "-c",
+        PRINTS_TO_A_FULL_PIPE,
+        str(size),
+        f"http://{closed_address}",
+    ]
     with processes.Popen(command, stdout=writer, stderr=subprocess.PIPE) as process, os.fdopen(output, "rb") as reader:
         os.close(writer)
         assert process.stderr.readline() == b"ready\n"

@@ -143,15 +143,15 @@ async def test_idle_connections_are_probed(connect):
         assert connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) < 60
 
 
-async def test_absent_server_and_proxy_are_named_without_password(connect, snapshot):
-    async with connect(server="https://127.0.0.1:1") as kubernetes:
-        with pytest.raises(KubernetesError, match=r"https://127\.0\.0\.1:1: connection refused") as raised:
+async def test_absent_server_and_proxy_are_named_without_password(connect, snapshot, closed_address):
+    async with connect(server=f"https://{closed_address}") as kubernetes:
+        with pytest.raises(KubernetesError, match=f"https://{closed_address}: connection refused") as raised:
             await kubernetes.read(PODS)
-        snapshot(str(raised.value))
-    async with connect(**{"proxy-url": "http://me:secret@127.0.0.1:1"}) as kubernetes:
-        with pytest.raises(KubernetesError, match=r"http://127\.0\.0\.1:1: connection refused") as raised:
+        snapshot(str(raised.value), {closed_address: "ADDRESS"})
+    async with connect(**{"proxy-url": f"http://me:secret@{closed_address}"}) as kubernetes:
+        with pytest.raises(KubernetesError, match=f"http://{closed_address}: connection refused") as raised:
             await kubernetes.read(PODS)
-        snapshot(str(raised.value))
+        snapshot(str(raised.value), {closed_address: "ADDRESS"})
 
 
 def test_unusable_proxy_is_named_without_password(connect, monkeypatch):

@@ -151,13 +151,18 @@ def test_exec_plugin_brings_the_credentials(api):
     ("options", "named"),
     [
         (["--context", "nowhere"], "nowhere.*--context.*here, away"),
-        (["--context", "away"], "http://127\\.0\\.0\\.1:1\\b"),
         (["--release", "mail"], "mail.*shop.*--release.*raftq"),
     ],
 )
 def test_wrong_choice_is_explained(api, capsys, options, named):
     assert run([*options, "status"]) == 3
     assert re.search(named, capsys.readouterr().err)
+
+
+def test_unreachable_api_is_named(api, capsys, closed_address):
+    api.kubeconfig.write_text(kubeconfig(api.port, {"token": "mine"}, away=closed_address))
+    assert run(["--context", "away", "status"]) == 3
+    assert f"http://{closed_address}" in capsys.readouterr().err
 
 
 def test_namespace_without_any_release_is_explained(api, capsys):

@@ -66,17 +66,19 @@ def test_key_of_another_is_removed_beside_the_own_one(tmp_path: Path, monkeypatc
     assert left == "[removed]\n[removed]"
 
 
-async def test_server_that_does_not_respond_is_named_without_its_password(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_server_that_does_not_respond_is_named_without_its_password(
+    monkeypatch: pytest.MonkeyPatch, closed_address: str
+) -> None:
     monkeypatch.setattr("raftq_k8s.cli.report._TIMEOUT_S", 0.2)
-    files = await collect(["http://me:open-sesame@127.0.0.1:9"], None)
-    assert "\n  127.0.0.1:9: " in files["README.txt"]
+    files = await collect([f"http://me:open-sesame@{closed_address}"], None)
+    assert f"\n  {closed_address}: " in files["README.txt"]
 
 
 def test_report_without_any_member_says_so(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], snapshot: Callable[..., None]
+    tmp_path: Path, closed_address: str, capsys: pytest.CaptureFixture[str], snapshot: Callable[..., None]
 ) -> None:
     file = tmp_path / "report.tar.gz"
-    assert run(["report", str(file), "--server", "http://127.0.0.1:9"]) == 3
+    assert run(["report", str(file), "--server", f"http://{closed_address}"]) == 3
     snapshot(capsys.readouterr().err, {str(file): "FILE"})
     with tarfile.open(file) as archive:
         texts = {Path(name).name: archive.extractfile(name).read().decode() for name in archive.getnames()}

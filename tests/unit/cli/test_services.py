@@ -119,7 +119,7 @@ def test_agent_without_leader_services_says_how_to_switch_them_on(raftq, argumen
     assert "leaderServices.enabled=true" in error
 
 
-def test_options_before_move_would_have_no_effect(raftq):
-    code, _, error = raftq("services", "--server", "http://127.0.0.1:9", "move", "orders-leader")
+def test_options_before_move_would_have_no_effect(raftq, closed_address):
+    code, _, error = raftq("services", "--server", f"http://{closed_address}", "move", "orders-leader")
     assert code == 2
     assert re.search(r"'--server'.*\bmove\b.*--help", error)

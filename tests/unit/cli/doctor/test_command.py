@@ -28,12 +28,12 @@ def test_error_is_exit_code_1(raftq, monkeypatch):
 
 
 @pytest.mark.parametrize("has_agents", [True, False])
-async def test_cause_that_kubernetes_knows_comes_instead_of_a_missing_answer(monkeypatch, has_agents):
+async def test_cause_that_kubernetes_knows_comes_instead_of_a_missing_answer(monkeypatch, has_agents, closed_address):
     cause = Finding(Severity.ERROR, "image", "raftq-1: cannot be pulled")
 
     async def diagnose_release():
         return Diagnosis((cause,), has_agents)
 
     monkeypatch.setattr(command, "diagnose_release", diagnose_release)
-    found = await command.examine(["http://127.0.0.1:1"], None, ())
+    found = await command.examine([f"http://{closed_address}"], None, ())
     assert [each.check for each in found] == ["image", "settings"][: 1 + has_agents]

@@ -1,7 +1,9 @@
 """Each problem of the agent's environment is reported with advice."""
 
+import asyncio
 import dataclasses
 import re
+import socket
 
 import pytest
 
@@ -122,7 +124,13 @@ def test_missing_volume_is_an_error(tmp_path):
     assert "no such file or directory" in finding.found
 
 
-async def test_unreachable_peer_is_named(planned):
+async def test_unreachable_peer_is_named(planned, monkeypatch):
+    async def resolve(host, *_, **__):
+        if host != "127.0.0.1":
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", resolve)
+    monkeypatch.setattr(asyncio, "open_connection", resolve)
     [names] = await check_dns(planned)
     [peers] = await check_peers(planned)
     assert (names.state, peers.state) == (Severity.ERROR, Severity.ERROR)
