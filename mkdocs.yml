@@ -28,6 +28,7 @@ markdown_extensions:
 nav:
   - Overview: README.md
   - Quick start: quick-start.md
+  - Route traffic to the leader: route-to-leader.md
   - Routing: routing.md
   - Application: application.md
   - Monitoring: monitoring.md

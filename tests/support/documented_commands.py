@@ -56,6 +56,7 @@ NEED_A_CLUSTER = (
     ("docs/operations.md", "helm u"),
     ("docs/operations.md", "for i in 0 1 2"),
     ("docs/releasing.md", "gh attestation"),
+    ("docs/route-to-leader.md", ""),
     ("docs/routing.md", "kubectl get events"),
     ("docs/run-once.md", "kubectl"),
     ("docs/runbooks/", "kubectl"),
