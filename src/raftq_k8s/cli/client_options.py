@@ -80,6 +80,11 @@ def leave_cluster() -> None:
         _remote = None
 
 
+def chosen_cluster() -> "RemoteCluster | None":
+    """Return the cluster that the options of the kubeconfig choose, or `None` without such options."""
+    return _remote
+
+
 async def diagnose_release() -> "Diagnosis | None":
     """Why pods of the chosen cluster are not ready, as far as Kubernetes knows. `None` if no options choose one."""
     return None if _remote is None else await asyncio.to_thread(_remote.diagnose)

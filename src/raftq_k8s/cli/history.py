@@ -17,10 +17,13 @@ from raftq_k8s.cli.client_options import client_command
 from raftq_k8s.cli.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.output import Exit, Panel, fail, format_milliseconds, format_seconds, print_result, show
 from raftq_k8s.client import Client, ClientError, Failover
+from raftq_k8s.node.status import TransferCause
 
 _ATTEMPTS = 5
 """To find the failover to a new leader. A member may tell of the leader a moment before it remembers the failover. What
 is missed is printed with the next one."""
+_ATTEMPTS_FOR_CAUSE = 3
+"""Attempts that wait for the cause of a transfer. Only the previous leader records it, perhaps a moment later."""
 _RETRY_S = 0.1
 """Longer before each attempt."""
 
@@ -61,13 +64,15 @@ async def watch_failovers(client: Client, as_json: bool) -> None:
                 break
             await asyncio.sleep(attempt * _RETRY_S)
             with contextlib.suppress(ClientError):
-                last_term = await _print_later(client, last_term, as_json)
+                last_term = await _print_later(client, last_term, as_json, needs_cause=attempt < _ATTEMPTS_FOR_CAUSE)
 
 
-async def _print_later(client: Client, last_term: int, as_json: bool) -> int:
+async def _print_later(client: Client, last_term: int, as_json: bool, *, needs_cause: bool) -> int:
     """Print the failovers after this term, and return the term of the last one. Raises `ClientError`."""
     failovers = (await fetch_cluster(client)).failovers
     new = [failover for failover in failovers if failover.term > last_term]
+    if needs_cause and new and new[-1].reason == "transfer" and new[-1].cause is None:
+        new.pop()
     if as_json:
         for failover in new:
             print(msgspec.json.encode(failover).decode(), flush=True)
@@ -87,7 +92,11 @@ _REASONS = {
 
 
 def describe_reason(failover: Failover) -> str:
-    return _REASONS.get(failover.reason, failover.reason)
+    """Return why the leader changed. A reason or a cause from a later release is returned as it is."""
+    if failover.cause is None:
+        return _REASONS.get(failover.reason, failover.reason)
+    cause = next((each.description for each in TransferCause if each == failover.cause), failover.cause)
+    return f"transferred: {cause}"
 
 
 def format_duration(failover: Failover) -> str:
@@ -105,7 +114,7 @@ def draw(failovers: Sequence[Failover], *, header: bool = True) -> Table:
     """Tables without a header continue the one before."""
     table = Table(box=None, padding=(0, 3, 0, 0), header_style="dim", show_header=header)
     for heading in ("time", "term", "from", "to", "duration", "reason"):
-        table.add_column(heading, no_wrap=True, min_width=len(heading))
+        table.add_column(heading, no_wrap=heading != "reason", min_width=len(heading))
     for failover in failovers:
         table.add_row(
             time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(failover.at)),

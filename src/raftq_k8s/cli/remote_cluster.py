@@ -18,6 +18,7 @@ import msgspec
 from aiohttp.abc import AbstractResolver, ResolveResult
 
 from raftq_k8s.api.cluster_view import ClusterView, LabelReport, MemberView
+from raftq_k8s.api.routing_health import HealthReport, find_routing_problems
 from raftq_k8s.cli import pod_ports
 from raftq_k8s.cli.kubeconfig import ClusterOptions, KubernetesError
 from raftq_k8s.cli.kubernetes_api import AccessDenied, KubernetesApi
@@ -27,10 +28,12 @@ from raftq_k8s.raft.quorum import tolerable_failures
 from raftq_k8s.run.agent_address import current_token
 
 if TYPE_CHECKING:
+    from raftq_k8s.cli.doctor.endpoints import ServiceEndpoints
     from raftq_k8s.cli.stuck_release.diagnosis import Diagnosis
 
 _NAME = "app.kubernetes.io/name"
 _RELEASE = "app.kubernetes.io/instance"
+_AGENT_CONTAINER = "agent"
 _TOKEN_FOLDERS = ("/etc/raftq/token", "/etc/raftq/auth")
 """Where the chart mounts the Secret with the clients' token: one of the user's comes first."""
 
@@ -60,6 +63,10 @@ class _ApiThread:
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result()
 
+    async def wait_for(self, work: Coroutine[Any, Any, T]) -> T:
+        """Like `run`, but without blocking the caller's event loop."""
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._loop))
+
     def close(self) -> None:
         self._loop.call_soon_threadsafe(self._end.set)
         self._thread.join()
@@ -83,7 +90,7 @@ class RemoteCluster(AbstractResolver):
         self._release = release
         self._context = options.context
         thread = _ApiThread(options)
-        self._api, self._run, self.disconnect = thread.api, thread.run, thread.close
+        self._api, self._run, self._wait_for, self.disconnect = thread.api, thread.run, thread.wait_for, thread.close
         self._namespace = self._api.namespace
         self._ports: dict[tuple[str, int], int] = {}
         try:
@@ -135,6 +142,25 @@ class RemoteCluster(AbstractResolver):
         except KubernetesError as error:
             return Diagnosis((Finding(Severity.ERROR, "kubernetes", str(error), "try again"),), bool(self._found))
         return diagnose(seen, Place(self._namespace, self._context), self._release)
+
+    async def read_endpoints(self) -> "list[ServiceEndpoints] | None":
+        """Read the Services that select the leader label, or return `None` if there are no pods.
+
+        Raises `EndpointsUnreadable`.
+        """
+        from raftq_k8s.cli.doctor.endpoints import EndpointsUnreadable, read_selecting_services
+
+        if not self._found:
+            return None
+        labels = [pod["metadata"]["labels"] for pod in self._found]
+        try:
+            return await self._wait_for(read_selecting_services(self._api, _label_key(self._found[0]), labels))
+        except AccessDenied as error:
+            raise EndpointsUnreadable(
+                "your account needs the permission to list services and endpointslices"
+            ) from error
+        except KubernetesError as error:
+            raise EndpointsUnreadable(str(error)) from error
 
     async def _choose_ports(self) -> Listen:
         may = partial(self._api.allows, self._namespace)
@@ -223,13 +249,31 @@ def _is_ready(pod: Pod) -> bool:
     return any((each["type"], each["status"]) == ("Ready", "True") for each in conditions)
 
 
+def _is_agent_ready(pod: Pod) -> bool:
+    """Return whether the agent works. It does so even if the application makes the pod unready."""
+    containers = pod["status"].get("containerStatuses") or ()
+    conditions = {each["type"]: each["status"] for each in pod["status"].get("conditions") or ()}
+    # When a node is lost, Kubernetes changes only the condition Ready, and the containers still look ready.
+    has_unready_container = conditions.get("ContainersReady") == "False"
+    is_agent_ready = any(each["name"] == _AGENT_CONTAINER and each.get("ready") for each in containers)
+    return _is_ready(pod) or (has_unready_container and is_agent_ready)
+
+
+def _label_key(pod: Pod) -> str:
+    """Return the key of the role label, which is the chart's value `roleLabel`."""
+    variables = (each for container in pod["spec"]["containers"] for each in container.get("env") or ())
+    return next((each["value"] for each in variables if each["name"] == "RAFTQ_LABEL_KEY" and "value" in each), "role")
+
+
 def _describe(pods: list[Pod]) -> ClusterView:
     """The picture of the cluster, as far as labels and annotations show it."""
     members = tuple(map(_describe_pod, pods))
     leaders = tuple(member.name for member in members if member.label == "leader")
     annotations = [pod["metadata"].get("annotations") or {} for pod in pods]
-    ready = [_is_ready(pod) for pod in pods]
-    leader = leaders[0] if leaders else None
+    ready = [_is_agent_ready(pod) for pod in pods]
+    endpoints = [member.name for member in members if member.label == "leader" and member.pod_ready]
+    leader = next(iter(endpoints or leaders), None)
+    health = HealthReport(pod_ready=None if leader is None else leader in endpoints)
     return ClusterView(
         at=time.time(),
         asked=members[0].name,
@@ -248,6 +292,7 @@ def _describe(pods: list[Pod]) -> ClusterView:
         members=members,
         last_failover=None,
         failovers=(),
+        routing_problems=tuple(find_routing_problems(leader, health, endpoints)),
     )
 
 
@@ -257,7 +302,8 @@ def _describe_pod(pod: Pod) -> MemberView:
     unknown = dict.fromkeys(MemberView.__struct_fields__)
     known = {
         "name": pod["metadata"]["name"],
-        "role": (label or "follower") if _is_ready(pod) else "away",
+        "role": (label or "follower") if _is_agent_ready(pod) else "away",
+        "pod_ready": _is_ready(pod),
         "kind": "voter",
         "label": label,
         "node": pod["spec"].get("nodeName"),

@@ -51,7 +51,7 @@ async def list_services(
         return 0
     found = await _fetch(client)
     print_result(as_json, found, draw(found))
-    return Exit.FAILURE if found.problems or any(map(_describe_problem, found.services)) else 0
+    return Exit.FAILURE if found.problems or any(map(describe_problem, found.services)) else 0
 
 
 @services.command(
@@ -130,7 +130,7 @@ async def _fetch(client: Client) -> ServiceList:
 def _essentials(found: ServiceList) -> object:
     """What `--watch` prints again when it changes."""
     states = [
-        (each.namespace, each.name, each.leader, bool(each.spares), _describe_problem(each)) for each in found.services
+        (each.namespace, each.name, each.leader, bool(each.spares), describe_problem(each)) for each in found.services
     ]
     return found.problems, states
 
@@ -144,7 +144,7 @@ def draw(found: ServiceList) -> RenderableType:
         parts.append(Text("no leader Services yet: create a Service with the label raftq.io/leader-of"))
     problems = dict(found.problems)
     for each in found.services:
-        problem = _describe_problem(each)
+        problem = describe_problem(each)
         if problem is not None and problem != found.problems.get(each.namespace):  # it is said once for all of them
             problems[f"{each.namespace}/{each.name}"] = problem
         elif problem is None and each.advice is not None:
@@ -155,8 +155,8 @@ def draw(found: ServiceList) -> RenderableType:
     return Padding(Group(*parts), (1, 1), expand=False)
 
 
-def _describe_problem(each: ServiceStatus) -> str | None:
-    """What to change or to look at."""
+def describe_problem(each: ServiceStatus) -> str | None:
+    """Return what is wrong with a leader Service, or `None` if it routes to a healthy pod."""
     if each.problem is not None or each.works:
         return each.problem
     if each.leader is not None:

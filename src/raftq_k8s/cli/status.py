@@ -3,13 +3,14 @@
 Any member shows the whole cluster, because it asks the others (`api/cluster_view.py`).
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Annotated
 
 import typer
 from rich.console import Console, ConsoleOptions, Group, RenderableType, RenderResult
 from rich.padding import Padding
+from rich.table import Table
 from rich.text import Text
 
 from raftq_k8s.api.cluster_view import ClusterView, MemberView
@@ -38,8 +39,9 @@ async def status(
 ) -> int:
     """Show the leader, the members and how many failures the cluster tolerates.
 
-    The exit code is 1 without a leader or quorum. In a pipe, --watch prints the
-    status again whenever it changes; with --json it prints one object per line.
+    Also shows if traffic does not reach the leader's application. The exit code is
+    1 only without a leader or quorum. In a pipe, --watch prints the status again
+    whenever it changes; with --json it prints one object per line.
     """
     if watch:
         await LiveView(partial(fetch_cluster, client), draw, _essentials).watch(as_json=as_json)
@@ -51,15 +53,16 @@ async def status(
 
 def _essentials(view: ClusterView) -> tuple[object, ...]:
     """What `--watch` prints again when it changes."""
-    roles = tuple((member.name, member.role) for member in view.members)
-    return view.cluster, view.waiting_for, view.term, view.leader, view.voters, view.tolerates, view.paused, roles
+    members = tuple((each.name, each.role, each.pod_ready, each.application_healthy) for each in view.members)
+    raft = view.cluster, view.waiting_for, view.term, view.leader, view.voters, view.tolerates, view.paused
+    return raft, members, view.routing_problems
 
 
 _SYMBOLS = {"leader": ("●", "green"), "away": ("✗", "red")}
 
 
 def draw(view: ClusterView) -> RenderableType:
-    """Green leads, red is away or unavailable, yellow tolerates no failure."""
+    """Draw a working leader in green, outages in red, and reduced failure tolerance in yellow."""
     return Padding(Group(*_draw_parts(view)), (1, 1), expand=False)
 
 
@@ -73,15 +76,26 @@ def _draw_parts(view: ClusterView) -> Iterable[RenderableType]:
     slow = {member.name: member.slow_sync_ms for member in view.members if member.slow_sync_ms}
     if slow:
         yield Text(f"slow writes to disk: {describe_slow_disks(slow)}", style="yellow")
+    if view.routing_problems:
+        yield Text()
+        yield _routing_problems(view)
     if view.members:
         yield Text()
-        yield _member_table(view.members)
+        yield _member_table(view)
     failover = view.last_failover
     if failover is not None:
         ago = format_seconds(max(0.0, view.at - failover.at))
         yield Text()
         change = f"{failover.from_} → {failover.to} in {format_duration(failover)} ({describe_reason(failover)})"
         yield Text(f"last failover {ago} ago: {change}")
+
+
+def _routing_problems(view: ClusterView) -> RenderableType:
+    grid = Table.grid(padding=(0, 1, 0, 0))
+    for problem in view.routing_problems:
+        grid.add_row("✗", Text(problem.message), style="bold red")
+    grid.add_row("→", "Run raftq doctor for advice.")
+    return grid
 
 
 def describe_slow_disks(sync_times_ms: Mapping[MemberId, float]) -> str:
@@ -96,7 +110,7 @@ def _title(view: ClusterView) -> RenderableType:
         leader = Text(f"no leader for {format_seconds(view.leaderless_s)}", "bold red")
     else:
         since = "" if view.leader_for_s is None else f" for {format_seconds(view.leader_for_s)}"
-        leader = Text.assemble("leader ", (view.leader, "bold green"), since)
+        leader = Text.assemble("leader ", (view.leader, "bold red" if view.routing_problems else "bold green"), since)
     return _Facts(
         Text.assemble("cluster ", (view.cluster, "bold")),
         Text(_count(view.voters, "voter")),
@@ -135,12 +149,18 @@ class _Facts:
         yield line
 
 
-def _member_table(members: Sequence[MemberView]) -> RenderableType:
+def _member_table(view: ClusterView) -> RenderableType:
     def is_known(heading: str) -> bool:
-        return any(_COLUMNS[heading](member) != "-" for member in members)
+        return any(_COLUMNS[heading](member) != "-" for member in view.members)
 
-    columns = {heading: cell for heading, cell in _COLUMNS.items() if heading not in _KUBERNETES or is_known(heading)}
-    return FittedTable(columns, members, lambda member: _SYMBOLS.get(member.role, ("", ""))[1], _MIN_COLUMNS)
+    def style(member: MemberView) -> str:
+        if member.role == "leader" and view.routing_problems:
+            return "red"
+        is_unhealthy = member.pod_ready is False or member.application_healthy is False
+        return _SYMBOLS.get(member.role, ("", "yellow" if is_unhealthy else ""))[1]
+
+    columns = {heading: cell for heading, cell in _COLUMNS.items() if heading not in _OPTIONAL or is_known(heading)}
+    return FittedTable(columns, view.members, style, _MIN_COLUMNS)
 
 
 def _log(member: MemberView) -> str:
@@ -153,6 +173,8 @@ def _log(member: MemberView) -> str:
 _COLUMNS: dict[str, Callable[[MemberView], str]] = {
     "  member": lambda member: f"{_SYMBOLS.get(member.role, ' ')[0]} {member.name}",
     "role": lambda member: member.role,
+    "ready": lambda member: {True: "yes", False: "no", None: "-"}[member.pod_ready],
+    "health check": lambda member: {True: "passing", False: "failing", None: "-"}[member.application_healthy],
     "lag": lambda member: "-" if member.lag is None else f"{member.lag:,}",
     "last seen": lambda member: format_milliseconds(member.last_seen_ms),
     "rtt": lambda member: format_milliseconds(member.rtt_ms),
@@ -163,6 +185,6 @@ _COLUMNS: dict[str, Callable[[MemberView], str]] = {
     "log entries": _log,
 }
 """Cell of a member, by heading."""
-_KUBERNETES = {"label", "node"}
-"""Columns that are left out where members are not pods."""
+_OPTIONAL = {"ready", "health check", "label", "node"}
+"""Columns that are left out if no member has a value, for example outside of Kubernetes."""
 _MIN_COLUMNS = 2

@@ -94,6 +94,19 @@ class LabelStatus(msgspec.Struct, frozen=True):
     """Names of these pods; `None` from a server of an earlier release."""
 
 
+class HealthStatus(msgspec.Struct, frozen=True):
+    """What the server's agent knows about its pod and its application. Fields that it does not know are `None`."""
+
+    pod_ready: bool | None = None
+    """Whether Kubernetes reports the pod as Ready."""
+    application_healthy: bool | None = None
+    """Whether the application passes `application_health_check`."""
+    leader_endpoints: tuple[str, ...] | None = None
+    """Names of the Ready pods with the leader label."""
+    handover_blocked: str | None = None
+    """Why the agent keeps the leadership although it should hand over, for example `no-successor`."""
+
+
 class AgentStatus(NodeStatus, frozen=True):
     """Status of one server and its view of the cluster."""
 
@@ -108,6 +121,8 @@ class AgentStatus(NodeStatus, frozen=True):
     """Reason of a pause, `None` if the cluster is not paused."""
     label: LabelStatus | None = None
     """`None` if the agent does not label its pod."""
+    health: HealthStatus = HealthStatus()
+    """Readiness of its pod and health of its application. Servers of earlier releases report neither."""
 
 
 class MemberInfo(msgspec.Struct, frozen=True):

@@ -9,9 +9,10 @@ import pytest
 from rich.console import Console
 
 from raftq_k8s.api.cluster_view import Answer, StatusReport, summarize
-from raftq_k8s.cli.history import draw, watch_failovers
+from raftq_k8s.cli.history import describe_reason, draw, watch_failovers
 from raftq_k8s.client import Failover, LeaderInfo
 from raftq_k8s.client.http import HttpRequest, HttpResponse
+from raftq_k8s.node.status import TransferCause
 from raftq_k8s.raft.types import MemberId
 
 FIRST = Failover(100.0, None, "raftq-0", 1, "first", 900.0)
@@ -63,3 +64,23 @@ class LateServer:
 async def test_watched_failovers_are_printed_once_and_at_once(capsys: pytest.CaptureFixture[str]) -> None:
     await watch_failovers(LateServer(), as_json=True)
     assert [json.loads(line)["term"] for line in capsys.readouterr().out.splitlines()] == [1, 2, 3]
+
+
+@pytest.mark.parametrize(
+    ("cause", "shown"), [*((each.value, each.description) for each in TransferCause), ("later-cause", "later-cause")]
+)
+def test_transfer_is_described_by_its_cause(cause: str, shown: str) -> None:
+    assert shown in describe_reason(msgspec.structs.replace(MOVED, cause=cause))
+
+
+class LateCause(LateServer):
+    """Reports the transfer before the previous leader has recorded its cause."""
+
+    async def watch_leader(self):  # type: ignore[no-untyped-def]
+        self.failovers, self.later = [MOVED], [msgspec.structs.replace(MOVED, cause="requested")]
+        yield LeaderInfo("raftq-2", None, 3)
+
+
+async def test_watch_waits_briefly_for_the_cause(capsys: pytest.CaptureFixture[str]) -> None:
+    await watch_failovers(LateCause(), as_json=True)
+    assert [json.loads(line)["cause"] for line in capsys.readouterr().out.splitlines()] == ["requested"]

@@ -7,8 +7,19 @@ import pytest
 import yaml
 
 from raftq_k8s.cli.app import KUBECTL_PLUGIN, run
+from tests.support.cli.cluster_views import endpoint_slice
 from tests.support.cli.fake_pods_api import FakePodsApi, kubeconfig, pod
-from tests.support.cli.stuck_objects import BACK_OFF, container, event, statefulset, terminated
+from tests.support.cli.stuck_objects import (
+    BACK_OFF,
+    LABELS,
+    RUNNING,
+    condition,
+    container,
+    event,
+    metadata,
+    statefulset,
+    terminated,
+)
 from tests.support.cli.stuck_objects import pod as crashed_pod
 
 
@@ -223,8 +234,76 @@ def test_leader_service_is_not_created_twice(api, capsys):
 def test_doctor_only_asks_the_agents_if_all_pods_are_ready(api, capsys):
     api.pods = [pod("raftq-0")]
     run(["-n", "shop", "doctor", "--json"])
-    found = [each["check"] for each in json.loads(capsys.readouterr().out)["findings"]]
-    assert found == ["settings", "leader", "voters", "http", "label"]
+    found = {each["check"]: each["state"] for each in json.loads(capsys.readouterr().out)["findings"]}
+    assert list(found) == ["settings", "leader", "voters", "http", "label", "endpoints", "services", "leases"]
+    assert found["endpoints"] == "skipped"  # the account may not list Services
+
+
+def pod_with_application(number, role, ready=True, label_key="role"):
+    """Return a pod whose agent is ready."""
+    labels = LABELS | {label_key: role}
+    created = crashed_pod(
+        number,
+        container(RUNNING, ready=True),
+        container(RUNNING, "web", ready=ready),
+        labels=labels,
+        annotations={"raftq.io/term": "7", "raftq.io/cluster": "c1"},
+    )
+    created["spec"]["containers"][0]["env"] = [{"name": "RAFTQ_LABEL_KEY", "value": label_key}]
+    created["status"]["conditions"].append(condition("ContainersReady", str(ready)))
+    return created
+
+
+def doctor_problems(api, capsys, *pods, services=(), slices=()):
+    """Return the exit code, and the errors and warnings, for an account with the role `view`."""
+    api.allowed, api.pods = set(), list(pods)
+    api.lists |= {"log": "", "events": [], "persistentvolumeclaims": []}
+    api.lists |= {"services": list(services), "endpointslices": list(slices)}
+    code = run(["-n", "shop", "doctor", "--json"])
+    found = json.loads(capsys.readouterr().out)["findings"]
+    return code, [each for each in found if each["state"] in ("error", "warning")]
+
+
+def service(name, **selector):
+    return {"metadata": metadata(name), "spec": {"selector": selector, "ports": [{"name": "web", "targetPort": 8080}]}}
+
+
+def test_doctor_checks_every_service_that_selects_the_leader_label(api, capsys):
+    pods = [pod_with_application(n, "follower" if n else "leader", label_key="part") for n in range(3)]
+    services = [
+        service("raftq-leader", part="leader"),
+        service("shop-web", part="leader"),
+        service("db", role="leader"),
+    ]
+    slices = [endpoint_slice("raftq-leader", "raftq-0"), endpoint_slice("shop-web"), endpoint_slice("db")]
+    code, [found] = doctor_problems(api, capsys, *pods, services=services, slices=slices)
+    assert (code, found["check"], "shop-web" in found["found"]) == (1, "endpoints", True)
+
+
+@pytest.mark.parametrize(("unready", "code", "check"), [(0, 1, "routing"), (1, 0, "standby")])
+def test_doctor_reports_an_unready_application_once(api, capsys, unready, code, check):
+    pods = [pod_with_application(n, "follower" if n else "leader", ready=n != unready) for n in range(3)]
+    slices = [endpoint_slice("web", "raftq-0", ready=unready != 0)]
+    exit_code, found = doctor_problems(api, capsys, *pods, services=[service("web", role="leader")], slices=slices)
+    assert (exit_code, [each["check"] for each in found]) == (code, [check])
+
+
+def test_status_from_kubernetes_alone_has_the_routing_problems(api, capsys):
+    api.allowed = set()
+    api.pods = [pod_with_application(n, "follower" if n else "leader", ready=n == 2) for n in range(3)]
+    assert run(["-n", "shop", "status", "--json"]) == 0
+    view = json.loads(capsys.readouterr().out)
+    assert [each["code"] for each in view["routing_problems"]] == ["leader-pod-not-ready", "no-leader-endpoint"]
+    members = [(each["role"], each["pod_ready"]) for each in view["members"]]
+    assert members == [("leader", False), ("follower", False), ("follower", True)]
+
+
+def test_pod_on_a_lost_node_is_unreachable_although_its_containers_look_ready(api, capsys):
+    api.allowed = set()
+    api.pods = [pod_with_application(n, "follower" if n else "leader") for n in range(3)]
+    api.pods[2]["status"]["conditions"][0]["status"] = "False"
+    run(["-n", "shop", "status", "--json"])
+    assert json.loads(capsys.readouterr().out)["members"][2]["role"] == "away"
 
 
 def test_doctor_tells_why_there_are_no_pods(api, capsys):

@@ -3,14 +3,18 @@
 import io
 import re
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 from rich.console import Console
 
 from raftq_k8s.api.cluster_view import Answer, LabelReport, StatusReport, summarize
-from raftq_k8s.cli.status import draw
-from raftq_k8s.client import Failover
-from raftq_k8s.node.status import MemberStatus, RaftRole
+from raftq_k8s.api.routing_health import HealthReport, RoutingProblem
+from raftq_k8s.cli.output import as_text
+from raftq_k8s.cli.status import _essentials, draw
+from raftq_k8s.client import AgentStatus, Failover
+from raftq_k8s.node.status import MemberStatus, RaftRole, TransferCause
+from tests.support.cli.cluster_views import cluster
 
 NOW_S = 1_700_000_000.0
 LABELLED = LabelReport(leaders=("raftq-1",))
@@ -142,3 +146,40 @@ def test_fast_transfer_is_shown_in_milliseconds(snapshot):
 
 def test_first_leader_is_not_a_failover():
     assert picture(history=(Failover(NOW_S, None, "raftq-1", 1, "first", 900.0),)) == picture(history=())
+
+
+def test_unready_leader_is_shown_above_the_members(snapshot):
+    health = HealthReport(pod_ready=False, leader_endpoints=(), handover_blocked="no-successor")
+    own = {"raftq-0": status("raftq-0", health=HealthReport(pod_ready=True, application_healthy=False))}
+    text = picture(own=own, health=health)
+    snapshot(text)
+    assert re.search(r"raftq-0 +follower +yes +failing.*\n.*raftq-1 +leader +no +-.*\n.*raftq-2 +follower +- ", text)
+
+
+def test_routing_problem_of_a_later_release_is_shown_as_text():
+    assert "Some [new] problem." in as_text(
+        draw(cluster(routing_problems=(RoutingProblem("x", "Some [new] problem."),)))
+    )
+
+
+@pytest.mark.parametrize(
+    "changed",
+    [
+        cluster(routing_problems=(RoutingProblem("no-leader-endpoint", "None."),)),
+        cluster(by_member={1: {"pod_ready": False}}),
+        cluster(by_member={1: {"application_healthy": False}}),
+    ],
+)
+def test_watch_prints_again_when_health_changes(changed):
+    assert _essentials(changed) != _essentials(cluster())
+
+
+def test_last_failover_has_its_cause():
+    history = (Failover(NOW_S - 60, "raftq-0", "raftq-1", 3, "transfer", 9.9, "pod-not-ready"),)
+    assert TransferCause.POD_NOT_READY.description in picture(history=history, width=200)
+
+
+def test_client_receives_every_field_of_the_health_report():
+    sent = status("raftq-0", health=HealthReport(False, True, ("raftq-1",), "paused"))
+    received = msgspec.json.decode(msgspec.json.encode(sent), type=AgentStatus)
+    assert msgspec.convert(received, StatusReport, from_attributes=True).health == sent.health

@@ -10,19 +10,19 @@ from typing import NamedTuple
 
 from raftq_k8s.api.cluster_view import ClusterView, LabelReport, MemberView
 from raftq_k8s.api.readiness import OTHER_CLUSTERS_ADVICE, describe_other_clusters
-from raftq_k8s.cli.client_options import make_client, make_transport
+from raftq_k8s.cli.client_options import make_transport
 from raftq_k8s.cli.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.findings import Finding
 from raftq_k8s.cli.output import format_seconds
 from raftq_k8s.cli.status import describe_slow_disks
-from raftq_k8s.client import AgentStatus, ClientError, Unauthorized
+from raftq_k8s.client import AgentStatus, Client, ClientError, Unauthorized
 from raftq_k8s.client.http import HttpRequest, HttpTransport, NoResponse, RequestNotSent
 from raftq_k8s.client.models import decode
 from raftq_k8s.node.status import NodeStatus
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import describe_release
 
-_HTTP_TIMEOUT_S = 3.0
+HTTP_TIMEOUT_S = 3.0
 _MAX_CLOCK_DIFFERENCE_S = 2.0
 _MAX_LAG_ENTRIES = 10_000
 _QUORUM_LOST_AFTER_S = 60.0
@@ -38,18 +38,22 @@ class MemberReport(NamedTuple):
     """Stalls of the member's event loop."""
 
 
-async def check_cluster(servers: list[str] | None, token_file: Path | None) -> list[Finding]:
+async def fetch_view(client: Client) -> ClusterView | Finding:
+    """Return the state of the cluster, or an error that explains why it is unknown."""
     try:
-        async with make_client(servers, token_file, _HTTP_TIMEOUT_S) as client:
-            cluster = await fetch_cluster(client)
+        cluster = await fetch_cluster(client)
     except Unauthorized as error:
-        return [Finding.error("cluster", str(error), "name the file with the token: --token-file FILE")]
+        return Finding.error("cluster", str(error), "name the file with the token: --token-file FILE")
     except ClientError as error:
         advice = "check that an agent runs there (--server URL), and its log; on Kubernetes: raftq -n NAME doctor"
-        return [Finding.error("cluster", str(error), advice)]
+        return Finding.error("cluster", str(error), advice)
     if cluster.cluster is None:
         found = f"{cluster.asked} does not belong to a cluster yet: {cluster.waiting_for}"
-        return [Finding.error("cluster", found, "start what it waits for")]
+        return Finding.error("cluster", found, "start what it waits for")
+    return cluster
+
+
+async def check_cluster(cluster: ClusterView, token_file: Path | None) -> list[Finding]:
     async with make_transport(token_file) as http:
         reports = await asyncio.gather(*(_fetch_report(http, member) for member in cluster.members))
     named = zip(cluster.members, reports, strict=True)
@@ -63,9 +67,9 @@ async def _fetch_report(http: HttpTransport, member: MemberView) -> MemberReport
     server = f"http://{member.http_address}"
     try:
         began_s = time.time()
-        response = await http.send(server, HttpRequest("GET", "/v1/status"), _HTTP_TIMEOUT_S)
+        response = await http.send(server, HttpRequest("GET", "/v1/status"), HTTP_TIMEOUT_S)
         ended_s = time.time()
-        metrics = await http.send(server, HttpRequest("GET", "/metrics"), _HTTP_TIMEOUT_S)
+        metrics = await http.send(server, HttpRequest("GET", "/metrics"), HTTP_TIMEOUT_S)
         date_s = parsedate_to_datetime(response.headers["date"]).timestamp()
         status = decode(response.body, AgentStatus)
     except (RequestNotSent, NoResponse, ClientError, KeyError, ValueError):
@@ -112,7 +116,10 @@ def check_members(cluster: ClusterView, reports: Mapping[MemberId, MemberReport]
         yield Finding.warning("disks", f"slow: {describe_slow_disks(slow_disks)}", advice)
     if stalled := [f"{name} ({each.stalls})" for name, each in reports.items() if each.stalls]:
         found = f"event loop stalls of a quarter of the election timeout: {', '.join(stalled)}"
-        advice = "remove or raise the CPU limit, or set profile to steady, which has longer timeouts"
+        advice = (
+            "check for an overloaded or swapping node, and for throttling if the agent has a CPU limit; "
+            "or set profile to steady, which has longer timeouts"
+        )
         yield Finding.warning("stalls", found, advice)
     if cluster.label is not None:
         yield _check_labels(cluster, cluster.label)

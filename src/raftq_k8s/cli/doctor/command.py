@@ -1,20 +1,22 @@
 """The command `raftq doctor`: chooses the checks that are possible from here, and runs them. No check changes anything.
 
 In an agent's pod, the agent's settings are in the environment, so the checks of `environment.py` run too. Elsewhere
-only the cluster is checked, over HTTP (`cluster.py`). If the cluster was chosen with a kubeconfig and has pods that are
-not ready, `stuck_release` first looks for the cause in Kubernetes.
+only the cluster is checked, over HTTP (`cluster.py`, `routing.py` and `workloads.py`). If the cluster was chosen with a
+kubeconfig and has pods that are not ready, `stuck_release` first looks for the cause in Kubernetes.
 """
 
 import asyncio
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Iterator, Sequence
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, TypeAlias
 
 import typer
 
-from raftq_k8s.agent.config import AgentConfig
-from raftq_k8s.cli.client_options import AsJson, Servers, TokenFile, diagnose_release
-from raftq_k8s.cli.doctor.cluster import check_cluster
+from raftq_k8s.agent.config import AgentConfig, ResolvedConfig
+from raftq_k8s.api.cluster_view import ClusterView
+from raftq_k8s.cli.client_options import AsJson, Servers, TokenFile, chosen_cluster, diagnose_release, make_client
+from raftq_k8s.cli.doctor import endpoints
+from raftq_k8s.cli.doctor.cluster import HTTP_TIMEOUT_S, check_cluster, fetch_view
 from raftq_k8s.cli.doctor.environment import (
     check_certificates,
     check_cpu,
@@ -24,10 +26,18 @@ from raftq_k8s.cli.doctor.environment import (
     check_settings,
     check_volume,
 )
+from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
+from raftq_k8s.cli.doctor.workloads import LEASES, SERVICES, check_feature, check_leases, check_services
 from raftq_k8s.cli.findings import Finding, Severity, draw
 from raftq_k8s.cli.output import Exit, Panel, fail, print_result
+from raftq_k8s.cli.stuck_release.trouble import PodFinding
+from raftq_k8s.client import Client
+from raftq_k8s.kube import object_names
 
 _CHECK_TIMEOUT_S = 15.0
+_ENDPOINTS_TIMEOUT_S = 8.0
+
+_Check: TypeAlias = tuple[str, Awaitable[Sequence[Finding]]]
 
 commands = typer.Typer()
 
@@ -51,8 +61,9 @@ def doctor(
     """Find problems and say how to solve them. Nothing is changed.
 
     In an agent's pod: settings, volume, DNS, peers, certificates, Kubernetes
-    rights. Everywhere: leader, voters, clocks, labels, stalls. With a kubeconfig:
-    why pods do not start. The exit code is 1 if there is an error.
+    permissions. Everywhere: leader, voters, clocks, labels, stalls, routing to the
+    leader, leader Services, Leases. With a kubeconfig: why pods do not start, and
+    your own Services. The exit code is 1 if there is an error.
     """
     try:
         findings = asyncio.run(examine(server, token_file, settings or []))
@@ -68,25 +79,73 @@ async def examine(servers: list[str] | None, token_file: Path | None, flags: Seq
     if release is not None and release.findings and not release.has_agents:
         return release.findings
     planned, finding = check_settings(flags)
-    checks: list[tuple[str, Awaitable[Sequence[Finding]]]] = []
+    checks: list[_Check] = []
     if planned is not None:
         servers = _servers_to_ask(servers, planned.config)
-        checks += [
-            ("volume", asyncio.to_thread(check_volume, Path(planned.config.data))),
-            ("cpu", asyncio.to_thread(check_cpu)),
-            ("DNS", check_dns(planned)),
-            ("peers", check_peers(planned)),
-            ("certificates", check_certificates(planned)),
-            ("kubernetes", check_kubernetes(planned)),
-        ]
-    checks.append(("cluster", check_cluster(servers, token_file)))
-    found = await asyncio.gather(*(_with_timeout(name, check) for name, check in checks))
-    findings = (finding, *(finding for findings in found for finding in findings))
-    if release is None or not release.findings:
-        return findings
-    if any(each.state is Severity.ERROR for each in release.findings):  # this is why agents belong to no cluster yet
-        findings = tuple(each for each in findings if each.check != "cluster")
-    return release.findings + findings
+    known = () if release is None else release.pod_findings
+    of_release = () if release is None else release.findings
+    async with make_client(servers, token_file, HTTP_TIMEOUT_S) as client:
+        view = await fetch_view(client)
+        if planned is not None:
+            checks += _environment_checks(planned)
+        if isinstance(view, ClusterView):
+            checks += _cluster_checks(view, client, token_file, planned, known)
+            superseded = {each.finding for each in known if is_superseded(each, view)}
+            of_release = tuple(each for each in of_release if each not in superseded)
+        found = await asyncio.gather(*(_with_timeout(name, check) for name, check in checks))
+    findings = [*of_release, finding, *(finding for findings in found for finding in findings)]
+    # An error of the release is the reason why the agents do not respond, or belong to no cluster yet.
+    if isinstance(view, Finding) and not any(each.state is Severity.ERROR for each in of_release):
+        findings.append(view)
+    return tuple(findings)
+
+
+def _environment_checks(planned: ResolvedConfig) -> Iterator[_Check]:
+    yield "volume", asyncio.to_thread(check_volume, Path(planned.config.data))
+    yield "cpu", asyncio.to_thread(check_cpu)
+    yield "DNS", check_dns(planned)
+    yield "peers", check_peers(planned)
+    yield "certificates", check_certificates(planned)
+    yield "kubernetes", check_kubernetes(planned)
+
+
+def _cluster_checks(
+    view: ClusterView,
+    client: Client,
+    token_file: Path | None,
+    planned: ResolvedConfig | None,
+    known: Sequence[PodFinding],
+) -> Iterator[_Check]:
+    yield "cluster", check_cluster(view, token_file)
+    yield "routing", _check_routing(view, planned, known)
+    if view.version is not None:  # otherwise the view comes from Kubernetes alone, and no agent can be reached
+        yield SERVICES, check_feature(SERVICES, client.services, check_services)
+        yield LEASES, check_feature(LEASES, client.leases, check_leases)
+
+
+async def _check_routing(
+    view: ClusterView, planned: ResolvedConfig | None, known: Sequence[PodFinding]
+) -> list[Finding]:
+    """Check the routing. The agents' report is shown even if the EndpointSlices cannot be read."""
+    try:
+        async with asyncio.timeout(_ENDPOINTS_TIMEOUT_S):
+            services = await _read_endpoints(planned)
+    except TimeoutError:
+        reason = f"the Kubernetes API did not respond within {_ENDPOINTS_TIMEOUT_S:g} s"
+    except endpoints.EndpointsUnreadable as error:
+        reason = str(error)
+    else:
+        return list(check_routing(view, services, known))
+    return [*check_routing(view, None, known), Finding.skipped(endpoints.CHECK, f"not checked: {reason}")]
+
+
+async def _read_endpoints(planned: ResolvedConfig | None) -> list[endpoints.ServiceEndpoints] | None:
+    """Return `None` without access to Kubernetes. Raises `EndpointsUnreadable`."""
+    if (remote := chosen_cluster()) is not None:
+        return await remote.read_endpoints()
+    if planned is not None and planned.kubernetes:
+        return await endpoints.read_in_pod(object_names.leader_service(planned.name_prefix))
+    return None
 
 
 def _servers_to_ask(given: list[str] | None, config: AgentConfig) -> list[str]:

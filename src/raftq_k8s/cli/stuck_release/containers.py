@@ -82,7 +82,8 @@ def _describe_running(name: str, events: Sequence[Event], said: "LogMessage | No
     if events and events[0].reason == "NodeNotReady":
         return Trouble("node", "its node does not answer", "see kubectl get nodes: the pod comes back with its node")
     if said is None or name != AGENT:
-        return Trouble(WAITS, f"{name} runs, but is not ready", f"see its log: kubectl logs POD --container {name}")
+        advice = f"see its log: kubectl logs POD --container {name}"
+        return Trouble(WAITS, f"{name} runs, but is not ready", advice, unready_container="" if name == AGENT else name)
     if said.text == log_markers.NO_PEERS:
         advice = "wait a minute; if it stays so, check the cluster's DNS, and the value clusterDomain"
         return Trouble(WAITS, f"{name} runs, but finds no other pod by DNS", advice)

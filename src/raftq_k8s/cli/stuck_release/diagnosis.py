@@ -13,7 +13,7 @@ from raftq_k8s.cli.stuck_release.helm_record import CHART, HelmRecord, check_rec
 from raftq_k8s.cli.stuck_release.images import check_image
 from raftq_k8s.cli.stuck_release.objects import Pod, ReleaseObjects, Seen
 from raftq_k8s.cli.stuck_release.placement import check_claim, check_creation, check_scheduling
-from raftq_k8s.cli.stuck_release.trouble import WAITS, Place, Trouble, with_commands
+from raftq_k8s.cli.stuck_release.trouble import WAITS, Place, PodFinding, Trouble, with_commands
 
 _MAX_NAMES = 5
 
@@ -23,11 +23,14 @@ class Diagnosis(NamedTuple):
     """None if all pods are ready, and Helm has not failed."""
     has_agents: bool
     """Whether one runs that can tell more."""
+    pod_findings: tuple[PodFinding, ...] = ()
+    """Those of `findings` that explain why pods are not ready."""
 
 
 def diagnose(seen: Seen, place: Place, release: str | None = None) -> Diagnosis:
     """`release`: the one that was asked for."""
-    findings = [finding for each in seen.releases if not each.is_ready for finding in _check_release(each, place)]
+    of_pods = tuple(found for each in seen.releases if not each.is_ready for found in _check_release(each, place))
+    findings = [each.finding for each in of_pods]
     is_running = bool(seen.releases) and not findings
     has_cause = any(each.state is Severity.ERROR for each in findings)
     for record in _relevant_records(seen, release, has_cause=has_cause):
@@ -38,7 +41,7 @@ def diagnose(seen: Seen, place: Place, release: str | None = None) -> Diagnosis:
         findings.append(Finding(severity, "rights", found, "ask for the ClusterRole view there: more may be wrong"))
     if not findings and not seen.releases:
         findings.append(_describe_absence(seen, place, release))
-    return Diagnosis(tuple(findings), seen.has_agents)
+    return Diagnosis(tuple(findings), seen.has_agents, of_pods)
 
 
 def _relevant_records(seen: Seen, release: str | None, *, has_cause: bool) -> Iterator[HelmRecord]:
@@ -65,7 +68,7 @@ def _describe_absence(seen: Seen, place: Place, release: str | None) -> Finding:
     return Finding(Severity.ERROR, "release", found, advice)
 
 
-def _check_release(release: ReleaseObjects, place: Place) -> Iterator[Finding]:
+def _check_release(release: ReleaseObjects, place: Place) -> Iterator[PodFinding]:
     affected: dict[Trouble, list[str]] = {}
     for name, trouble in _find_troubles(release):
         affected.setdefault(trouble, []).append(name)
@@ -75,7 +78,8 @@ def _check_release(release: ReleaseObjects, place: Place) -> Iterator[Finding]:
             others = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
             found = f"{', '.join(names[:_MAX_NAMES])}{others}: {trouble.found}"
             advice = with_commands(trouble.advice, _cure(release, place, names, trouble.values))
-            yield Finding(trouble.severity, trouble.check, found, advice)
+            finding = Finding(trouble.severity, trouble.check, found, advice)
+            yield PodFinding(finding, tuple(names), trouble.unready_container)
 
 
 def _rank(trouble: Trouble) -> tuple[bool, ...]:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from raftq_k8s.cli.findings import Severity
+from raftq_k8s.cli.findings import Finding, Severity
 
 WAITS = "ready"
 """Check of troubles that may be the consequence of another one."""
@@ -26,6 +26,17 @@ class Trouble(NamedTuple):
     values: tuple[str, ...] = ()
     """Values of the chart that cure it, as for `helm upgrade --set`."""
     severity: Severity = Severity.ERROR
+    unready_container: str = ""
+    """Name of the application's container, if all that is known is that it runs and is not ready."""
+
+
+class PodFinding(NamedTuple):
+    """A finding with the objects that it is about, so that other checks need not repeat it."""
+
+    finding: Finding
+    pods: tuple[str, ...]
+    unready_container: str = ""
+    """As in `Trouble`."""
 
 
 class Place(msgspec.Struct, frozen=True):

@@ -5,10 +5,14 @@ import re
 
 import pytest
 
+from raftq_k8s.api.routing_health import RoutingProblem
 from raftq_k8s.cli.doctor import command
 from raftq_k8s.cli.doctor.command import _servers_to_ask
 from raftq_k8s.cli.findings import Finding, Severity
 from raftq_k8s.cli.stuck_release.diagnosis import Diagnosis
+from raftq_k8s.kube.client import KubeClientConfig
+from tests.support.cli.cluster_views import cluster
+from tests.support.kube.fake_kube_api import FakeKubeApi
 
 
 def test_local_agent_is_the_default_server(planned):
@@ -37,3 +41,14 @@ async def test_cause_that_kubernetes_knows_comes_instead_of_a_missing_answer(mon
     monkeypatch.setattr(command, "diagnose_release", diagnose_release)
     found = await command.examine([f"http://{closed_address}"], None, ())
     assert [each.check for each in found] == ["image", "settings"][: 1 + has_agents]
+
+
+@pytest.mark.parametrize(("status", "state"), [(None, Severity.ERROR), (403, Severity.SKIPPED)])
+async def test_pod_checks_the_endpoints_of_the_leader_service_if_it_may(monkeypatch, planned, status, state):
+    view = cluster(routing_problems=(RoutingProblem("leader-application-unhealthy", "It fails."),))
+    async with FakeKubeApi() as kube:
+        monkeypatch.setattr(KubeClientConfig, "in_cluster", lambda: KubeClientConfig(kube.url, "test"))
+        kube.create_slice("raftq-leader", "raftq-2")
+        kube.refuse = lambda request: status
+        found = await command._check_routing(view, planned._replace(kubernetes=True), ())
+    assert [(each.check, each.state) for each in found] == [("routing", Severity.ERROR), ("endpoints", state)]

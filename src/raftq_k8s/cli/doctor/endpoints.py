@@ -1,0 +1,133 @@
+"""Compares the EndpointSlices of the Services that select the leader label with the leader that Raft has elected.
+
+The agents derive "no endpoint" from the labels and the readiness of their pods. That misses a Service whose selector or
+target port is wrong, and an EndpointSlice controller that is behind.
+"""
+
+import asyncio
+from collections.abc import Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+from raftq_k8s.cli.findings import Finding
+from raftq_k8s.kube import go_json
+from raftq_k8s.kube.client import EndpointSlice, KubeClient, KubeClientConfig, KubeError, NotInCluster, Service
+from raftq_k8s.kube.label_protocol import LEADER
+from raftq_k8s.raft.types import MemberId
+
+if TYPE_CHECKING:
+    from raftq_k8s.cli.kubernetes_api import KubernetesApi
+
+CHECK = "endpoints"
+_RELEASE_LABELS = ("app.kubernetes.io/name", "app.kubernetes.io/instance")
+
+
+class EndpointsUnreadable(Exception):
+    """The Kubernetes API is unavailable, or the account lacks a permission."""
+
+
+class ServiceEndpoints(NamedTuple):
+    """A Service that selects the leader label, with its EndpointSlices."""
+
+    name: str
+    slices: Sequence[EndpointSlice]
+    ports: Mapping[str, int | str] = {}
+    """Target ports by the name of the Service's port. Empty if only the EndpointSlices were read."""
+
+    @property
+    def targets(self) -> set[str]:
+        """Names of the pods that receive new connections."""
+        return {
+            each.target_ref.name if each.target_ref else ", ".join(each.addresses)
+            for endpoint_slice in self.slices
+            for each in endpoint_slice.endpoints or ()
+            if each.conditions.ready is not False
+        }
+
+    @property
+    def unresolved_ports(self) -> list[int | str]:
+        """Target ports that Kubernetes has not found in the pod."""
+        resolved = {port.name for each in self.slices if each.endpoints for port in each.ports or ()}
+        return [target for name, target in self.ports.items() if name not in resolved]
+
+
+async def read_in_pod(service: str) -> list[ServiceEndpoints]:
+    """Read the EndpointSlices of one Service, because an agent may not list Services. Raises `EndpointsUnreadable`."""
+    try:
+        api = KubeClient(KubeClientConfig.in_cluster())
+        try:
+            slices = await api.list_endpoint_slices(service)
+        finally:
+            await api.close()
+    except (NotInCluster, KubeError) as error:
+        raise EndpointsUnreadable(str(error)) from error
+    return [ServiceEndpoints(service, slices)] if slices else []
+
+
+async def read_selecting_services(
+    api: "KubernetesApi", label_key: str, pod_labels: Sequence[Mapping[str, str]]
+) -> list[ServiceEndpoints]:
+    """Read all Services that select the leader among the pods with these labels. Raises `KubernetesError`."""
+    listed_services, listed_slices = await asyncio.gather(
+        api.read(f"/api/v1/namespaces/{api.namespace}/services"),
+        api.read(f"/apis/discovery.k8s.io/v1/namespaces/{api.namespace}/endpointslices"),
+    )
+    services = [go_json.convert(each, Service) for each in listed_services.get("items") or ()]
+    slices = [go_json.convert(each, EndpointSlice) for each in listed_slices.get("items") or ()]
+    return [
+        ServiceEndpoints(
+            service.metadata.name,
+            [each for each in slices if each.service == service.metadata.name],
+            {port.name: port.target_port for port in service.spec.ports or ()},
+        )
+        for service in services
+        if service.spec.type != "ExternalName"
+        and any(selects_leader(service.spec.selector or {}, label_key, labels) for labels in pod_labels)
+    ]
+
+
+def selects_leader(selector: Mapping[str, str], label_key: str, labels: Mapping[str, str]) -> bool:
+    """Return whether a selector is meant for the pod with these labels while that pod leads.
+
+    A selector with both labels of the Helm release counts even if another label does not match. That is a mistake which
+    the check should find.
+    """
+    if selector.get(label_key) != LEADER:
+        return False
+    is_for_release = all(key in selector and selector[key] == labels.get(key) for key in _RELEASE_LABELS)
+    return is_for_release or all(labels.get(key) == value for key, value in selector.items() if key != label_key)
+
+
+def check_endpoints(
+    services: Sequence[ServiceEndpoints], leader: MemberId | None, *, is_outage_explained: bool
+) -> Iterator[Finding]:
+    """Check that each Service routes to the leader and to no other pod.
+
+    If `is_outage_explained`, another finding gives the reason why Services have no endpoint, and it is not repeated.
+    """
+    if not services:
+        advice = "create one as in docs/route-to-leader.md, or restore the chart's Service with helm upgrade"
+        yield Finding.warning(CHECK, "no Service that selects the leader label was found", advice)
+    working = []
+    for service in services:
+        name, targets = service.name, service.targets
+        if not targets:
+            if not is_outage_explained:
+                advice = (
+                    f"compare its selector with the labels of {leader}: kubectl describe service {name}; "
+                    "if they match and this persists, check kube-controller-manager"
+                )
+                yield Finding.error(CHECK, f"the Service {name} has no ready endpoint", advice)
+        elif leader is not None and (others := sorted(targets - {leader})):
+            advice = (
+                "this is normal for a moment after a failover; if it persists, check that the selector matches only "
+                f"the pods of this release: kubectl describe service {name}"
+            )
+            found = f"the Service {name} routes to {', '.join(others)}, but the leader is {leader}"
+            yield Finding.error(CHECK, found, advice)
+        elif missing := service.unresolved_ports:
+            found = f"the Service {name} has a targetPort that the pod does not declare: {', '.join(map(str, missing))}"
+            yield Finding.error(CHECK, found, "set targetPort to the name or the number of a container port")
+        elif leader is not None:
+            working.append(name)
+    if working:
+        yield Finding.ok(CHECK, f"{', '.join(working)} {'routes' if len(working) == 1 else 'route'} to {leader}")

@@ -1,0 +1,106 @@
+"""Checks whether traffic reaches a working application on the leader, and whether another pod could take over.
+
+Several sources see the same outage: the agents, the EndpointSlices, and `stuck_release`. Each fact is reported once.
+"""
+
+from collections.abc import Iterator, Sequence
+
+from raftq_k8s.api import routing_health
+from raftq_k8s.api.cluster_view import ClusterView
+from raftq_k8s.cli.doctor.endpoints import ServiceEndpoints, check_endpoints
+from raftq_k8s.cli.findings import Finding
+from raftq_k8s.cli.stuck_release.trouble import PodFinding, with_commands
+
+_GUIDE = "docs/route-to-leader.md"
+
+
+def is_superseded(known: PodFinding, cluster: ClusterView) -> bool:
+    """Return whether `check_routing` reports everything that this finding of `stuck_release` does."""
+    unready = {each.name for each in cluster.members if each.pod_ready is False and each.role != "away"}
+    if cluster.leader is not None and not _has_problem(cluster, routing_health.POD_NOT_READY):
+        unready.discard(cluster.leader)
+    return bool(known.unready_container) and unready.issuperset(known.pods)
+
+
+def check_routing(
+    cluster: ClusterView, services: Sequence[ServiceEndpoints] | None, known: Sequence[PodFinding] = ()
+) -> Iterator[Finding]:
+    """Yield the findings `routing`, `endpoints` and `standby`.
+
+    `services` is `None` if the EndpointSlices were not read. `known` has the findings of `stuck_release`, of which the
+    caller shows those that are not superseded.
+    """
+    diagnosed = {pod for each in known if not is_superseded(each, cluster) for pod in each.pods}
+    # The checks `leader` and `label` report these causes.
+    has_no_label = cluster.leader is None or (cluster.label is not None and cluster.label.labelled_leaders == 0)
+    problems = cluster.routing_problems
+    if any(each.code != routing_health.NO_ENDPOINT or not has_no_label for each in problems):
+        found = " ".join(each.message for each in problems)
+        empty = [each.name for each in services or () if not each.targets]
+        if empty and _has_problem(cluster, routing_health.NO_ENDPOINT):
+            found += f" This affects {', '.join(empty)}."
+        yield Finding.error("routing", found, _advise(cluster, known, is_diagnosed=cluster.leader in diagnosed))
+    if services is not None:
+        is_explained = has_no_label or _has_problem(cluster, routing_health.NO_ENDPOINT) or cluster.leader in diagnosed
+        yield from check_endpoints(services, cluster.leader, is_outage_explained=is_explained)
+    yield from _check_standbys(cluster, known, diagnosed)
+
+
+def _has_problem(cluster: ClusterView, code: str) -> bool:
+    return any(each.code == code for each in cluster.routing_problems)
+
+
+def _advise(cluster: ClusterView, known: Sequence[PodFinding], *, is_diagnosed: bool) -> str:
+    """Return the advice for the first routing problem, which is the cause of the others."""
+    leader = cluster.leader or "POD"
+    standby = next(
+        (
+            each.name
+            for each in cluster.members
+            if each.role == "follower" and each.pod_ready is not False and each.application_healthy is not False
+        ),
+        None,
+    )
+    transfer = "" if standby is None else f"; to move the traffic now, run raftq transfer {standby}"
+    match cluster.routing_problems[0].code:
+        case routing_health.POD_NOT_READY:
+            if standby is not None:
+                transfer += " (followPodReadiness does this automatically)"
+            if is_diagnosed:
+                return f"fix the problem of {leader} that is reported above{transfer}"
+            return with_commands(f"find out why the pod is not ready{transfer}", [_inspect(leader, known)])
+        case routing_health.APPLICATION_UNHEALTHY:
+            return (
+                f"check the application's log in {leader}, and the value applicationHealthCheck; the leader hands over "
+                f"to a healthy pod after applicationHealthCheckToleranceSeconds{transfer}"
+            )
+        case routing_health.NO_ENDPOINT:
+            advice = f"if this persists, check that {leader} is ready and has the leader label (see {_GUIDE})"
+            return with_commands(advice, ["kubectl get pods --show-labels"])
+        case _:  # a code from a later release
+            return f"see {_GUIDE}"
+
+
+def _inspect(pod: str, known: Sequence[PodFinding]) -> str:
+    """Return the command that best shows why a pod is not ready."""
+    container = next((each.unready_container for each in known if pod in each.pods and each.unready_container), None)
+    return f"kubectl describe pod {pod}" if container is None else f"kubectl logs {pod} --container {container}"
+
+
+def _check_standbys(cluster: ClusterView, known: Sequence[PodFinding], diagnosed: set[str]) -> Iterator[Finding]:
+    """Report followers that could not serve traffic. The check `voters` reports those that are unreachable."""
+    followers = [each for each in cluster.members if each.name != cluster.leader and each.role != "away"]
+    broken = [each for each in followers if each.pod_ready is False or each.application_healthy is False]
+    reported = [each for each in broken if each.name not in diagnosed]
+    if not reported:
+        return
+    states = [
+        f"{each.name} {'is not ready' if each.pod_ready is False else 'fails its health check'}" for each in reported
+    ]
+    standbys = [each.name for each in followers if each.kind == "voter" and each not in broken]
+    consequence = f"only {', '.join(standbys)} can" if standbys else "no standby can"
+    advice = "fix the application in these pods, so that they can serve traffic after a failover"
+    if any(each.application_healthy is False for each in reported):
+        advice += "; also check the value applicationHealthCheck"
+    commands = [_inspect(each.name, known) for each in reported if each.pod_ready is False]
+    yield Finding.warning("standby", f"{', '.join(states)}; {consequence} take over", with_commands(advice, commands))

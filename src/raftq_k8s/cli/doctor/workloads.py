@@ -1,0 +1,62 @@
+"""Checks of the leader Services and the Kubernetes Leases that the agents manage for other workloads.
+
+A feature that is disabled or unused has no finding. What is an error here also makes `raftq services` or `raftq leases`
+exit with code 1.
+"""
+
+from collections.abc import Awaitable, Callable, Iterator
+from http import HTTPStatus
+from typing import TypeVar
+
+from raftq_k8s.cli.findings import Finding
+from raftq_k8s.cli.services import describe_problem
+from raftq_k8s.client import ClientError, RequestRejected
+from raftq_k8s.leader_services.status import ServiceList
+from raftq_k8s.leases.status import LeaseList
+
+SERVICES = "services"
+LEASES = "leases"
+
+_T = TypeVar("_T")
+
+
+async def check_feature(
+    name: str, fetch: Callable[[], Awaitable[_T]], check: Callable[[_T], Iterator[Finding]]
+) -> list[Finding]:
+    """Fetch the state of a feature from the agents, and check it."""
+    try:
+        return list(check(await fetch()))
+    except ClientError as error:
+        is_disabled = isinstance(error, RequestRejected) and error.problem.status == HTTPStatus.NOT_FOUND
+        return [] if is_disabled else [Finding.skipped(name, f"not checked: {error}")]
+
+
+def check_services(found: ServiceList) -> Iterator[Finding]:
+    for namespace, problem in found.problems.items():
+        yield Finding.error(SERVICES, f"namespace {namespace}: {problem}", "raftq services lists what is affected")
+    working = 0
+    for each in found.services:
+        name, described = f"{each.namespace}/{each.name}", describe_problem(each)
+        advice = f"see raftq services, and kubectl --namespace {each.namespace} describe service {each.name}"
+        if described is None and each.advice is None:
+            working += 1
+        elif described is None:
+            yield Finding.warning(SERVICES, f"{name}: {each.advice}", advice)
+        elif described != found.problems.get(each.namespace):
+            yield Finding.error(SERVICES, f"{name}: {described}", advice)
+    if working:
+        yield Finding.ok(SERVICES, f"leader Services that route to a healthy pod: {working} of {len(found.services)}")
+
+
+def check_leases(found: LeaseList) -> Iterator[Finding]:
+    advice = "see raftq leases; until this is fixed, a standby may have to wait for the Lease to expire"
+    working = 0
+    for each in found.leases:
+        if each.problem is not None:
+            yield Finding.error(LEASES, f"{each.full_name}: {each.problem}", advice)
+        elif each.advice is not None:
+            yield Finding.warning(LEASES, f"{each.full_name}: {each.advice}", advice)
+        else:
+            working += 1
+    if working:
+        yield Finding.ok(LEASES, f"Leases that can be released after a crash: {working} of {len(found.leases)}")

@@ -1,0 +1,77 @@
+"""The real EndpointSlices are compared with the leader."""
+
+import pytest
+
+from raftq_k8s.cli.doctor.endpoints import EndpointsUnreadable, check_endpoints, read_in_pod, selects_leader
+from raftq_k8s.cli.findings import Severity
+from raftq_k8s.kube.client import KubeClientConfig
+from tests.support.cli.cluster_views import routed
+from tests.support.cli.stuck_objects import LABELS
+from tests.support.kube.fake_kube_api import FakeKubeApi
+
+
+def check(*services, leader="raftq-0", explained=False):
+    return list(check_endpoints(services, leader, is_outage_explained=explained))
+
+
+def test_services_that_route_to_the_leader_share_one_finding():
+    [finding] = check(routed("raftq-leader", "raftq-0"), routed("web", "raftq-0"))
+    assert finding.state is Severity.OK
+    assert all(name in finding.found for name in ("raftq-leader", "web", "raftq-0"))
+
+
+@pytest.mark.parametrize(
+    ("service", "named"),
+    [
+        (routed("web"), "web"),
+        (routed("web", "raftq-0", ready=False), "web"),
+        (routed("web", "raftq-1"), "raftq-1"),
+        (routed("web", "raftq-0", "postgres-0"), "postgres-0"),
+        (routed("web", "raftq-0")._replace(ports={"web": 8080, "admin": "no-such-port"}), "no-such-port"),
+    ],
+    ids=["empty", "unready", "former leader", "another workload", "unknown target port"],
+)
+def test_service_that_misses_the_leader_is_an_error(service, named):
+    [finding] = check(service)
+    assert (finding.state, finding.check, named in finding.found) == (Severity.ERROR, "endpoints", True)
+    assert finding.advice
+
+
+def test_explained_outage_is_not_repeated():
+    assert check(routed("web"), explained=True) == []
+
+
+def test_endpoint_is_not_judged_without_a_leader():
+    assert check(routed("web", "raftq-1"), leader=None, explained=True) == []
+
+
+def test_missing_service_is_a_warning():
+    assert [each.state for each in check()] == [Severity.WARNING]
+
+
+@pytest.mark.parametrize(
+    ("selector", "is_selected"),
+    [
+        ({"role": "leader"}, True),
+        ({"role": "leader", "app.kubernetes.io/instance": "raftq"}, True),
+        ({"role": "leader", **LABELS, "tier": "misspelled"}, True),
+        ({"role": "leader", **LABELS, "app.kubernetes.io/instance": "mail"}, False),
+        ({"role": "leader", "app": "postgres"}, False),
+        ({"role": "follower", **LABELS}, False),
+        (LABELS, False),
+    ],
+)
+def test_only_selectors_of_this_leader_count(selector, is_selected):
+    assert selects_leader(selector, "role", LABELS | {"role": "follower"}) is is_selected
+
+
+async def test_pod_reads_the_slices_of_its_own_service(monkeypatch):
+    async with FakeKubeApi() as kube:
+        monkeypatch.setattr(KubeClientConfig, "in_cluster", lambda: KubeClientConfig(kube.url, "test"))
+        assert await read_in_pod("raftq-leader") == []
+        kube.create_slice("raftq-leader", "raftq-1")
+        kube.create_slice("raftq-followers", "raftq-2")
+        assert [each.targets for each in await read_in_pod("raftq-leader")] == [{"raftq-1"}]
+        kube.refuse = lambda request: 403
+        with pytest.raises(EndpointsUnreadable):
+            await read_in_pod("raftq-leader")

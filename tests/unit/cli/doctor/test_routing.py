@@ -1,0 +1,106 @@
+"""An outage of the leader's application is one error, and an unhealthy follower is a warning."""
+
+import pytest
+
+from raftq_k8s.api.cluster_view import LabelReport
+from raftq_k8s.api.routing_health import HealthReport, RoutingProblem, find_routing_problems
+from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
+from raftq_k8s.cli.findings import Severity
+from raftq_k8s.cli.stuck_release.diagnosis import diagnose
+from tests.support.cli.cluster_views import cluster, routed
+from tests.support.cli.stuck_objects import BACK_OFF, RUNNING, SHOP, container, pod, seen, terminated
+
+UNREADY = {"pod_ready": False}
+FAILING = {"application_healthy": False}
+NOT_READY = container(RUNNING, "web")
+CRASHING = container(BACK_OFF, "web", last_state=terminated(1))
+
+
+def problems(endpoints=(), **health):
+    return tuple(find_routing_problems("raftq-0", HealthReport(**health), endpoints))
+
+
+def unready_leader(others=None):
+    return cluster(by_member={0: UNREADY, **(others or {})}, routing_problems=problems(**UNREADY))
+
+
+def diagnosed(application, *numbers):
+    """Return what `stuck_release` finds in pods whose agent is ready."""
+    return diagnose(
+        seen([pod(each, container(RUNNING, ready=True), application) for each in numbers]), SHOP
+    ).pod_findings
+
+
+def test_healthy_cluster_has_no_finding():
+    assert list(check_routing(cluster(by_member={1: {"pod_ready": True}}), None)) == []
+
+
+def test_unready_leader_is_one_error_that_names_the_services():
+    view = unready_leader()
+    [finding] = check_routing(view, [routed("raftq-leader"), routed("shop-web")])
+    assert (finding.state, finding.check) == (Severity.ERROR, "routing")
+    assert all(each.message in finding.found for each in view.routing_problems)
+    assert "shop-web" in finding.found
+    assert "describe pod raftq-0" in finding.advice
+
+
+def test_transfer_is_advised_only_to_a_healthy_follower():
+    assert "raftq transfer raftq-2" in next(check_routing(unready_leader({1: UNREADY}), None)).advice
+    assert "raftq transfer" not in next(check_routing(unready_leader({1: UNREADY, 2: FAILING}), None)).advice
+
+
+def test_failing_health_check_of_the_leader_names_the_tolerance():
+    [finding] = check_routing(cluster(routing_problems=problems(["raftq-0"], **FAILING)), None)
+    assert (finding.state, "applicationHealthCheckToleranceSeconds" in finding.advice) == (Severity.ERROR, True)
+
+
+def test_problem_of_a_later_release_is_shown_as_text():
+    [finding] = check_routing(cluster(routing_problems=(RoutingProblem("new", "Something new."),)), None)
+    assert (finding.state, finding.found, bool(finding.advice)) == (Severity.ERROR, "Something new.", True)
+
+
+@pytest.mark.parametrize(
+    ("fields", "checks"),
+    [({}, ["routing"]), ({"leader": None}, []), ({"label": LabelReport(labelled_leaders=0)}, [])],
+    ids=["unexplained", "no leader", "no label"],
+)
+def test_missing_endpoint_is_left_to_the_check_that_knows_its_cause(fields, checks):
+    found = check_routing(cluster(routing_problems=problems(), **fields), [routed("web")])
+    assert [each.check for each in found] == checks
+
+
+def test_empty_service_is_found_although_the_agents_see_no_problem():
+    assert [(each.state, each.check) for each in check_routing(cluster(), [routed("web")])] == [
+        (Severity.ERROR, "endpoints")
+    ]
+
+
+@pytest.mark.parametrize("health", [UNREADY, FAILING])
+def test_unhealthy_follower_is_a_warning(health):
+    [finding] = check_routing(cluster(by_member={1: health}), None)
+    assert (finding.state, finding.check, finding.found.split()[0]) == (Severity.WARNING, "standby", "raftq-1")
+    assert finding.found.count("raftq-1") == finding.found.count("raftq-2") == 1
+
+
+def test_unreachable_follower_is_left_to_the_check_of_the_voters():
+    assert list(check_routing(cluster(by_member={1: UNREADY | {"role": "away"}}), None)) == []
+
+
+def test_unready_container_is_reported_once_with_its_name():
+    view, known = unready_leader({1: UNREADY}), diagnosed(NOT_READY, 0, 1)
+    assert [is_superseded(each, view) for each in known] == [True]
+    routing, standby = check_routing(view, None, known)
+    assert "raftq-0 --container web" in routing.advice
+    assert "raftq-1 --container web" in standby.advice
+
+
+def test_crash_is_left_to_the_diagnosis_of_the_release():
+    view, known = unready_leader({1: UNREADY}), diagnosed(CRASHING, 0, 1)
+    assert [is_superseded(each, view) for each in known] == [False]
+    assert [each.check for each in check_routing(view, None, known)] == ["routing"]
+
+
+def test_diagnosis_stays_if_the_agents_do_not_report_readiness():
+    [known] = diagnosed(NOT_READY, 0)
+    assert not is_superseded(known, cluster())
+    assert list(check_routing(cluster(), [routed("web")], [known])) == []
