@@ -62,8 +62,8 @@ class Deployment(NamedTuple):
     template: Callable[..., Objects]
     """Renders with the values given as keywords.
 
-    Beside them `release`, `namespace`, `files` of values, `tests`: its pod too, another `chart`, and a
-    `cluster` whose objects the chart looks up.
+    Beside them `release`, `namespace`, `files` of values, `tests`: its pod too, another `chart`, a version of
+    `kubernetes`, and a `cluster` whose objects the chart looks up.
     """
     render_manifests: Callable[[], Objects]
     customize: Callable[[Path], Objects]

@@ -74,6 +74,7 @@ def deployment(helm: str, tmp_path: Path, rendered: Path) -> Deployment:
         chart: Path = CHART,
         cluster: ServedCluster | None = None,
         apis: tuple[str, ...] = (),
+        kubernetes: str = "",
         **values: Any,
     ) -> Objects:
         text = json.dumps(values)
@@ -81,9 +82,12 @@ def deployment(helm: str, tmp_path: Path, rendered: Path) -> Deployment:
         if not tests:
             options.append("--skip-tests")
         options += [f"--api-versions={name}" for name in apis]
+        if kubernetes:
+            options.append(f"--kube-version={kubernetes}")
         if cluster:
             options += ["--dry-run=server", "--disable-openapi-validation", "--kube-apiserver", cluster.url]
-        inputs = (release, namespace, tests, apis, text, cluster and cluster.responses, *map(identity, (chart, *files)))
+        server = (apis, kubernetes, cluster and cluster.responses)
+        inputs = (release, namespace, tests, text, server, *map(identity, (chart, *files)))
         known = rendered / hashlib.sha256(repr(inputs).encode()).hexdigest()
         if not known.exists():
             given, result = tmp_path / "values.json", tmp_path / "objects.pickle"

@@ -278,6 +278,16 @@ def test_notes_are_silent_without_earlier_values(
     assert text == deployment.template(chart=reusing()).notes()
 
 
+@pytest.mark.parametrize("main", RELEASED)
+def test_reused_values_get_the_default_drain_hook(
+    deployment: Deployment, reusing: Callable[..., Path], main: str
+) -> None:
+    chart = deployment.template(chart=reusing(main), extraContainers=[{"name": "web", "image": "web"}])
+    assert chart.pod()["spec"]["containers"][1]["lifecycle"] == {"preStop": {"sleep": {"seconds": 3}}}
+    settings = {"RAFTQ_ENDPOINT_SETTLE_MS", "RAFTQ_FOLLOW_POD_READINESS", "RAFTQ_APPLICATION_UNHEALTHY_AFTER_MS"}
+    assert not settings & environment(chart).keys()
+
+
 def test_earlier_names_of_settings_count_for_the_grace_period(deployment: Deployment) -> None:
     def seconds(name: str) -> int:
         chart = deployment.template(extraEnv=[{"name": name, "value": "5000"}])
