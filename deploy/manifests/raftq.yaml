@@ -99,7 +99,6 @@ metadata:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
     app.kubernetes.io/version: "0.3.0"
-
 ---
 # Members that bootstrap a new cluster. Not in the pods' template, because another number of pods must not restart them.
 apiVersion: v1
@@ -224,7 +223,6 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [create]
-
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -244,7 +242,6 @@ rules:
     resourceNames:
       - "raftq-leader-direct-ipv4"
       - "raftq-leader-direct-ipv6"
-
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -263,7 +260,6 @@ subjects:
   - kind: ServiceAccount
     name: "raftq"
     namespace: "raftq"
-
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -310,7 +306,6 @@ spec:
       port: 7480
       targetPort: http
       appProtocol: http
-
 ---
 # Any ready pod: it answers, or forwards to the leader.
 apiVersion: v1
@@ -334,7 +329,6 @@ spec:
       port: 7480
       targetPort: http
       appProtocol: http
-
 ---
 # The leader's pod: a new leader removes the label from all other pods before it labels its own.
 apiVersion: v1
@@ -359,7 +353,6 @@ spec:
       port: 7480
       targetPort: http
       appProtocol: http
-
 ---
 # The followers, for reads.
 apiVersion: v1
@@ -384,7 +377,6 @@ spec:
       port: 7480
       targetPort: http
       appProtocol: http
-
 ---
 # The leader's pod, which writes its address into an EndpointSlice of its own: no pod has the labels of this selector.
 apiVersion: v1

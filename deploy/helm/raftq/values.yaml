@@ -6,6 +6,14 @@
 #
 # The comment above a value is also its description in values.schema.json and README.md (`make docs`).
 
+# false: render nothing. A parent chart can also use this value as the `condition` of its dependency. Setting it to false
+# for a running cluster removes that cluster, as `helm uninstall` does.
+enabled: true
+
+# Values that a parent chart shares with its subcharts. They are accepted, but unused: `global.imageRegistry` and
+# `global.imagePullSecrets` have no effect. Set `image.repository` and `imagePullSecrets` instead.
+global: {}
+
 # Name to use instead of the release's; at most 49 characters, or 52 with `directRoute.enabled=false`. It cannot be
 # changed after the install: the pods of another name would have other volumes.
 fullnameOverride: ""
@@ -197,8 +205,9 @@ monitoring:
     annotations: {}
 
 # Volume of each member for its votes, log and snapshots. Volumes are kept when pods or the release are deleted. To
-# delete them: `kubectl delete pvc -l app.kubernetes.io/instance=NAME`. The chart rejects upgrades that change these
-# values, and says what to do instead.
+# delete them, but not those of extraVolumeClaimTemplates:
+# `kubectl delete pvc -l app.kubernetes.io/instance=NAME,raftq.io/volume!=application`. The chart rejects upgrades that
+# change these values, and says what to do instead.
 persistence:
   # Size of a volume, at least 64Mi: three times the size of the document plus 64 MiB (docs/storage.md). It can only
   # grow.
@@ -339,3 +348,11 @@ extraInitContainers: []
 extraVolumes: []
 # Mounts of these volumes in the agent's container.
 extraVolumeMounts: []
+# Additional volume claims of each pod, which the application mounts by name: `[{metadata: {name: files}, spec:
+# {accessModes: [ReadWriteOnce], resources: {requests: {storage: 5Gi}}}}]`. The claims get the label
+# `raftq.io/volume=application`. The chart rejects upgrades that change these templates, and says what to do instead.
+extraVolumeClaimTemplates: []
+
+# Additional Kubernetes objects of the release, each as an object or as a string of YAML. They are rendered as Helm
+# templates with this chart's values, so `{{ include "raftq.name" . }}` gives NAME (docs/install.md).
+extraObjects: []

@@ -190,7 +190,8 @@ OPTIONAL = [
     *("extraContainers", "extraInitContainers", "extraVolumes", "extraVolumeMounts", "nofailover"),
     *("leaderPriority", "leaderZone", "clusterDomain", "terminationGracePeriodSeconds", "applicationHealthCheck"),
     *("externalScaling", "ordinalsStart", "leaseReads", "directRoute", "auth", "networkPolicy", "monitoring"),
-    *("leaderServices", "releaseLeases"),
+    *("leaderServices", "releaseLeases", "enabled", "global", "drainSeconds", "followPodReadiness"),
+    *("applicationHealthCheckToleranceSeconds", "extraVolumeClaimTemplates", "extraObjects"),
 ]
 
 
@@ -231,7 +232,7 @@ EARLIER = {"birth", "token"}
 
 def test_every_value_may_be_null_or_is_needed() -> None:
     schema = yaml.safe_load((CHART / "values.schema.json").read_text())
-    assert {*OPTIONAL, *schema["required"], "global"} == set(schema["properties"]) - EARLIER
+    assert {*OPTIONAL, *schema["required"]} == set(schema["properties"]) - EARLIER
 
 
 @pytest.mark.parametrize("file", [CHART / "values.yaml", *ALL_VALUES], ids=lambda path: path.stem)
@@ -896,7 +897,7 @@ def test_the_chart_can_be_part_of_another(deployment: Deployment) -> None:
 def test_values_and_schema_know_the_same_names() -> None:
     values = yaml.safe_load((CHART / "values.yaml").read_text())
     schema = yaml.safe_load((CHART / "values.schema.json").read_text())
-    assert {*values, "global", *EARLIER} == set(schema["properties"])
+    assert {*values, *EARLIER} == set(schema["properties"])
 
 
 def test_every_value_has_a_description() -> None:
@@ -909,7 +910,7 @@ def test_every_value_has_a_description() -> None:
         return [found for key, part in parts.items() for found in without(part, f"{path}.{key}")] if parts else [path]
 
     schema = yaml.safe_load((CHART / "values.schema.json").read_text())
-    assert without(schema, "") == [".global"]
+    assert without(schema, "") == []
 
 
 @pytest.mark.parametrize(("members", "service"), [(1, "raftq"), (3, "raftq-followers")])

@@ -179,3 +179,27 @@ extraVolumes:
 extraVolumeMounts:
   - name: scratch
     mountPath: /scratch
+enabled: true
+global:
+  imageRegistry: unused.example
+drainSeconds: 12
+followPodReadiness: false
+applicationHealthCheckToleranceSeconds: 2.5
+extraVolumeClaimTemplates:
+  - metadata:
+      name: files
+    spec:
+      accessModes: [ReadWriteOnce]
+      resources:
+        requests:
+          storage: 5Gi
+extraObjects:
+  - apiVersion: v1
+    kind: ConfigMap
+    metadata:
+      name: '{{ include "raftq.name" . }}-object'
+  - |
+    apiVersion: v1
+    kind: ConfigMap
+    metadata:
+      name: {{ include "raftq.name" . }}-string

@@ -1,8 +1,9 @@
 {{/*
 Upgrades from earlier releases of this chart: 8fbebe1 and 530d61d, both called 0.1.0. Their values keep their meaning.
 
-Each template begins with `raftq.earlierValues`. After it, `.Values` has what the other templates expect, also with the
-values file of an earlier release, or with `helm upgrade --reuse-values`, which leaves out all values that are new.
+Each template checks `raftq.isEnabled` and then includes `raftq.earlierValues`. After it, `.Values` has what the other
+templates expect, also with the values file of an earlier release, or with `helm upgrade --reuse-values`, which leaves out
+all values that are new.
 
 All templates share `.Values`, so this is done once, and what was looked up in the cluster is kept there as `running`:
 Helm takes about half a second for each look-up.

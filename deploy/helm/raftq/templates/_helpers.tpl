@@ -1,3 +1,8 @@
+{{/* Empty if `enabled` is false. The value is absent after `helm upgrade --reuse-values` from an earlier chart. */}}
+{{- define "raftq.isEnabled" -}}
+{{- if or .Values.enabled (kindIs "invalid" .Values.enabled) }}true{{ end -}}
+{{- end -}}
+
 {{/* NAME, the prefix of all object names. As a part of another chart: with the alias, so that two copies differ. */}}
 {{- define "raftq.name" -}}
 {{- .Values.fullnameOverride | default (.Chart.IsRoot | ternary .Release.Name (printf "%s-%s" .Release.Name .Chart.Name)) -}}
@@ -246,6 +251,7 @@ annotations:
 {{- fail (printf "extraVolumes and extraVolumeMounts: the volume name %q is used by the chart" .name) -}}
 {{- end -}}
 {{- end -}}
+{{- include "raftq.validateExtraClaimNames" . -}}
 {{- include "raftq.validateUpgrade" . -}}
 {{- $taken := list "statefulset.kubernetes.io/pod-name" "apps.kubernetes.io/pod-index" "controller-revision-hash" -}}
 {{- $taken = concat $taken (keys (include "raftq.labels" . | fromYaml)) -}}

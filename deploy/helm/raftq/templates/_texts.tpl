@@ -37,3 +37,28 @@ files without the quotes.
 {{- end -}}
 {{- toYaml $containers -}}
 {{- end -}}
+
+{{/*
+Pass every string in a value through `tpl`, including keys, and return the result as the only item of a JSON list.
+Arguments: context, value. `toYaml` before `tpl` would fold long lines and escape quotes inside the template actions.
+*/}}
+{{- define "raftq.renderStrings" -}}
+{{- $root := index . 0 -}}
+{{- $value := index . 1 -}}
+{{- $result := $value -}}
+{{- if kindIs "map" $value -}}
+{{- $result = dict -}}
+{{- range $key, $item := $value -}}
+{{- $pair := include "raftq.renderStrings" (list $root (list $key $item)) | fromJsonArray | first -}}
+{{- $_ := set $result (first $pair) (last $pair) -}}
+{{- end -}}
+{{- else if kindIs "slice" $value -}}
+{{- $result = list -}}
+{{- range $value -}}
+{{- $result = append $result (include "raftq.renderStrings" (list $root .) | fromJsonArray | first) -}}
+{{- end -}}
+{{- else if and (kindIs "string" $value) (contains "{{" $value) -}}
+{{- $result = tpl $value $root -}}
+{{- end -}}
+{{- list $result | toJson -}}
+{{- end -}}

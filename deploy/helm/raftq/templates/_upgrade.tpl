@@ -7,6 +7,7 @@ Where the chart is rendered without access to the cluster, `lookup` finds nothin
 {{- with .Values.running.statefulSet -}}
 {{- include "raftq.validatePeersSecret" (list $ .) -}}
 {{- include "raftq.validateClaims" (list $ .) -}}
+{{- include "raftq.validateExtraClaims" (list $ .) -}}
 {{- include "raftq.validateReplicas" (list $ .) -}}
 {{- include "raftq.validateQuorum" (list $ .) -}}
 {{- else -}}

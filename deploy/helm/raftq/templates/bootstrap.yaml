@@ -1,3 +1,4 @@
+{{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.earlierValues" . -}}
 # Bootstrap record of the cluster. Rendered without data: the agents write it, and an upgrade must not reset it.
 apiVersion: v1
@@ -29,4 +30,5 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "raftq.labels" . | nindent 4 }}
+{{- end }}
 {{- end }}

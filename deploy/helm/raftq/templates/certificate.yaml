@@ -1,3 +1,4 @@
+{{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.earlierValues" . -}}
 {{- if and (eq .Values.peers.authentication "tls") .Values.peers.issuerRef -}}
 # One certificate for all members. The agents use a renewed one without a restart.
@@ -15,4 +16,5 @@ spec:
   usages: [digital signature, server auth, client auth]
   issuerRef:
     {{- toYaml .Values.peers.issuerRef | nindent 4 }}
+{{- end }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.earlierValues" . -}}
 {{- if .Values.monitoring.grafanaDashboard.create -}}
 {{- $dashboard := .Values.monitoring.grafanaDashboard -}}
@@ -20,5 +21,6 @@ data:
   # The sidecar writes all dashboards of Grafana into one folder, by these names.
   raftq-{{ $name }}.json: |-
     {{- $.Files.Get $path | trim | nindent 4 }}
+{{- end }}
 {{- end }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.earlierValues" . -}}
 {{- if and .Values.leaderServices.enabled .Values.rbac.create -}}
 {{- /* Releases of other namespaces may serve the same one. Neither part contains a dot, so no two have the same name. */}}
@@ -48,5 +49,6 @@ subjects:
   - kind: ServiceAccount
     name: {{ include "raftq.serviceAccount" $ | quote }}
     namespace: {{ $.Release.Namespace | quote }}
+{{- end }}
 {{- end }}
 {{- end }}

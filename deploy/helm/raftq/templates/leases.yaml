@@ -1,3 +1,4 @@
+{{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.earlierValues" . -}}
 {{- $leases := include "raftq.releasedLeases" . | fromJsonArray -}}
 {{- if and $leases .Values.rbac.create -}}
@@ -49,5 +50,6 @@ subjects:
   - kind: ServiceAccount
     name: {{ include "raftq.serviceAccount" $ | quote }}
     namespace: {{ $.Release.Namespace | quote }}
+{{- end }}
 {{- end }}
 {{- end }}

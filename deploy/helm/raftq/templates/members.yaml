@@ -1,3 +1,4 @@
+{{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.earlierValues" . -}}
 {{- if .Values.nofailover -}}
 {{- $name := include "raftq.name" . -}}
@@ -15,4 +16,5 @@ data:
   {{- range $ordinal := untilStep (int .Values.ordinalsStart) (add .Values.ordinalsStart 64 | int) 1 }}
   {{ $name }}-{{ $ordinal }}.toml: {{ has $ordinal $never | ternary "nofailover = \"on\"" "" | quote }}
   {{- end }}
+{{- end }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.earlierValues" . -}}
 {{- if .Values.networkPolicy.enabled -}}
 # Only members reach the Raft port. A policy cannot forbid a port, so it lists all others.
@@ -35,4 +36,5 @@ spec:
         - protocol: SCTP
           port: 1
           endPort: 65535
+{{- end }}
 {{- end }}

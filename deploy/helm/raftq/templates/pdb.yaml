@@ -1,3 +1,4 @@
+{{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.earlierValues" . -}}
 {{- if .Values.podDisruptionBudget.enabled -}}
 # Selects all pods: a budget for the leader alone would block every drain of its node.
@@ -16,4 +17,5 @@ spec:
   selector:
     matchLabels:
       {{- include "raftq.selector" . | nindent 6 }}
+{{- end }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.earlierValues" . -}}
 {{- with .Values.monitoring.podMonitor -}}
 {{- if .enabled -}}
@@ -38,5 +39,6 @@ spec:
       metricRelabelings:
         {{- toYaml . | nindent 8 }}
       {{- end }}
+{{- end }}
 {{- end }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.earlierValues" . -}}
 {{- with .Values.monitoring.prometheusRule -}}
 {{- if .enabled -}}
@@ -34,3 +35,4 @@ spec:
 {{- end -}}
 {{- end -}}
 {{- end -}}
+{{- end }}

@@ -1,3 +1,4 @@
+{{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.earlierValues" . -}}
 {{- if .Values.rbac.create -}}
 {{- $name := include "raftq.name" . -}}
@@ -101,5 +102,6 @@ subjects:
   - kind: ServiceAccount
     name: {{ include "raftq.serviceAccount" . | quote }}
     namespace: {{ .Release.Namespace | quote }}
+{{- end }}
 {{- end }}
 {{- end }}

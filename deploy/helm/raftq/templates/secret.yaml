@@ -1,3 +1,4 @@
+{{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.earlierValues" . -}}
 {{- if include "raftq.usesAuthSecret" . -}}
 # Shared secret of the members and token of the clients. Rendered without data: the agents write it, and an upgrade must
@@ -26,4 +27,5 @@ metadata:
 type: Opaque
 data:
   {{- toYaml $secret.data | nindent 2 }}
+{{- end }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.earlierValues" . -}}
 {{- if .Values.serviceAccount.create -}}
 apiVersion: v1
@@ -13,4 +14,5 @@ metadata:
   {{- end }}
 # The pods of the StatefulSet mount a token explicitly; other pods with this account get none by default.
 automountServiceAccountToken: false
+{{- end }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.earlierValues" . -}}
 {{- $name := include "raftq.name" . -}}
 {{- $service := .Values.service -}}
@@ -85,4 +86,5 @@ spec:
     raftq.io/direct: written-by-the-leader
   ports:
     {{- include "raftq.ports" . | nindent 4 }}
+{{- end }}
 {{- end }}

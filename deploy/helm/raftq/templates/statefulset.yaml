@@ -1,3 +1,4 @@
+{{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.earlierValues" . -}}
 {{- include "raftq.validate" . -}}
 apiVersion: apps/v1
@@ -213,3 +214,7 @@ spec:
         resources:
           requests:
             storage: {{ include "raftq.text" .Values.persistence.size | quote }}
+    {{- if .Values.extraVolumeClaimTemplates }}
+    {{- include "raftq.extraClaims" . | nindent 4 }}
+    {{- end }}
+{{- end }}

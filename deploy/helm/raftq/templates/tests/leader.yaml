@@ -1,3 +1,4 @@
+{{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.earlierValues" . -}}
 # `helm test NAME`: from inside the cluster, the leader's Service must reach a pod that says it leads.
 apiVersion: v1
@@ -84,3 +85,4 @@ spec:
       securityContext:
         {{- toYaml . | nindent 8 }}
       {{- end }}
+{{- end }}

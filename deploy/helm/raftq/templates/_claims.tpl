@@ -1,0 +1,96 @@
+{{/* The application's volume claims: extraVolumeClaimTemplates. */}}
+
+{{/*
+Render the claim templates as a YAML list. Kubernetes gives all claims the labels of the StatefulSet's selector, so the
+label raftq.io/volume tells them from the agents' claims. It must never change, because claim templates are immutable.
+*/}}
+{{- define "raftq.extraClaims" -}}
+{{- $claims := deepCopy (.Values.extraVolumeClaimTemplates | default list) -}}
+{{- range $claims -}}
+{{- $_ := merge . (dict "apiVersion" "v1" "kind" "PersistentVolumeClaim") -}}
+{{- $_ := set .metadata "labels" (set (.metadata.labels | default dict) "raftq.io/volume" "application") -}}
+{{- end -}}
+{{- toYaml $claims -}}
+{{- end -}}
+
+{{/* Reject names that another volume of the pod has. Kubernetes would silently replace that volume with the claim. */}}
+{{- define "raftq.validateExtraClaimNames" -}}
+{{- $owners := dict -}}
+{{- range list "data" "auth" "peers" "token" "members" "kubernetes-api" -}}
+{{- $_ := set $owners (include "raftq.volume" (list $ .)) "the chart" -}}
+{{- end -}}
+{{- range .Values.extraVolumes }}{{ $_ := set $owners .name "extraVolumes" }}{{ end -}}
+{{- range .Values.extraVolumeClaimTemplates -}}
+{{- $name := .metadata.name -}}
+{{- with get $owners $name -}}
+{{- fail (printf "extraVolumeClaimTemplates: the volume name %q is already used by %s; choose another name" $name .) -}}
+{{- end -}}
+{{- $_ := set $owners $name "another claim template" -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+Reject a change of the claim templates. Kubernetes would reject it too, but only after Helm has changed other objects.
+Arguments: context, running StatefulSet.
+*/}}
+{{- define "raftq.validateExtraClaims" -}}
+{{- $root := index . 0 -}}
+{{- $name := (index . 1).metadata.name -}}
+{{- $steps := printf "run `kubectl delete statefulset %s --cascade=orphan --namespace %s`, which stops no pod, and repeat this upgrade" $name $root.Release.Namespace -}}
+{{- $wanted := include "raftq.extraClaims" $root | fromYamlArray -}}
+{{- $wantedNames := list -}}
+{{- range $wanted }}{{ $wantedNames = append $wantedNames .metadata.name }}{{ end -}}
+{{- $running := dict -}}
+{{- $runningNames := list -}}
+{{- range (index . 1).spec.volumeClaimTemplates -}}
+{{- /* A claim without the label is the agent's, or a post-renderer has added it. */ -}}
+{{- if hasKey (.metadata.labels | default dict) "raftq.io/volume" -}}
+{{- $_ := set $running .metadata.name . -}}
+{{- $runningNames = append $runningNames .metadata.name -}}
+{{- end -}}
+{{- end -}}
+{{- if ne (toJson $wantedNames) (toJson $runningNames) -}}
+{{- fail (printf "extraVolumeClaimTemplates: the StatefulSet has the claim templates %v, and an upgrade cannot change them to %v. To replace the StatefulSet, %s. If you add a claim, Kubernetes cannot add it to the running pods, and the rollout may stall: delete the pods one at a time, beginning with the lowest ordinal, and wait until each is ready again. If you remove a claim, its volumes are kept" $runningNames $wantedNames $steps) -}}
+{{- end -}}
+{{- range $new := $wanted -}}
+{{- $claim := $new.metadata.name -}}
+{{- $old := get $running $claim -}}
+{{- $size := include "raftq.text" $new.spec.resources.requests.storage -}}
+{{- $oldSize := include "raftq.text" $old.spec.resources.requests.storage -}}
+{{- $growth := sub (include "raftq.bytes" $size | int64) (include "raftq.bytes" $oldSize | int64) -}}
+{{- if lt $growth 0 -}}
+{{- fail (printf "extraVolumeClaimTemplates: the volumes of %q were created with %s, and cannot shrink to %s. Set the size back to %[2]s" $claim $oldSize $size) -}}
+{{- else if $growth -}}
+{{- $patch := printf `{"spec": {"resources": {"requests": {"storage": %q}}}}` $size -}}
+{{- fail (printf "extraVolumeClaimTemplates: the volumes of %q were created with %s, and an upgrade does not resize them. Resize the claim of each pod, as in `kubectl patch pvc %[1]s-%[3]s-0 --namespace %[4]s --patch '%[5]s'`. Then %[6]s" $claim $oldSize $name $root.Release.Namespace $patch $steps) -}}
+{{- end -}}
+{{- $oldFields := include "raftq.claimFields" (list $old $new) | fromJson -}}
+{{- range $field, $value := include "raftq.claimFields" (list $new $new) | fromJson -}}
+{{- if ne (toJson $value) (index $oldFields $field | toJson) -}}
+{{- fail (printf "extraVolumeClaimTemplates: an upgrade cannot change %s of the claim template %q. Restore the previous value. To change it for new volumes only, %s" $field $claim $steps) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+Return the fields of a claim template as JSON, in a form that the API server's defaults do not affect. Arguments: the
+template, and the one from the values. Only the labels and annotations of the latter count, because tools add others.
+*/}}
+{{- define "raftq.claimFields" -}}
+{{- $claim := index . 0 -}}
+{{- $spec := $claim.spec -}}
+{{- $fields := dict "accessModes" $spec.accessModes "storageClassName" $spec.storageClassName -}}
+{{- $_ := set $fields "volumeMode" ($spec.volumeMode | default "Filesystem") -}}
+{{- $_ := set $fields "volumeName" ($spec.volumeName | default "") -}}
+{{- $_ := set $fields "selector" (($spec.selector).matchLabels | default dict) -}}
+{{- $_ := set $fields "dataSource" (pick ($spec.dataSourceRef | default $spec.dataSource | default dict) "kind" "name") -}}
+{{- range $part := list "labels" "annotations" -}}
+{{- $found := dict -}}
+{{- range $key, $_ := index (index $ 1).metadata $part -}}
+{{- $_ := set $found $key (index (index $claim.metadata $part | default dict) $key) -}}
+{{- end -}}
+{{- $_ := set $fields $part $found -}}
+{{- end -}}
+{{- toJson $fields -}}
+{{- end -}}

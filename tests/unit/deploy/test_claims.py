@@ -1,0 +1,116 @@
+"""The application's volume claims: what the chart renders, and which changes it rejects in an upgrade."""
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from tests.support.deploy.fake_cluster import fake_cluster
+from tests.support.deploy.rendered_chart import Deployment, Object, Refused
+
+pytestmark = pytest.mark.slow
+
+REPLACE = "kubectl delete statefulset raftq --cascade=orphan --namespace here"
+
+
+def claim(name: str = "files", size: str | int = "1Gi", metadata: Object | None = None, **spec: Any) -> Object:
+    defaults = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}}
+    return {"metadata": {"name": name, **(metadata or {})}, "spec": defaults | spec}
+
+
+def installed(deployment: Deployment, *claims: Object) -> Object:
+    """Return the StatefulSet of a release with these claims, with the defaults that the API server adds."""
+    statefulset = deployment.template(extraVolumeClaimTemplates=claims).one("StatefulSet")
+    for each in statefulset["spec"]["volumeClaimTemplates"]:
+        each["spec"].setdefault("volumeMode", "Filesystem")
+        each["status"] = {"phase": "Pending"}
+    owner = {"meta.helm.sh/release-name": "raftq", "meta.helm.sh/release-namespace": "here"}
+    statefulset["metadata"]["annotations"] = owner
+    return statefulset | {"status": {"readyReplicas": 3}}
+
+
+def refusal(deployment: Deployment, statefulset: Object, *claims: Object) -> str:
+    """Return the message with which the chart rejects an upgrade to these claims, or an empty string."""
+    with fake_cluster(statefulset) as cluster:
+        try:
+            deployment.template(cluster=cluster, extraVolumeClaimTemplates=claims)
+        except Refused as error:
+            return error.chart_message
+    return ""
+
+
+def test_claims_of_the_application_follow_that_of_the_agent_and_have_a_label(deployment: Deployment) -> None:
+    given = claim(metadata={"labels": {"a": "b"}}, storageClassName="")
+    agent, files, logs = installed(deployment, given, claim("logs"))["spec"]["volumeClaimTemplates"]
+    assert [agent] == installed(deployment)["spec"]["volumeClaimTemplates"]
+    assert files["metadata"] == {"name": "files", "labels": {"a": "b", "raftq.io/volume": "application"}}
+    assert files["spec"].items() >= given["spec"].items()
+    assert logs["metadata"] == {"name": "logs", "labels": {"raftq.io/volume": "application"}}
+
+
+@pytest.mark.parametrize("name", ["data", "auth", "peers", "token", "members", "kubernetes-api", "scratch", "files"])
+def test_name_of_another_volume_is_rejected(deployment: Deployment, name: str) -> None:
+    with pytest.raises(Refused) as refused:
+        deployment.template(extraVolumes=[{"name": "scratch"}], extraVolumeClaimTemplates=[claim(), claim(name)])
+    assert f'"{name}"' in refused.value.chart_message
+
+
+@pytest.mark.parametrize(
+    "given",
+    [{"name": "files"}, claim("My_Files"), claim(size="much"), claim(accessModes=[]), claim(resources={})],
+    ids=str,
+)
+def test_incomplete_claim_is_rejected(deployment: Deployment, given: Object) -> None:
+    with pytest.raises(Refused, match=r"(?s)specifications of the schema.*extraVolumeClaimTemplates"):
+        deployment.template(extraVolumeClaimTemplates=[given])
+
+
+def test_upgrade_accepts_the_same_claim_as_the_api_server_stores_it(deployment: Deployment) -> None:
+    source = {"kind": "PersistentVolumeClaim", "name": "seed"}
+    stored = claim(metadata={"labels": {"added-by": "kustomize"}}, dataSource=source | {"apiGroup": None})
+    given = claim(size=1 << 30, metadata={"annotations": {}}, dataSource=source, storageClassName=None)
+    assert refusal(deployment, installed(deployment, stored), given) == ""
+
+
+def test_upgrade_ignores_a_claim_from_a_post_renderer(deployment: Deployment) -> None:
+    statefulset = installed(deployment)
+    statefulset["spec"]["volumeClaimTemplates"].append(claim())
+    assert refusal(deployment, statefulset) == ""
+
+
+@pytest.mark.parametrize(("before", "after"), [("", "a"), ("a", ""), ("a", "b"), ("ab", "ba")])
+def test_upgrade_to_other_claims_is_rejected_with_the_steps(
+    deployment: Deployment, before: str, after: str, snapshot: Callable[..., None]
+) -> None:
+    said = refusal(deployment, installed(deployment, *map(claim, before)), *map(claim, after))
+    assert REPLACE in said
+    snapshot(said)
+
+
+@pytest.mark.parametrize(
+    ("changed", "named"),
+    [
+        (claim(size="2Gi"), "kubectl patch pvc files-raftq-0"),
+        (claim(storageClassName=""), "storageClassName"),
+        (claim(accessModes=["ReadWriteOncePod"]), "accessModes"),
+        (claim(volumeMode="Block"), "volumeMode"),
+        (claim(selector={"matchLabels": {"a": "b"}}), "selector"),
+        (claim(dataSource={"kind": "PersistentVolumeClaim", "name": "seed"}), "dataSource"),
+        (claim(metadata={"labels": {"a": "b"}}), "labels"),
+        (claim(metadata={"annotations": {"a": "b"}}), "annotations"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "claim",
+)
+def test_upgrade_that_changes_a_claim_is_rejected_with_the_steps(
+    deployment: Deployment, changed: Object, named: str, snapshot: Callable[..., None]
+) -> None:
+    said = refusal(deployment, installed(deployment, claim()), changed)
+    assert named in said
+    assert REPLACE in said
+    snapshot(said)
+
+
+def test_upgrade_that_shrinks_a_claim_is_rejected(deployment: Deployment) -> None:
+    said = refusal(deployment, installed(deployment, claim()), claim(size="1G"))
+    assert "1Gi" in said
+    assert "kubectl patch" not in said

@@ -1,0 +1,89 @@
+"""The chart as a part of a user's chart: `enabled`, `global` and `extraObjects`."""
+
+import re
+import shutil
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from tests.support.deploy.rendered_chart import CHART, Deployment, Refused, copy_with_notes, selected
+from tests.support.paths import REPOSITORY
+
+CONFIG_MAP = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "mine"}}
+
+
+def parent_chart(folder: Path, **dependency: str) -> Path:
+    dependencies = [{"name": "raftq", "version": "*", **dependency}]
+    chart = {"apiVersion": "v2", "name": "shop", "version": "0.1.0", "dependencies": dependencies}
+    shutil.copytree(CHART, folder / "shop" / "charts" / "raftq")
+    (folder / "shop" / "Chart.yaml").write_text(yaml.safe_dump(chart))
+    return folder / "shop"
+
+
+def test_disabled_chart_renders_no_objects_tests_or_notes(deployment: Deployment, tmp_path: Path) -> None:
+    files = (CHART / "ci" / "everything-values.yaml",)
+    chart = deployment.template(chart=copy_with_notes(tmp_path / "chart"), files=files, tests=True, enabled=False)
+    assert chart.names() == {("ConfigMap", "notes")}
+    assert not chart.notes().strip()
+
+
+def test_every_template_checks_whether_the_chart_is_enabled() -> None:
+    """This also covers the templates that the values in the previous test do not turn on."""
+    templates = [path for path in (CHART / "templates").rglob("*.*") if path.suffix != ".tpl"]
+    assert {path.read_text().partition("\n")[0] for path in templates} == {'{{- if include "raftq.isEnabled" . -}}'}
+
+
+@pytest.mark.parametrize("dependency", [{}, {"condition": "raftq.enabled"}], ids=str)
+def test_parent_chart_can_disable_the_chart(deployment: Deployment, tmp_path: Path, dependency: dict[str, str]) -> None:
+    parent = parent_chart(tmp_path, **dependency)
+    assert ("StatefulSet", "shop-raftq") in deployment.template(chart=parent, release="shop").names()
+    assert not deployment.template(chart=parent, tests=True, raftq={"enabled": False})
+
+
+def test_global_values_have_no_effect(deployment: Deployment, tmp_path: Path) -> None:
+    parent = parent_chart(tmp_path)
+    values = {"global": {"imageRegistry": "registry.example", "imagePullSecrets": ["mine"]}}
+    assert deployment.template(chart=parent, **values) == deployment.template(chart=parent)
+
+
+def test_strings_of_an_extra_object_are_templates(deployment: Deployment) -> None:
+    long = " ".join(["word"] * 40)
+    data = {
+        "{{ .Release.Name }}": "{{ .Values.replicaCount }}",
+        "long": f'{{{{ "{long}" }}}}',
+        "quotes": """{{ printf "it's: %s" .Release.Namespace }}""",
+        "braces": '{{ "{{" }} $labels.pod }}',
+    }
+    others: dict[str, Any] = {"items": [1, 10_000_000, 0.5, False, None, "", [], {}, "007"]}
+    rendered = deployment.template(extraObjects=[CONFIG_MAP | {"data": data} | others]).one("ConfigMap", "mine")
+    expected = {"raftq": "3", "long": long, "quotes": "it's: here", "braces": "{{ $labels.pod }}"}
+    assert rendered == CONFIG_MAP | {"data": expected} | others
+
+
+def test_string_may_render_several_objects_or_none(deployment: Deployment) -> None:
+    several = "{{ range until 2 }}\n---\napiVersion: v1\nkind: Secret\nmetadata:\n  name: mine-{{ . }}\n{{ end }}"
+    chart = deployment.template(extraObjects=["{{ if false }}a: b{{ end }}", several, "# nothing", CONFIG_MAP])
+    added = chart.names() - deployment.template().names()
+    assert added == {("Secret", "mine-0"), ("Secret", "mine-1"), ("ConfigMap", "mine")}
+
+
+def test_documented_service_selects_the_leader_of_a_subchart(deployment: Deployment, tmp_path: Path) -> None:
+    [example] = re.findall(r"```yaml\n(extraObjects:.*?)```", (REPOSITORY / "docs/install.md").read_text(), re.DOTALL)
+    chart = deployment.template(chart=parent_chart(tmp_path), release="shop", raftq=yaml.safe_load(example))
+    selector, labels = chart.one("Service", "shop-raftq-web")["spec"]["selector"], chart.pod()["metadata"]["labels"]
+    assert [selected(selector, labels | {"role": role}) for role in ("leader", "follower")] == [True, False]
+
+
+@pytest.mark.parametrize("item", [{"kind": "ConfigMap"}, "apiVersion: v1", "some words", "a: [", "- a"], ids=str)
+def test_item_that_is_no_object_is_rejected_by_index(deployment: Deployment, item: Any) -> None:
+    with pytest.raises(Refused) as refusal:
+        deployment.template(extraObjects=[CONFIG_MAP, item])
+    assert "extraObjects[1]" in refusal.value.chart_message
+
+
+@pytest.mark.parametrize(("name", "value"), [("enabled", "false"), ("extraObjects", [1]), ("extraObjects", "a: b")])
+def test_values_of_the_wrong_type_are_rejected_by_name(deployment: Deployment, name: str, value: Any) -> None:
+    with pytest.raises(Refused, match=name):
+        deployment.template(**{name: value})
