@@ -80,6 +80,27 @@ groups:
     for: 30s
     labels:
       severity: critical
+  - alert: RaftqLeaderPodNotReady
+    annotations:
+      description: For more than one of the last three minutes, the leader's pod was not Ready or its application
+        failed the health check. Leadership has not moved to a pod that stays healthy, and `raftq status` shows
+        why.
+      runbook_url: docs/runbooks/RaftqLeaderPodNotReady.md
+      summary: The leader's pod of {{ $labels.namespace }}/{{ $labels.cluster }} is not ready
+    expr: |
+      count_over_time(
+        max by (namespace, cluster) (
+          (
+            raftq_pod_ready{namespace="raftq",cluster="raftq"} == 0
+            and on (namespace, pod) time() - raftq_api_last_success_timestamp_seconds{namespace="raftq",cluster="raftq"} < 60
+            or raftq_application_healthy{namespace="raftq",cluster="raftq"} == 0
+          )
+          and on (namespace, pod) raftq_is_leader{namespace="raftq",cluster="raftq"} == 1
+          and on (namespace, cluster) last_over_time(raftq_term{namespace="raftq",cluster="raftq"}[10m] offset 5m)
+        )[3m:15s]
+      ) > 4
+    labels:
+      severity: warning
   - alert: RaftqLeaderServiceFlapping
     annotations:
       description: It moved {{ $value | printf "%.0f" }} times in 15 minutes. Open connections stay with the previous
@@ -176,6 +197,24 @@ groups:
       or
       absent(raftq_leaderless_seconds{namespace="raftq",cluster="raftq"})
     for: 30s
+    labels:
+      severity: critical
+  - alert: RaftqNoLeaderEndpoint
+    annotations:
+      description: The pod with the leader label was not Ready for more than one of the last three minutes. New
+        connections through these Services fail.
+      runbook_url: docs/runbooks/RaftqNoLeaderEndpoint.md
+      summary: Services that select the leader of {{ $labels.namespace }}/{{ $labels.cluster }} have no endpoint
+    expr: |
+      count_over_time(
+        max by (namespace, cluster) (
+          raftq_leader_endpoints{namespace="raftq",cluster="raftq"} == 0
+          and on (namespace, pod) raftq_is_leader{namespace="raftq",cluster="raftq"} == 1
+          and on (namespace, pod) raftq_labelled_leaders{namespace="raftq",cluster="raftq"} == 1
+          and on (namespace, pod) time() - raftq_api_last_success_timestamp_seconds{namespace="raftq",cluster="raftq"} < 60
+          and on (namespace, cluster) last_over_time(raftq_term{namespace="raftq",cluster="raftq"}[10m] offset 5m)
+        )[3m:15s]
+      ) > 4
     labels:
       severity: critical
   - alert: RaftqPausedTooLong

@@ -37,6 +37,8 @@ SETTINGS = (
 )
 SHORTER = {
     "[2m]": "[10s]",
+    "[3m:15s]": "[6s:500ms]",
+    "offset 5m": "offset 5s",
     "[5m]": "[10s]",
     "[15m]": "[30s]",
     "[2h]": "[10s]",
@@ -87,6 +89,8 @@ async def running(tmp_path_factory):
     cluster, network = LocalCluster(folder, arguments=SETTINGS), OneWayNetwork()
     async with FakeKubeApi() as kube:
         create_pods(kube, cluster)
+        for agent in cluster.agents:
+            kube.set_ready(agent.name, True)
         workload = LocalWorkload(kube)
         await workload.start()
         use_tls(cluster, folder / "pki")
@@ -142,6 +146,13 @@ async def application_starts_nowhere(watched, repair):
     hook.write_text('[ "$RAFTQ_ROLE" != leader ]')
     repair.callback(hook.write_text, "")
     await watched.change_leader()
+
+
+@fires("RaftqLeaderPodNotReady", "RaftqNoLeaderEndpoint")
+async def no_pod_is_ready(watched, repair):
+    for agent in watched.cluster.agents:
+        watched.kube.set_ready(agent.name, False)
+        repair.callback(watched.kube.set_ready, agent.name, True)
 
 
 @fires("RaftqMemberDown", "RaftqNoFaultTolerance")

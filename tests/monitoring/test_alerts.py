@@ -1,14 +1,13 @@
 """When each alert fires and when it stays quiet, evaluated by promtool."""
 
-import json
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 import yaml
 
-from tests.support import processes
 from tests.support.deploy.prometheus_server import ALERTS
+from tests.support.deploy.promtool import RELEASE_LABELS, check_query, promtool
 from tests.support.prerequisites import PROMETHEUS
 
 pytestmark = PROMETHEUS.mark
@@ -37,7 +36,64 @@ def quiet(alert: str, when: str, at: str, series: dict[str, str]) -> Case:
     return Case(alert, False, when, at, series)
 
 
+def pod(name: str, *, leads: str, ready: str, new: bool = False, **others: str) -> dict[str, str]:
+    """Return the series of an agent that reaches the Kubernetes API and sees one labelled pod.
+
+    The given values begin at 5m, which is the time of the installation if it is `new`.
+    By default, its leader endpoint is its own pod. `others` adds or replaces series by the name of their metric.
+    """
+    series = {
+        "raftq_is_leader": leads,
+        "raftq_pod_ready": ready,
+        "raftq_leader_endpoints": ready,
+        "raftq_labelled_leaders": "1x80",
+        "raftq_api_last_success_timestamp_seconds": "300+15x80",
+    }
+    series = {metric: f"_x20 {values}" for metric, values in (series | others).items()}
+    series["raftq_term"] = "_x20 1x80" if new else "1x100"
+    return {f'{metric}{{pod="{name}"}}': values for metric, values in series.items()}
+
+
+ROUTING_ALERTS = ("RaftqLeaderPodNotReady", "RaftqNoLeaderEndpoint")
+UNREADY_LEADER = pod("0", leads="1x80", ready="1x3 0x76") | pod("1", leads="0x80", ready="1x80")
+UNREADY_IN_TURN = pod("0", leads="1x3 0x3 1x7 0x15 1x48", ready="1 0x2 1x3 1 0x6 1x15 1x1 0x46") | pod(
+    "1", leads="0x3 1x3 0x7 1x15 0x48", ready="1x3 1 0x2 1x7 1x1 0x13 1x48"
+)
+"""Each new leader is Ready for one or two scrapes, and the handovers back off."""
+UNREADY_AFTER_ROLLOUT = {'raftq_term{pod="replaced"}': "1x18 stale"} | pod("0", leads="1x80", ready="0x80", new=True)
+NEVER_READY = pod("0", leads="1x80", ready="0x80", new=True)
+FAILING_HEALTH_CHECK = pod("0", leads="1x80", ready="1x80", raftq_application_healthy="1x3 0x76")
+LABEL_ON_UNREADY_FOLLOWER = pod("0", leads="1x80", ready="1x80", raftq_leader_endpoints="0x80")
+HARMLESS = {
+    "during an install whose application needs four minutes": pod("0", leads="1x80", ready="0x16 1x63", new=True),
+    "during a handover from an unready pod": pod("0", leads="1x4 0x75", ready="1x3 0x76")
+    | pod("1", leads="0x4 1x75", ready="1x80", raftq_leader_endpoints="1x3 0 0 1x74"),
+    "during a rollout in which each failover is scraped": pod(
+        "0", leads="1x3 0x3 1x72", ready="1x2 0x3 1x73", raftq_leader_endpoints="1x2 0 0 1 1 0 0 1x71"
+    )
+    | pod("1", leads="0x3 1x3 0x72", ready="1x6 0x8 1x64", raftq_leader_endpoints="1x2 0 0 1 1 0 0 1x71"),
+    "while only a follower is unready": pod("0", leads="1x80", ready="1x80")
+    | pod("1", leads="0x80", ready="0x80", raftq_application_healthy="0x80"),
+    "while the last known values are outdated": pod(
+        "0", leads="1x80", ready="0x80", raftq_api_last_success_timestamp_seconds="0x80"
+    ),
+    "while RaftqNoLeader pages": pod("0", leads="0x80", ready="0x80"),
+}
+
 CASES = [
+    *(fires(alert, "when the leader's pod stays unready", "7m15s", UNREADY_LEADER) for alert in ROUTING_ALERTS),
+    *(fires(alert, "when leadership moves between unready pods", "7m", UNREADY_IN_TURN) for alert in ROUTING_ALERTS),
+    *(fires(alert, "when an install never becomes ready", "11m15s", NEVER_READY) for alert in ROUTING_ALERTS),
+    *(quiet(alert, when, "20m", series) for alert in ROUTING_ALERTS for when, series in HARMLESS.items()),
+    fires("RaftqLeaderPodNotReady", "when the leader fails its health check", "7m15s", FAILING_HEALTH_CHECK),
+    quiet("RaftqNoLeaderEndpoint", "while only the health check fails", "20m", FAILING_HEALTH_CHECK),
+    fires("RaftqNoLeaderEndpoint", "when the label stays on an unready follower", "7m", LABEL_ON_UNREADY_FOLLOWER),
+    quiet("RaftqLeaderPodNotReady", "while the label stays on an unready follower", "20m", LABEL_ON_UNREADY_FOLLOWER),
+    *(fires(alert, "when all pods have just been replaced", "7m", UNREADY_AFTER_ROLLOUT) for alert in ROUTING_ALERTS),
+    quiet(
+        *("RaftqNoLeaderEndpoint", "while RaftqLabelledLeadersNotOne pages", "20m"),
+        pod("0", leads="1x80", ready="1x80", raftq_leader_endpoints="0x80", raftq_labelled_leaders="0x80"),
+    ),
     fires(
         *("RaftqNoLeader", "when no member knows a leader", "2m"),
         {'raftq_leaderless_seconds{pod="0"}': "0 12+15x20", 'raftq_leaderless_seconds{pod="1"}': "0 11+15x20"},
@@ -403,30 +459,36 @@ CASES = [
 ]
 
 
-def promtool(*words: str | Path) -> None:
-    done = processes.run(["promtool", *words], capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
-
-
 def test_prometheus_accepts_the_rules() -> None:
     promtool("check", "rules", ALERTS)
 
 
 @pytest.mark.parametrize("case", CASES, ids=str)
 def test_alert(case: Case, tmp_path: Path) -> None:
-    release = 'namespace="raftq",cluster="raftq"'
-    series = [
-        {"series": name.replace("{", f"{{{release},", 1), "values": values} for name, values in case.series.items()
-    ]
     firing = f'ALERTS{{alertname="{case.alert}",alertstate="firing"}}'
     query = f"max by (namespace, cluster) ({firing if case.fires else f'max_over_time({firing}[{case.at}])'})"
-    expected = [{"labels": f"{{{release}}}", "value": 1}] if case.fires else []
-    check = {"eval_time": case.at, "expr": query, "exp_samples": expected}
-    test = {"interval": "15s", "input_series": series, "promql_expr_test": [check]}
-    rules, file = tmp_path / "rules.json", tmp_path / "test.json"
-    rules.write_text(json.dumps({"groups": [{"name": "raftq", "rules": [RULES[case.alert]]}]}))
-    file.write_text(json.dumps({"rule_files": [str(rules)], "evaluation_interval": "15s", "tests": [test]}))
-    promtool("test", "rules", file)
+    expected = {RELEASE_LABELS: 1} if case.fires else {}
+    check_query(tmp_path, case.series, query, case.at, expected, [RULES[case.alert]])
+
+
+@pytest.mark.parametrize("alert", ROUTING_ALERTS)
+def test_alert_keeps_firing_while_leadership_moves_between_unready_pods(alert: str, tmp_path: Path) -> None:
+    interruptions = f'sum_over_time(absent(ALERTS{{alertname="{alert}",alertstate="firing"}})[13m:15s])'
+    check_query(tmp_path, UNREADY_IN_TURN, interruptions, "20m", {}, [RULES[alert]])
+
+
+@pytest.mark.parametrize("alert", ROUTING_ALERTS)
+def test_alert_resolves_about_two_minutes_after_the_repair(alert: str, tmp_path: Path) -> None:
+    repaired_at_10m = pod("0", leads="1x80", ready="0x19 1x60")
+    check_query(tmp_path, repaired_at_10m, "ALERTS", "12m", {}, [RULES[alert]])
+
+
+@pytest.mark.parametrize("series", [UNREADY_LEADER, UNREADY_IN_TURN], ids=["stays", "moves"])
+def test_unready_leader_raises_one_critical_alert(series: dict[str, str], tmp_path: Path) -> None:
+    known_leader = {'raftq_leaderless_seconds{pod="0"}': "0x80"}
+    query = 'count by (alertname) (max_over_time(ALERTS{severity="critical",alertstate="firing"}[15m]))'
+    expected = {'alertname="RaftqNoLeaderEndpoint"': 1}
+    check_query(tmp_path, series | known_leader, query, "15m", expected, list(RULES.values()))
 
 
 def test_each_alert_has_a_firing_and_a_quiet_case() -> None:
