@@ -18,8 +18,10 @@ playwright = pytest.importorskip("playwright.async_api")
 @pytest_asyncio.fixture(scope="module", loop_scope="session")
 async def agents(tmp_path_factory):
     """Their leader changes only when a test wants it, although a browser that starts keeps a machine busy."""
-    async with labelled_cluster(tmp_path_factory.mktemp("agents"), *LONG_TIMEOUTS) as running:
-        yield running
+    async with labelled_cluster(tmp_path_factory.mktemp("agents"), *LONG_TIMEOUTS) as (running, kube):
+        for agent in running.agents:
+            kube.set_ready(agent.name, True)
+        yield running, kube
 
 
 @pytest_asyncio.fixture(loop_scope="session")

@@ -97,6 +97,8 @@ async def main() -> None:
         kube = await stack.enter_async_context(FakeKubeApi(workloads=NAMESPACE))
         cluster = LocalCluster(folder, arguments=("--profile", "steady", "--leader-services", NAMESPACE))
         create_pods(kube, cluster)
+        for agent in cluster.agents:
+            kube.set_ready(agent.name, True)
         await stack.enter_async_context(cluster)
         await LocalWorkload(kube, SERVICE_PODS).start()
         await cluster.all_ready()

@@ -7,6 +7,7 @@ import re
 import pytest
 from aiohttp import ClientSession, web
 
+from raftq_k8s.node.status import TransferCause
 from raftq_k8s.release import VERSION
 from tests.support.agents.browser_cluster import page_of
 from tests.support.agents.labelled_cluster import labelled_cluster
@@ -81,6 +82,52 @@ async def test_label_that_contradicts_raft_is_reported(agents, cluster, page):
     await expect(label.locator("p")).to_contain_text(re.compile("|".join(agent.name for agent in cluster.agents)))
     kube.refuse = lambda request: None
     await expect(label.locator("strong.good")).to_be_visible()
+
+
+async def test_unready_leader_is_not_green(agents, cluster, page):
+    _, kube = agents
+    leader, follower = await leader_and_follower(cluster)
+    await page.goto(page_of(follower))
+    await expect(page.locator(".summary strong.good")).to_be_visible()
+    await expect(page.locator(".routing")).to_have_count(0)
+    try:
+        for agent in (*(each for each in cluster.agents if each is not leader), leader):  # no pod can take over
+            kube.set_ready(agent.name, False)
+        await expect(page.locator("[data-code=leader-pod-not-ready]")).to_contain_text(leader.name)
+        await expect(page.locator("[data-code=no-leader-endpoint]")).to_be_visible()
+        await expect(page.locator(".summary .good")).to_have_count(0)
+        await expect(page.locator(".card.failing .about .bad")).to_have_count(1)
+        await expect(page.locator(".card .about .warn")).to_have_count(2)
+    finally:
+        for agent in (leader, *cluster.agents):
+            kube.set_ready(agent.name, True)
+    await expect(page.locator(".routing")).to_have_count(0)
+
+
+async def test_routing_problem_of_a_later_release_is_text(cluster, page):
+    markup = "<img src=x onerror=alert(1)>"
+    await pretend_cluster(page, cluster.agents[0], routing_problems=[{"code": "new", "message": markup}])
+    await expect(page.locator("[data-code=new]")).to_have_text(markup)
+    await expect(page.locator(".summary .good")).to_have_count(0)
+
+
+async def test_transfers_show_the_same_causes_as_the_command_line(cluster, page):
+    causes = {"later-cause": "later-cause"} | {each.value: each.description for each in TransferCause}
+    failovers = [change(900 + n, "raftq-0", "raftq-1", n) | {"cause": cause} for n, cause in enumerate(causes)]
+    await pretend_cluster(page, cluster.agents[0], at=1000, failovers=failovers, last_failover=failovers[-1])
+    newest_first = list(reversed(causes.values()))
+    await expect(page.locator("td.reason")).to_contain_text(newest_first)
+    await expect(page.locator(".summary .cause")).to_contain_text(newest_first[0])
+
+
+async def test_removed_leader_keeps_its_band_while_it_is_in_the_range(cluster, page):
+    name = cluster.agents[0].name
+    earlier = [change(100, None, "raftq-5", 1, reason="first"), change(200, "raftq-5", name, 2)]
+    failovers = [*earlier, change(970, name, "raftq-4", 3), change(990, "raftq-4", name, 4)]
+    await pretend_cluster(page, cluster.agents[0], at=1000, failovers=failovers)
+    await expect(page.locator(".band-names .removed")).to_have_text(["raftq-4"])
+    await expect(page.locator("svg rect.leads")).to_have_count(3)
+    await expect(page.locator("svg line.passes")).to_have_count(2)
 
 
 async def test_program_that_runs_once_is_seen_through_any_agent(cluster, page):

@@ -16,6 +16,21 @@ const REASONS = {
   "quorum-lost": "quorum lost",
   deposed: "replaced in a later term",
 };
+/** Why leadership was transferred, as in `TransferCause`. */
+const CAUSES = {
+  requested: "a client requested it",
+  shutdown: "the leader shut down",
+  "pod-not-ready": "the leader's pod was not ready",
+  "application-unhealthy": "the leader's application was unhealthy",
+  preference: "another member is preferred",
+  "disk-full": "the leader's disk was full",
+};
+/** Short forms of the routing problems, for the summary. */
+const ROUTING_HINTS = {
+  "leader-pod-not-ready": "but the pod is not ready",
+  "leader-application-unhealthy": "but its application is unhealthy",
+  "no-leader-endpoint": "but Services have no endpoint",
+};
 const CHANGES_SHOWN = 8;
 const PLOTS = { rtt: "Round trip of heartbeats", persist: "Writing to disk", commit: "Committing a write" };
 
@@ -38,8 +53,8 @@ function Page() {
     setInterval(tick, 1000);
   }, []);
   useEffect(() => {
-    document.title = view ? `${view.leader ? `${view.leader} leads` : "no leader"} · raftq` : "raftq";
-  }, [view?.leader]);
+    document.title = view ? `${headline(view)} · raftq` : "raftq";
+  }, [view && headline(view)]);
 
   const silence = (performance.now() - receivedAt.current) / 1000;
   const isLive = connection.state === "live" || connection.state === "polling";
@@ -57,6 +72,7 @@ function Page() {
       ${connection.state === "token" && html`<${Token} detail=${connection.detail} />`}
       ${view &&
       html`<div class=${isLive ? "" : "stale"}>
+        <${RoutingProblems} view=${view} />
         <${Summary} view=${view} />
         <${Workloads} />
         <section class="panel" aria-labelledby="roles">
@@ -90,12 +106,30 @@ function Page() {
 
 // ------------------------------------------------------------------------------------------------------------ summary
 
+/** Agents of earlier releases do not send this field. */
+const routingProblems = (view) => view.routing_problems ?? [];
+
+function headline(view) {
+  if (!view.leader) return "no leader";
+  return routingProblems(view).length ? `routing to ${view.leader} fails` : `${view.leader} leads`;
+}
+
+function RoutingProblems({ view }) {
+  const problems = routingProblems(view);
+  if (problems.length === 0) return null;
+  return html`<div class="notice bad routing" role="alert">
+    <strong class="bad">Traffic does not reach a healthy leader</strong>
+    ${problems.map(({ code, message }) => html`<p key=${code} data-code=${code}>${message}</p>`)}
+    <p class="muted">Run <code>raftq doctor</code> for advice.</p>
+  </div>`;
+}
+
 function Summary({ view }) {
   const last = view.last_failover;
   return html`<section class="summary" aria-label="Summary">
     <div class="fact main">
       <h1 aria-live="polite">
-        <i class=${`dot ${view.leader ? "good" : "bad"}`}></i>
+        <i class=${`dot ${view.leader && !routingProblems(view).length ? "good" : "bad"}`}></i>
         ${view.leader ? html`${view.leader} <small>leads</small>` : "No leader"}
       </h1>
       <p>
@@ -109,6 +143,7 @@ function Summary({ view }) {
       <h2>Last failover</h2>
       <strong>${last ? duration(last.duration_ms / 1000) : "none"}</strong>
       <p>${last ? `without a leader, ${ago(view.at - last.at)}` : "that these agents remember"}</p>
+      ${last?.cause && html`<p class="cause">${reason(last)}</p>`}
     </div>
     ${view.label && html`<${LabelTruth} view=${view} />`}
   </section>`;
@@ -138,9 +173,14 @@ function LabelTruth({ view }) {
   </div>`;
 }
 
-function judgeLabels({ label, leader }) {
+function judgeLabels(view) {
+  const { label, leader } = view;
+  const [problem] = routingProblems(view);
   if (!label.leaders) return ["", "unknown", "the Kubernetes API has not responded yet"];
-  if (label.leaders.length === 1 && label.leaders[0] === leader) return ["good", leader, "agrees with Raft"];
+  if (label.leaders.length === 1 && label.leaders[0] === leader) {
+    if (problem) return ["bad", leader, ROUTING_HINTS[problem.code] ?? "but traffic does not reach it"];
+    return ["good", leader, "agrees with Raft"];
+  }
   const labelled = label.leaders.join(", ") || "no pod";
   return [label.pending ? "warn" : "bad", labelled, leader ? `but Raft elected ${leader}` : "and Raft has no leader"];
 }
@@ -154,13 +194,25 @@ function Member({ member, view }) {
     role === "leader"
       ? { term, "leads for": duration(leaderships(view).at(-1)?.lasted ?? 0) }
       : { term: term ?? "–", "entries behind": lag ?? "–", "round trip": roundTrip };
-  return html`<li class=${`panel card ${role}`}>
+  const isFailing = role === "leader" && routingProblems(view).length > 0;
+  const tone = role === "leader" ? "bad" : "warn";
+  const health = {
+    pod: state(member.pod_ready, "ready", "not ready", tone),
+    app: state(member.application_healthy, "healthy", "fails its health check", tone),
+  };
+  return html`<li class=${`panel card ${role}${isFailing ? " failing" : ""}`}>
     <h3>${name}</h3>
     <span class="role">${role}</span>
     <${Facts} kind="numbers" facts=${numbers} />
-    <${Facts} kind="about" facts=${{ node, address, version: describeRelease(member), label }} />
+    <${Facts} kind="about" facts=${{ ...health, node, address, version: describeRelease(member), label }} />
     ${warnings(member, view).map((warning) => html`<p class="warning" key=${warning}>${warning}</p>`)}
   </li>`;
+}
+
+/** Describe a boolean, or return `null` if it is unknown. */
+function state(isWell, well, unwell, tone) {
+  if (typeof isWell !== "boolean") return null;
+  return isWell ? well : html`<b class=${tone}>${unwell}</b>`;
 }
 
 function Facts({ kind, facts }) {
@@ -210,7 +262,7 @@ function Changes({ view }) {
             </td>
             <td>${isCut(change, view) ? "at least " : ""}${duration(lasted)}</td>
             <td>${change.from ? duration(change.duration_ms / 1000) : "–"}</td>
-            <td class="wide">${reason(change)}</td>
+            <td class="wide reason">${reason(change)}</td>
           </tr>`,
         )}
       </tbody>
@@ -223,7 +275,8 @@ function Changes({ view }) {
 /** Whether this member may have led before, when no agent that runs now did. */
 const isCut = (change, view) => change.from === null && change.term !== view.term;
 
-const reason = (change) => REASONS[change.reason] ?? change.reason;
+const reason = (change) =>
+  change.cause ? `transferred: ${CAUSES[change.cause] ?? change.cause}` : (REASONS[change.reason] ?? change.reason);
 
 /** Reads nothing until it is opened. */
 function DataPanel() {
@@ -278,6 +331,8 @@ function Legend({ view, range }) {
   const latest = changesWithin(view, range).at(-1);
   return html`<p class="legend" aria-hidden="true">
     <span><i class="leads"></i>leader</span>
+    ${view.leader && routingProblems(view).length > 0 &&
+    html`<span><i class="leads failing"></i>leader, routing fails now</span>`}
     <span><i class="follows"></i>follower</span>
     <span><i class="away"></i>away</span>
     ${latest && html`<span><b>${duration(latest.duration_ms / 1000)}</b> without a leader</span>`}

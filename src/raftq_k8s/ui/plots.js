@@ -109,20 +109,27 @@ const BAR = 18;
 const TOP = 22;
 const STEPS_S = [10, 15, 30, 60, 120, 300, 600, 1800, 3600];
 
-/** A band a member: a bar while it leads, a line while it follows, hatched while it is away. */
+/** A band a member: a bar while it leads (red if routing fails now), a line while it follows, hatched while away. */
 export function Bands({ view, recording, range }) {
   const [box, width] = useWidth();
-  const names = view.members.map((member) => member.name);
-  const height = TOP + names.length * ROW + 24;
   const start = view.at - range;
+  const leads = leaderships(view).filter(({ until }) => until > start);
+  const members = view.members.map((member) => member.name);
+  // A member that was removed keeps its band for as long as its leadership is in the range.
+  const names = [...new Set([...members, ...leads.map(({ change }) => change.to)])];
+  const height = TOP + names.length * ROW + 24;
   const x = (time) => Math.max(0, Math.min(width, ((time - start) / range) * width));
   const middle = (name) => TOP + names.indexOf(name) * ROW + ROW / 2;
   const changes = changesWithin(view, range);
-  const leads = leaderships(view).filter(({ change, until }) => until > start && names.includes(change.to));
+  const isFailing = (change) => change.term === view.term && view.leader && view.routing_problems?.length > 0;
 
   return html`<div class="bands">
     <ul class="band-names" aria-hidden="true">
-      ${names.map((name) => html`<li key=${name} class=${name === view.leader ? "leads" : ""}><bdi>${name}</bdi></li>`)}
+      ${names.map((name) =>
+        members.includes(name)
+          ? html`<li key=${name} class=${name === view.leader ? "leads" : ""}><bdi>${name}</bdi></li>`
+          : html`<li key=${name} class="removed" title="Removed from the cluster"><bdi>${name}</bdi></li>`,
+      )}
     </ul>
     <div class="band-plot" ref=${box}>
       <svg width=${width} height=${height} role="img" aria-label=${describe(view, changes, range)}>
@@ -148,11 +155,12 @@ export function Bands({ view, recording, range }) {
             }),
         )}
         ${leads.map(
-          ({ change, from, until }) => html`<rect key=${change.term} class="leads" x=${x(from)}
+          ({ change, from, until }) => html`<rect key=${change.term} x=${x(from)}
+            class=${isFailing(change) ? "leads failing" : "leads"}
             y=${middle(change.to) - BAR / 2} width=${Math.max(2, x(until) - x(from))} height=${BAR} rx="3" />`,
         )}
         ${changes
-          .filter((change) => names.includes(change.from) && change.from !== change.to)
+          .filter((change) => names.includes(change.from) && names.includes(change.to) && change.from !== change.to)
           .map(
             (change) => html`<line key=${change.term} class="passes" x1=${x(change.at)} x2=${x(change.at)}
               y1=${middle(change.from)} y2=${middle(change.to)} />`,
