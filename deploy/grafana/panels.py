@@ -5,9 +5,9 @@ them, and rejects metrics that no agent has.
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from string import ascii_uppercase
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from grafana_foundation_sdk.builders import common as common_builders
 from grafana_foundation_sdk.builders.dashboard import FieldColor, ThresholdsConfig
@@ -24,10 +24,13 @@ from raftq_k8s.api.metrics import METRICS
 SOURCE: Final = dashboard.DataSourceRef("prometheus", "$datasource")
 
 GOOD, NEUTRAL, WARNING, BAD = "semi-dark-blue", "#8ba0bd", "semi-dark-orange", "semi-dark-red"
-"""Blue, grey, orange and red: also people who do not see red and green can tell them apart."""
+"""Blue, grey, orange and red: people with red-green colour blindness can tell them apart."""
 
 Queries = Mapping[str, str]
 """PromQL by the name of its series in the legend, which may contain labels: `{{pod}}`."""
+
+States = Mapping[int, tuple[str, str]]
+"""The name and the colour that stand for each value of a query."""
 
 _LEGEND: Final = common_builders.VizLegendOptions().show_legend(True)
 _SERIES: Final = {"ALERTS"}.union(*(metric.series for metric in METRICS.values()))
@@ -47,9 +50,9 @@ def select(query: str, labels: str) -> str:
     return _NAME.sub(selected, query)
 
 
-def graph(title: str, question: str, queries: Queries, unit: str = "short", *, stacked: bool = False) -> TimeSeries:
-    """Lines over time, three panels a row. `unit`: how Grafana formats the values, such as `s` or `bytes`."""
-    panel = _panel(TimeSeries(), title, question, queries).span(8).height(7).unit(unit).min(0)
+def graph(title: str, description: str, queries: Queries, unit: str = "short", *, stacked: bool = False) -> TimeSeries:
+    """Build a graph that takes a third of a row. `unit` is Grafana's name of a unit, such as `s` or `bytes`."""
+    panel = _panel(TimeSeries(), title, description, queries).span(8).height(7).unit(unit).min(0)
     panel.line_width(1).fill_opacity(60 if stacked else 5).show_points(common.VisibilityMode.AUTO)
     panel.stacking(
         common_builders.StackingConfig().mode(common.StackingMode.NORMAL if stacked else common.StackingMode.NONE)
@@ -59,22 +62,23 @@ def graph(title: str, question: str, queries: Queries, unit: str = "short", *, s
     )
 
 
-def percentiles(title: str, question: str, histogram: str) -> TimeSeries:
-    """Median of all members and 99th percentile of each, in seconds."""
+def percentiles(title: str, description: str, histogram: str) -> TimeSeries:
+    """Build a graph of the median of all members and the 99th percentile of each member, in seconds."""
     rate = f"rate({histogram}_bucket[$__rate_interval])"
+    # Without observations a quantile is NaN. The comparison drops it, so that Grafana shows the panel's `noValue` text.
     queries = {
-        "p99 {{pod}}": f"histogram_quantile(0.99, sum by (le, pod) ({rate}))",
-        "p50": f"histogram_quantile(0.5, sum by (le) ({rate}))",
+        "p99 {{pod}}": f"histogram_quantile(0.99, sum by (le, pod) ({rate})) >= 0",
+        "p50": f"histogram_quantile(0.5, sum by (le) ({rate})) >= 0",
     }
-    return graph(title, question, queries, "s")
+    return graph(title, description, queries, "s")
 
 
-def number(title: str, question: str, queries: Queries, unit: str = "short", otherwise: str = "-") -> Stat:
-    """Current value of each query. `otherwise`: what to show if there is none."""
-    panel = _panel(Stat(), title, question, queries, instant=True).height(4).unit(unit).no_value(otherwise)
+def number(title: str, description: str, queries: Queries, unit: str = "none", otherwise: str = "-") -> Stat:
+    """Build a panel with the current value of each query. It shows `otherwise` if no query has a value."""
+    panel = _panel(Stat(), title, description, queries, instant=True).span(4).height(4).unit(unit).no_value(otherwise)
     panel.reduce_options(common_builders.ReduceDataOptions().calcs(["lastNotNull"]))
-    panel.graph_mode(common.BigValueGraphMode.NONE).text_mode(common.BigValueTextMode.VALUE_AND_NAME)
-    return coloured(panel, {None: "text"})
+    text = common.BigValueTextMode.VALUE_AND_NAME if len(queries) > 1 else common.BigValueTextMode.VALUE
+    return coloured(panel.graph_mode(common.BigValueGraphMode.NONE).text_mode(text), {None: "text"})
 
 
 def coloured(panel: Stat, colours: Mapping[float | None, str]) -> Stat:
@@ -83,37 +87,62 @@ def coloured(panel: Stat, colours: Mapping[float | None, str]) -> Stat:
     return panel.thresholds(ThresholdsConfig().mode(dashboard.ThresholdsMode.ABSOLUTE).steps(steps))
 
 
-def timeline(title: str, question: str, queries: Queries, states: Mapping[int, tuple[str, str]]) -> StateTimeline:
-    """A band for each series. `states`: name and colour of each value."""
-    names = {
-        str(value): dashboard.ValueMappingResult(text=name, color=colour, index=index)
-        for index, (value, (name, colour)) in enumerate(states.items())
-    }
-    panel = _panel(StateTimeline(), title, question, queries).span(24).height(8).mappings([dashboard.ValueMap(names)])
+def timeline(title: str, description: str, queries: Queries, states: States) -> StateTimeline:
+    """Build a panel with a coloured band for each series."""
+    panel = _panel(StateTimeline(), title, description, queries).span(24).height(8).mappings([_value_map(states)])
     panel.color_scheme(FieldColor().mode(dashboard.FieldColorModeId.FIXED).fixed_color("text"))
     panel.legend(_LEGEND)
     return panel.merge_values(True).row_height(0.85).line_width(0).fill_opacity(85)
 
 
-def table(title: str, question: str, queries: Queries, columns: Mapping[str, str]) -> Table:
-    """One row for the results of all queries that have the same labels.
+class Column(NamedTuple):
+    """A column of a table. It shows either a label of the queries' results, or the value of a query."""
 
-    `columns`: titles by label, or by `Value #A` for the first query, `Value #B` for the second one, …
-    """
-    panel = _panel(Table(), title, question, queries, instant=True).span(24).height(10)
-    order = {name: index for index, name in enumerate(columns)}
-    shown = {"indexByName": order, "renameByName": dict(columns), "excludeByName": {"Time": True}}
-    panel.show_header(True).decimals(0).with_transformation(dashboard.DataTransformerConfig("merge", options={}))
-    return panel.with_transformation(dashboard.DataTransformerConfig("organize", options=shown))
+    title: str
+    label: str = ""
+    query: str = ""
+    states: States | None = None
 
 
-def _panel(panel: _Panel, title: str, question: str, queries: Queries, *, instant: bool = False) -> _Panel:
+def table(title: str, description: str, columns: Sequence[Column]) -> Table:
+    """Build a table in which results with the same labels share a row. It is sorted by the first column."""
+    queries = {column.title: column.query for column in columns if column.query}
+    panel = _panel(Table(), title, description, queries, instant=True).span(24).height(10).show_header(True).decimals(0)
+    # Grafana's Prometheus data source adds the query's letter to the field name only if there are several queries.
+    values = iter([f"Value #{letter}" for letter in ascii_uppercase] if len(queries) > 1 else ["Value"])
+    titles = {column.label or next(values): column.title for column in columns}
+    order = {name: index for index, name in enumerate(titles)}
+    transformations: dict[str, object] = {
+        "merge": {},
+        "organize": {"indexByName": order, "renameByName": titles, "excludeByName": {"Time": True}},
+        "sortBy": {"sort": [{"field": columns[0].title}]},
+    }
+    for name, options in transformations.items():
+        panel.with_transformation(dashboard.DataTransformerConfig(name, options=options))
+    for column in columns:
+        settings: dict[str, object] = {"noValue": "-"}  # otherwise empty cells repeat the text of an empty table
+        if column.states:
+            settings |= {"mappings": [_value_map(column.states)], "custom.cellOptions": {"type": "color-text"}}
+        panel.override_by_name(column.title, [dashboard.DynamicConfigValue(*each) for each in settings.items()])
+    return panel.color_scheme(FieldColor().mode(dashboard.FieldColorModeId.FIXED).fixed_color("text"))
+
+
+def _value_map(states: States) -> dashboard.ValueMap:
+    return dashboard.ValueMap(
+        {
+            str(value): dashboard.ValueMappingResult(text=name, color=colour, index=index)
+            for index, (value, (name, colour)) in enumerate(states.items())
+        }
+    )
+
+
+def _panel(panel: _Panel, title: str, description: str, queries: Queries, *, instant: bool = False) -> _Panel:
     for ref_id, (legend, query) in zip(ascii_uppercase, queries.items(), strict=False):
         target = Dataquery().ref_id(ref_id).expr(query).legend_format(legend)
         if isinstance(panel, Table):
             target.format(PromQueryFormat.TABLE)
         panel.with_target(target.instant() if instant else target.range())
-    return panel.title(title).description(question).datasource(SOURCE)
+    return panel.title(title).description(description).datasource(SOURCE)
 
 
 class EventTimes(dashboard.AnnotationQuery):

@@ -5,44 +5,52 @@ import json
 import re
 import time
 from contextlib import suppress
+from functools import partial
 from itertools import count
-from pathlib import Path
 
 import pytest
 import pytest_asyncio
 
 from raftq_k8s.client.http import NoResponse, RequestNotSent
 from tests.support.agents.agent_process import put
-from tests.support.agents.labelled_cluster import labelled_cluster
+from tests.support.agents.labelled_cluster import create_pods, labelled_cluster
 from tests.support.agents.local_holder import LocalHolder
 from tests.support.agents.local_workload import LocalWorkload
+from tests.support.agents.patient_cluster import PatientCluster
+from tests.support.deploy.dashboard_files import DASHBOARDS, panel, panels, state_names, target, with_variables
 from tests.support.deploy.prometheus_server import RELEASE, PrometheusServer, alert_rules
+from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.prerequisites import PROMETHEUS
 
-DEPLOY = Path(__file__).parents[2] / "deploy"
 FAILOVERS = 3
 LARGE_BYTES = 1_000_000
 """An agent takes a snapshot after writes of 16 MiB."""
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("monitoring"), PROMETHEUS.mark]
 
-DASHBOARDS = {path.stem: json.loads(path.read_text()) for path in sorted((DEPLOY / "grafana").glob("*.json"))}
 QUERIES = {
-    f"{name}: {panel['title']} ({target['refId']})": target
-    for name, dashboard in DASHBOARDS.items()
-    for panel in dashboard["panels"]
-    for target in panel.get("targets", ())
+    f"{name}: {shown_in['title']} ({query['refId']})": query
+    for name in DASHBOARDS
+    for shown_in in panels(name)
+    for query in shown_in["targets"]
 }
+TABLES = {f"{name}: {each['title']}": each for name in DASHBOARDS for each in panels(name) if each["type"] == "table"}
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def prometheus(tmp_path_factory):
     """Has seen three agents with failovers, writes, a snapshot and a backup."""
     folder = tmp_path_factory.mktemp("monitoring")
+    application = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
+    settings = ("--leader-services", "test", "--release-leases", "test/operator")
+    settings += ("--application-health-check", f"127.0.0.1:{application.sockets[0].getsockname()[1]}")
     async with (
-        labelled_cluster(folder, "--leader-services", "test", "--release-leases", "test/operator") as (cluster, kube),
+        application,
+        labelled_cluster(folder, *settings) as (cluster, kube),
         PrometheusServer("prometheus", folder, ports(cluster), alert_rules()) as server,
     ):
+        for agent in cluster.agents:
+            kube.set_ready(agent.name, True)
         workload = LocalWorkload(kube)
         await workload.start()
         clients = asyncio.create_task(write_forever(cluster))
@@ -143,7 +151,7 @@ async def start_programs(cluster, server):
         return json.loads(response.body)
 
     async def started():
-        token = (await ask("join", key=key, hold_ms=1000)).get("token")
+        token = (await ask("join", key=key, pod="jobs-a", hold_ms=1000)).get("token")
         if token is not None and (await ask("renew", token=token, key=key)).get("lease_ms"):
             if await server.now("increase(raftq_election_starts_total[10s]) > 0"):
                 return True
@@ -159,12 +167,10 @@ async def start_programs(cluster, server):
 
 
 def filled_in(text, server):
-    """Replace the variables as Grafana does."""
-    period = f"{time.time() - server.started:.0f}s"
-    for name, value in {**RELEASE, "__rate_interval": "5s", "__range": period}.items():
-        text = text.replace(f"${name}", value)
-    assert "$" not in text
-    return text
+    """Replace the variables, and shorten the steps of subqueries to the scrape interval of this test."""
+    period = f"{time.time() - server.started + 1:.0f}s"
+    text = text.replace("[1d:", "[$__range:").replace(":15s]", ":500ms]")
+    return with_variables(text, time_range=period, interval="500ms", rate_interval="5s")
 
 
 @pytest.mark.parametrize("name", QUERIES)
@@ -172,12 +178,29 @@ async def test_panel_shows_data(prometheus, name):
     assert await prometheus.since_start(filled_in(QUERIES[name]["expr"], prometheus))
 
 
-async def test_timeline_shows_who_led_followed_and_was_away(prometheus):
-    timelines = [panel["targets"][0] for panel in DASHBOARDS["overview"]["panels"] if panel["type"] == "state-timeline"]
-    [query] = [target["expr"] for target in timelines if target["legendFormat"] == "{{pod}}"]
-    bands = await prometheus.since_start(filled_in(query, prometheus))
+async def test_timeline_shows_leaders_followers_and_members_that_were_down(prometheus):
+    timeline = panel("Roles over time")
+    bands = await prometheus.since_start(filled_in(target(timeline)["expr"], prometheus))
     assert len(bands) == 3
-    assert {value for band in bands for _, value in band["values"]} == {"0", "1", "2"}
+    shown = {state_names(timeline)[int(value)] for band in bands for _, value in band["values"]}
+    assert shown - {"candidate"} == {"leader", "follower", "down"}
+
+
+async def test_each_failover_is_counted(prometheus):
+    counts = await values(prometheus, filled_in(target(panel("Leader changes"))["expr"], prometheus))
+    assert max(counts) >= FAILOVERS
+
+
+@pytest.mark.parametrize("name", TABLES)
+async def test_table_has_a_column_for_each_label_and_query(prometheus, name):
+    """Grafana would show a field that is not renamed under its raw name."""
+    queries = TABLES[name]["targets"]
+    fields = {f"Value #{query['refId']}" for query in queries} if len(queries) > 1 else {"Value"}
+    for query in queries:
+        for series in await prometheus.since_start(filled_in(query["expr"], prometheus)):
+            fields |= series["metric"].keys()
+    [organize] = [each for each in TABLES[name]["transformations"] if each["id"] == "organize"]
+    assert fields == organize["options"]["renameByName"].keys()
 
 
 @pytest.mark.parametrize("name", DASHBOARDS)
@@ -204,3 +227,43 @@ async def test_variables_offer_the_release(prometheus, name):
 async def test_alerts_are_evaluated_without_errors(prometheus):
     (group,) = (await prometheus.get("rules"))["groups"]
     assert {rule["name"]: rule["lastError"] for rule in group["rules"] if rule["health"] != "ok"} == {}
+
+
+@pytest.mark.long  # test_dashboard_scenarios.py is the short variant, with recorded series instead of agents
+async def test_pod_table_follows_a_scale_down_unready_pods_and_crashes(tmp_path):
+    table = panel("Pods")
+
+    async def until_shown(column, expected):
+        async def is_shown():
+            found = await server.now(filled_in(target(table, column)["expr"], server))
+            shown = {each["metric"]["pod"]: state_names(table, column)[int(each["value"][1])] for each in found}
+            return shown == {agent.name: text for agent, text in expected.items()}
+
+        await cluster.until(is_shown, f"the column {column} to show {[*expected.values()]}")
+
+    async def is_removed(agent):
+        await leader.request("DELETE", f"/v1/members/{agent.name}", timeout_s=10.0)
+        return agent.name.encode() not in (await leader.get("/v1/members")).body
+
+    async with FakeKubeApi() as kube:
+        cluster = PatientCluster(tmp_path, members=5, arguments=("--profile", "steady"))
+        create_pods(kube, cluster)
+        async with cluster, PrometheusServer("prometheus", tmp_path, ports(cluster), []) as server:
+            await cluster.all_ready()
+            leader = await cluster.leader()
+            first, second, *removed = followers = [agent for agent in cluster.agents if agent is not leader]
+            await until_shown("Role", {leader: "leader"} | dict.fromkeys(followers, "follower"))
+
+            for agent in removed:
+                await agent.kill()
+                await cluster.until(partial(is_removed, agent), "the member to be removed")
+            await until_shown("Role", {leader: "leader", first: "follower", second: "follower"})
+
+            await until_shown("Readiness", dict.fromkeys((leader, first, second), "not ready"))
+            kube.set_ready(leader.name, True)
+            await until_shown("Readiness", {leader: "ready", first: "not ready", second: "not ready"})
+
+            await first.kill()
+            await until_shown("Role", {leader: "leader", first: "down", second: "follower"})
+            await asyncio.gather(leader.kill(), second.kill())
+            await until_shown("Role", dict.fromkeys((leader, first, second), "down"))

@@ -7,7 +7,7 @@ dashboards are checked against it.
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from math import inf
 from pathlib import Path
 from typing import Any, Literal, NamedTuple, get_args
@@ -98,6 +98,7 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_members", "gauge", "Voters (voter), and those connected to this agent (connected)", ("kind",)
         ),
+        MetricInfo("raftq_member_info", "info", "Voters and learners that this agent knows, up or down", ("member",)),
         MetricInfo("raftq_peer_lag_entries", "gauge", "Log entries that a member lacks; on the leader only", ("peer",)),
         MetricInfo(
             "raftq_heartbeat_rtt_seconds",
@@ -225,6 +226,12 @@ METRICS: Mapping[str, MetricInfo] = {
             ("leader_service",),
         ),
         MetricInfo(
+            "raftq_leader_service_active_info",
+            "info",
+            "The pod to which a leader Service routes; on the leader only",
+            ("leader_service", "active_pod"),
+        ),
+        MetricInfo(
             "raftq_leader_service_spares",
             "gauge",
             "Ready pods that could take over a leader Service; on the leader only",
@@ -255,6 +262,12 @@ METRICS: Mapping[str, MetricInfo] = {
             "1 if the program of an election (NAMESPACE/NAME) may run somewhere, 0 if not, or if one that goes on "
             "without agents was not heard of for 10 s; on the leader only",
             ("election",),
+        ),
+        MetricInfo(
+            "raftq_election_active_info",
+            "info",
+            "The pod or machine that runs a singleton; on the leader only",
+            ("election", "active_pod"),
         ),
         MetricInfo(
             "raftq_election_waiting",
@@ -401,7 +414,7 @@ class Metrics(Collector):
 
     def collect(self) -> Iterator[Metric]:
         status, members = self._raftq.status(), self._raftq.members.statuses()
-        yield _info("raftq_build_info", version=self._version)
+        yield _info("raftq_build_info", [(self._version,)])
         yield from _node_metrics(status)
         yield from _member_metrics(status, members)
         yield from _volume_metrics(status, self._volume_bytes)
@@ -448,7 +461,7 @@ def _node_metrics(status: NodeStatus) -> Iterator[Metric]:
     yield _metrics("raftq_role", {role.name.lower(): int(role is status.role) for role in RaftRole})
     yield _metric("raftq_is_leader", int(status.role is RaftRole.LEADER))
     if status.leader is not None:
-        yield _info("raftq_leader_info", leader=status.leader)
+        yield _info("raftq_leader_info", [(status.leader,)])
     yield _metric("raftq_commit_index", status.commit_index)
     yield _metric("raftq_applied_index", status.applied_index)
     yield _metric("raftq_log_entries", status.last_index)
@@ -464,6 +477,7 @@ def _node_metrics(status: NodeStatus) -> Iterator[Metric]:
 def _member_metrics(status: NodeStatus, members: Sequence[MemberStatus]) -> Iterator[Metric]:
     """Most of this is known to the leader only: other nodes have no such series."""
     yield _metrics("raftq_members", {"voter": len(status.voters), "connected": len(status.connected)})
+    yield _info("raftq_member_info", {(member.name,) for member in members})
     if status.role is RaftRole.LEADER:
         failures = tolerable_failures([member.connected for member in members if member.kind == "voter"])
         yield _metric("raftq_tolerable_failures", max(0, failures))  # without a quorum it will not lead for long
@@ -512,6 +526,8 @@ def _service_metrics(leader_services: LeaderServices, *, leads: bool) -> Iterato
     listed = leader_services.list().services if leads else ()
     services = {f"{each.namespace}/{each.name}": each for each in listed}
     yield _metrics("raftq_leader_service_led", {name: int(each.works) for name, each in services.items()})
+    active = [(name, each.leader) for name, each in services.items() if each.leader is not None]
+    yield _info("raftq_leader_service_active_info", active)
     yield _metrics("raftq_leader_service_spares", {name: len(each.spares) for name, each in services.items()})
     yield _metrics("raftq_leader_service_changes_total", leader_services.changes())
 
@@ -519,6 +535,8 @@ def _service_metrics(leader_services: LeaderServices, *, leads: bool) -> Iterato
 def _election_metrics(elections: Elections, *, leads: bool) -> Iterator[Metric]:
     listed = {each.full_name: each for each in (elections.list() if leads else ())}
     yield _metrics("raftq_election_held", {name: int(each.runs and not each.is_lost) for name, each in listed.items()})
+    active = [(name, each.holder) for name, each in listed.items() if each.runs and each.holder]
+    yield _info("raftq_election_active_info", active)
     yield _metrics("raftq_election_waiting", {name: len(each.waiting) for name, each in listed.items()})
     yield _metrics("raftq_election_starts_total", elections.starts)
 
@@ -568,8 +586,13 @@ def _metrics(name: str, values: Mapping[Any, float]) -> Metric:
     return family
 
 
-def _info(name: str, **labels: str) -> Metric:
-    return InfoMetricFamily(name.removesuffix("_info"), METRICS[name].help, value=labels)
+def _info(name: str, series: Iterable[tuple[str, ...]]) -> Metric:
+    """Build a declared info metric. Each item of `series` has the values of all its labels."""
+    declared = METRICS[name]
+    family = InfoMetricFamily(name.removesuffix("_info"), declared.help, labels=declared.labels)
+    for label_values in sorted(series):
+        family.add_metric(label_values, {})
+    return family
 
 
 def _histogram(name: str, durations: histograms.Histogram) -> Metric:

@@ -284,6 +284,35 @@ async def test_only_the_leader_tells_where_leader_services_lead(http: ClientSess
     assert names == {"raftq_leader_service_changes_total"}
 
 
+async def test_only_the_leader_reports_the_active_pods(http: ClientSession, raftq: FakeRaftq) -> None:
+    assert {name for name in await scrape(http) if "_active_info" in name} == {
+        "raftq_election_active_info{active_pod=jobs-a,election=shop/jobs}",
+        "raftq_election_active_info{active_pod=host-a,election=backup}",
+        "raftq_leader_service_active_info{active_pod=orders-a,leader_service=shop/orders-leader}",
+        "raftq_leader_service_active_info{active_pod=orders-a,leader_service=staging/orders-leader}",
+    }
+    raftq.set_status(role=RaftRole.FOLLOWER)
+    assert not [name for name in await scrape(http) if "_active_info" in name]
+
+
+async def test_singleton_that_has_stopped_has_no_active_pod(http: ClientSession, parts: AgentParts) -> None:
+    stopped = replace(parts.elections.list()[0], runs=False)
+    parts.elections.list = lambda: (stopped,)
+    assert not [name for name in await scrape(http) if name.startswith("raftq_election_active_info")]
+
+
+async def test_follower_lists_all_members_even_if_they_are_down(http: ClientSession, raftq: FakeRaftq) -> None:
+    raftq.set_status(role=RaftRole.FOLLOWER)
+    members = {name for name in await scrape(http) if name.startswith("raftq_member_info")}
+    assert members == {f"raftq_member_info{{member=raftq-{ordinal}}}" for ordinal in range(3)}
+
+
+def test_no_label_has_the_name_of_a_target_label() -> None:
+    """Prometheus would rename it to `exported_NAME`."""
+    target_labels = {"job", "instance", "namespace", "pod", "container", "endpoint", "service", "cluster"}
+    assert not target_labels & {label for metric in METRICS.values() for label in metric.labels}
+
+
 async def test_member_that_has_not_started_does_not_claim_to_know_a_leader(
     http: ClientSession, raftq: FakeRaftq
 ) -> None:

@@ -1,0 +1,45 @@
+"""The generated Grafana dashboards, read from their JSON files."""
+
+import json
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from tests.support.deploy.prometheus_server import RELEASE
+from tests.support.paths import REPOSITORY
+
+DASHBOARDS = {path.stem: json.loads(path.read_text()) for path in sorted(REPOSITORY.glob("deploy/grafana/*.json"))}
+
+
+def panels(dashboard: str) -> Iterator[dict[str, Any]]:
+    """Yield all panels except rows, including those inside collapsed rows."""
+    for each in DASHBOARDS[dashboard]["panels"]:
+        yield from each["panels"] if each["type"] == "row" else [each]
+
+
+def panel(title: str, dashboard: str = "overview") -> dict[str, Any]:
+    [found] = [each for each in panels(dashboard) if each["title"] == title]
+    return found
+
+
+def target(shown_in: Mapping[str, Any], legend: str | None = None) -> dict[str, Any]:
+    """Return a panel's only query, or the query with this legend. In a table, the legend is the column's title."""
+    [found] = [each for each in shown_in["targets"] if legend in (None, each["legendFormat"])]
+    return dict(found)
+
+
+def state_names(shown_in: Mapping[str, Any], column: str | None = None) -> dict[int, str]:
+    """Return the text that a timeline, or a column of a table, shows for each value."""
+    config = shown_in["fieldConfig"]
+    overrides = (each["properties"] for each in config["overrides"] if each["matcher"]["options"] == column)
+    settings = config["defaults"] | {each["id"]: each["value"] for properties in overrides for each in properties}
+    [mapping] = settings["mappings"]
+    return {int(value): shown["text"] for value, shown in mapping["options"].items()}
+
+
+def with_variables(query: str, *, time_range: str, interval: str, rate_interval: str) -> str:
+    """Replace the variables as Grafana does. It leaves unknown ones, such as the `$1` of `label_replace`."""
+    periods = {"__range": time_range, "__interval": interval, "__rate_interval": rate_interval}
+    for name, value in (RELEASE | periods).items():
+        query = query.replace(f"${name}", value)
+    assert "$" not in query.replace('"$1"', "")
+    return query
