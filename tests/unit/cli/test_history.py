@@ -77,7 +77,8 @@ class LateCause(LateServer):
     """Reports the transfer before the previous leader has recorded its cause."""
 
     async def watch_leader(self):  # type: ignore[no-untyped-def]
-        self.failovers, self.later = [MOVED], [msgspec.structs.replace(MOVED, cause="requested")]
+        # One fetch sends two requests, so the cause arrives only with the second fetch.
+        self.failovers, self.later = [MOVED], [MOVED, msgspec.structs.replace(MOVED, cause="requested")]
         yield LeaderInfo("raftq-2", None, 3)
 
 
