@@ -75,7 +75,7 @@ e2e: .venv/dev.stamp ## test each feature once on the Kubernetes cluster of KUBE
 e2e-full: .venv/dev.stamp ## run all tests on the same cluster
 	PATH="$$PATH:$(CURDIR)/.venv/bin" $(PYTEST) tests/e2e --long $(ARGS)
 
-soak-cluster: .venv/dev.stamp ## random faults on the Kubernetes cluster of `make e2e`, as long as you say (MINUTES=10)
+soak-cluster: .venv/dev.stamp ## random faults on the fault-injecting cluster, as long as you say (MINUTES=10)
 	.venv/bin/python -m tests.soak.soak_cluster --minutes $(MINUTES) $(ARGS)
 
 soak-programs: .venv/dev.stamp ## 1,000 faults on the same cluster, at programs that must run once (25 minutes)

@@ -35,6 +35,7 @@ from raftq_k8s.api.cluster import LeaderStatus
 from raftq_k8s.api.cluster_view import ClusterView, MemberView, StatusReport
 from raftq_k8s.api.metrics import METRICS
 from raftq_k8s.api.openapi import OPERATIONS
+from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.cli.app import load_application
 from raftq_k8s.leader_services.status import ServiceStatus
 from raftq_k8s.leases.status import LeaseStatus
@@ -260,6 +261,7 @@ TABLES = (
     Table(HERE / "http.md", "members", field_table(MemberStatus)),
     Table(HERE / "http.md", "cluster", field_table(ClusterView)),
     Table(HERE / "http.md", "cluster-members", field_table(MemberView)),
+    Table(HERE / "http.md", "health", field_table(HealthReport)),
     Table(HERE / "http.md", "services", field_table(ServiceStatus)),
     Table(HERE / "http.md", "leases", field_table(LeaseStatus)),
     Table(HERE / "http.md", "elections", field_table(ElectionStatus)),

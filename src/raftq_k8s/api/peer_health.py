@@ -13,7 +13,6 @@ import aiohttp
 
 from raftq_k8s.api.cluster_view import open_session
 
-HEALTH_PATH: Final = "/is-application-healthy"
 MAY_LEAD_HEADER: Final = "X-Raftq-May-Lead"
 HANDOVERS_HEADER: Final = "X-Raftq-Handovers"
 
@@ -43,7 +42,7 @@ async def ask_peer(address: str) -> PeerHealth | None:
     try:
         async with (
             open_session() as session,
-            session.get(f"http://{address}{HEALTH_PATH}", allow_redirects=False) as response,
+            session.get(f"http://{address}/is-application-healthy", allow_redirects=False) as response,
         ):
             if response.status not in (HTTPStatus.OK, HTTPStatus.SERVICE_UNAVAILABLE):
                 return None
