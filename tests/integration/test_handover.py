@@ -51,7 +51,13 @@ class Cluster:
 
 
 @pytest.fixture
-async def cluster(monkeypatch, tmp_path):
+def settings():
+    """Further settings of each agent. Tests override this fixture with a parameter."""
+    return {}
+
+
+@pytest.fixture
+async def cluster(monkeypatch, tmp_path, settings):
     ports = free_ports(6)
     raft_ports, http_ports = dict(zip(PODS, ports[:3], strict=True)), dict(zip(PODS, ports[3:], strict=True))
     async with FakeKubeApi() as api, ClientSession() as http, contextlib.AsyncExitStack() as stack:
@@ -75,6 +81,7 @@ async def cluster(monkeypatch, tmp_path):
                 pod_uid=uid,
                 profile="steady",
                 endpoint_settle_ms=0,
+                **settings.get(pod, {}),
             )
             agents[pod] = Agent(resolve(config))
             stack.push_async_callback(agents[pod].close)
@@ -113,3 +120,73 @@ async def test_requested_transfer_and_shutdown_choose_a_ready_pod(cluster):
     await cluster.request(ready, "/v1/drain", "POST")
     await until(lambda: cluster.api.labelled() == {unready}, "the label")
     assert (await cluster.causes(first))[-2:] == ["requested", "shutdown"]
+
+
+async def test_handover_waits_for_the_end_of_a_pause(cluster):
+    first = await cluster.wait_routed()
+    await cluster.request(first, "/v1/pause", "POST", json={})
+    cluster.api.set_ready(first, False)
+    await cluster.wait_blocked(first, "paused")
+    await cluster.request(first, "/v1/pause", "DELETE")
+    assert await cluster.wait_routed({first}) != first
+
+
+async def test_pod_that_is_elected_while_unready_hands_over(cluster):
+    first = await cluster.wait_routed()
+    unready, ready = (pod for pod in PODS if pod != first)
+    cluster.api.set_ready(unready, False)
+    await cluster.wait_routed({unready})
+    cluster.api.refuse = lambda request: 503 if request.method == "PATCH" else None  # no label, so no event of a pod
+    await cluster.request(first, "/v1/transfer", "POST", json={"to": unready})
+
+    async def leads():
+        return (await cluster.request(ready, "/v1/status"))["established"]
+
+    await until(leads, "the Ready pod that has not led yet to lead", every_s=0.05)
+
+
+@pytest.mark.parametrize("settings", [{"raftq-1": {"nofailover": "on"}}])
+async def test_member_that_never_leads_is_no_successor(cluster):
+    first = await cluster.wait_routed()
+    for pod in sorted(("raftq-0", "raftq-2"), key=lambda pod: pod == first):
+        cluster.api.set_ready(pod, False)
+    await cluster.wait_blocked(first, "no-successor")
+
+
+@pytest.mark.parametrize("settings", [{pod: {"follow_pod_readiness": "off"} for pod in PODS}])
+async def test_unready_leader_stays_if_readiness_is_not_followed(cluster):
+    first = await cluster.wait_routed()
+    cluster.api.set_ready(first, False)
+
+    async def is_reported():
+        return (await cluster.request(first, "/v1/status"))["health"]["pod_ready"] is False
+
+    await until(is_reported, "the leader to see that it is not Ready", every_s=0.05)
+    await cluster.agents[first]._handover.check()
+    status = await cluster.request(first, "/v1/status")
+    assert (status["leader"], status["transferring"], status["health"]["handover_blocked"]) == (first, False, None)
+
+
+@pytest.mark.parametrize("settings", [{pod: {"leader_priority": "1=1,2=2"} for pod in PODS}])
+async def test_preference_skips_a_pod_that_is_not_ready(cluster):
+    leader = await cluster.wait_routed()
+    if leader != "raftq-0":
+        await cluster.request(leader, "/v1/transfer", "POST", json={"to": "raftq-0"})
+        await until(lambda: cluster.api.labelled() == {"raftq-0"}, "the label")
+    cluster.api.set_ready("raftq-2", False)
+    await cluster.wait_routed({"raftq-2"})
+    assert await until(cluster.agents["raftq-0"]._preference._find_target, "a preferred member") == "raftq-1"
+
+
+@pytest.fixture
+def silent_watch(monkeypatch):
+    monkeypatch.setattr(pod_controllers.PodControllers, "_pod_observed", lambda *event: None)
+
+
+@pytest.mark.usefixtures("silent_watch")
+async def test_readiness_is_listed_if_the_watch_is_silent(cluster):
+    async def is_known():
+        return (await cluster.request("raftq-0", "/v1/status"))["health"]["pod_ready"]
+
+    await until(lambda: cluster.api.labelled(), "the label")
+    await until(is_known, "the readiness", every_s=0.05)

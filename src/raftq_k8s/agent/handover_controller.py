@@ -38,6 +38,9 @@ from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.types import MemberId
 
 _POLL_S: Final = 1.0
+_REQUIRED_ANSWER_S: Final = 2.0
+_OPTIONAL_ANSWER_S: Final = 0.5
+"""Without a health check, a member that does not answer can still take over, so it should not delay the handover."""
 _TRANSFER_TIMEOUT_S: Final = 5.0
 _FIRST_RETRY_S: Final = 1.0
 _MAX_RETRY_S: Final = 30.0
@@ -57,11 +60,11 @@ class HandoverController:
         health_check: PermanentApplicationWatch | None,
         application: SidecarController | None = None,
         may_lead: Callable[[], bool] = lambda: True,
-        ask: Callable[[str], Awaitable[PeerHealth | None]] = ask_peer,
+        ask: Callable[[str, float], Awaitable[PeerHealth | None]] = ask_peer,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """Without `pods`, readiness is not followed. An `application` that this agent has started is stopped before a
-        transfer. `ask` queries the agent at `host:port`, and `clock` returns seconds."""
+        transfer. `ask` queries the agent at `host:port` within a timeout, and `clock` returns seconds."""
         self._node = node
         self._member = member
         self._pods = pods
@@ -89,14 +92,13 @@ class HandoverController:
         now = self._clock()
         return PeerHealth(healthy, self._may_lead(), tuple(now - at for at in self._handovers))
 
-    def ready_successor(self) -> MemberId | None:
+    async def ready_successor(self) -> MemberId | None:
         """Choose a Ready pod for a transfer that names no target. Return `None` if readiness makes no difference."""
-        unready = frozenset() if self._pods is None else self._pods.unready()
-        candidates = [
-            Candidate(each.name, each.volume_full, unready=each.name in unready)
-            for each in successor_candidates(self._member, self._node.members.statuses())
-        ]
-        return best_successor(candidates) if len({each.unready for each in candidates}) > 1 else None
+        candidates = successor_candidates(self._member, self._node.members.statuses())
+        if self._pods is None or self._pods.unready().isdisjoint(each.name for each in candidates):
+            return None
+        peers = self._peers(candidates, await self._ask_members())
+        return best_successor(Candidate(peer.name) for peer in peers if peer.pod == PodHealth(ready=True))
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -161,7 +163,9 @@ class HandoverController:
             for each in self._node.members.statuses()
             if each.name != self._member and each.connected and each.http_address is not None
         }
-        return dict(zip(addresses, await asyncio.gather(*map(self._ask, addresses.values())), strict=True))
+        timeout_s = _OPTIONAL_ANSWER_S if self._health_check is None else _REQUIRED_ANSWER_S
+        answers = await asyncio.gather(*(self._ask(address, timeout_s) for address in addresses.values()))
+        return dict(zip(addresses, answers, strict=True))
 
     def _decide(self, answers: Mapping[MemberId, PeerHealth | None]) -> HandOver | Stay | None:
         if not self._leads():

@@ -211,7 +211,8 @@ def _pod_set(resolved: ResolvedConfig) -> PodSet:
 
 def _watched(pods: PodSet) -> WatchedKind:
     def decode(pod: Any) -> WatchedPod:
-        return WatchedPod.of(go_json.convert(pod, Pod), pods)
+        needed = {"metadata": pod["metadata"], "status": {"conditions": (pod.get("status") or {}).get("conditions")}}
+        return WatchedPod.of(go_json.convert(needed, Pod), pods)
 
     return WatchedKind("", "v1", "pods", decode, pods.selector)
 

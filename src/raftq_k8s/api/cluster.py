@@ -195,7 +195,7 @@ class ClusterApi:
         if target is not None and target == leadership.leader:  # a client may repeat its request
             return json_response({"leader": target, "term": leadership.term})
         if target is None and self._handover is not None:
-            target = self._handover.ready_successor()
+            target = await self._handover.ready_successor()
         try:
             async with self._application_suspended(target):
                 leader = await self._raftq.transfer_leadership(target, self._timeout_s)

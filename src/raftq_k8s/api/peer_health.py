@@ -4,6 +4,7 @@ The status code says whether the application passes its health check. Two header
 earlier releases still understand the response. The route needs no token, and ages need no synchronized clocks.
 """
 
+import asyncio
 import math
 from collections.abc import Mapping
 from http import HTTPStatus
@@ -37,10 +38,11 @@ class PeerHealth(NamedTuple):
         return cls(status == HTTPStatus.OK, headers.get(MAY_LEAD_HEADER) != "false", ages_s)
 
 
-async def ask_peer(address: str) -> PeerHealth | None:
+async def ask_peer(address: str, timeout_s: float) -> PeerHealth | None:
     """Ask the agent at `host:port`. Return `None` if it does not respond, or its release lacks the route."""
     try:
         async with (
+            asyncio.timeout(timeout_s),
             open_session() as session,
             session.get(f"http://{address}/is-application-healthy", allow_redirects=False) as response,
         ):

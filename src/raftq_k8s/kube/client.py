@@ -97,25 +97,8 @@ class PodStatus(msgspec.Struct, frozen=True):
     conditions: tuple[PodCondition, ...] = ()
 
 
-class Probe(msgspec.Struct, frozen=True, rename="camel"):
-    period_seconds: int = 10
-    timeout_seconds: int = 1
-    failure_threshold: int = 3
-    success_threshold: int = 1
-
-
-class ProbedContainer(msgspec.Struct, frozen=True, rename="camel"):
-    readiness_probe: Probe | None = None
-
-
-class ProbedPodSpec(msgspec.Struct, frozen=True, rename="camel"):
-    containers: tuple[ProbedContainer, ...] = ()
-    init_containers: tuple[ProbedContainer, ...] = ()
-
-
 class Pod(msgspec.Struct, frozen=True):
     metadata: ObjectMeta
-    spec: ProbedPodSpec = ProbedPodSpec()
     status: PodStatus = PodStatus()
 
     @property

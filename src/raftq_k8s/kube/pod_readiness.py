@@ -16,7 +16,8 @@ from raftq_k8s.kube.label_protocol import LEADER, ObservedPod, ObservedPods, Pod
 from raftq_k8s.node.handover import PodHealth
 from raftq_k8s.raft.types import MemberId
 
-_COMPARE_INTERVAL_S: Final = 30.0
+_WATCH_DELAY_S: Final = 2.0
+"""Time that a working watch gets to deliver a change that a list has already shown."""
 
 log = logging.getLogger(__name__)
 
@@ -28,7 +29,7 @@ class WatchedPod(NamedTuple):
     @classmethod
     def of(cls, pod: Pod, pod_set: PodSet) -> "WatchedPod":
         metadata = pod_set.pod(pod.metadata)
-        return cls(metadata, PodHealth(pod.is_ready, metadata.terminating, _probe_time_s(pod)))
+        return cls(metadata, PodHealth(pod.is_ready, metadata.terminating))
 
 
 class PodReadiness:
@@ -40,6 +41,7 @@ class PodReadiness:
         self._pods: dict[MemberId, WatchedPod] = {}
         self._changed: set[MemberId] = set()
         """Pods for which the watch has delivered an event since the last list was requested."""
+        self._events = 0
         self._listing = asyncio.Lock()
         self._loop = ControlLoop(log)
         self.on_change: Callable[[], object] = lambda: None
@@ -56,7 +58,7 @@ class PodReadiness:
     def ready_leaders(self) -> tuple[MemberId, ...] | None:
         """Return the Ready pods with the leader label, which are the endpoints of a Service that selects that label.
 
-        Return `None` before any pod is known.
+        Like such a Service, this includes pods of other owners. Return `None` before any pod is known.
         """
         ready = (name for name, pod in self._pods.items() if pod.metadata.role == LEADER and pod.health.ready)
         return tuple(sorted(ready)) if self._pods else None
@@ -65,6 +67,7 @@ class PodReadiness:
         """Record an event of the watch."""
         name = pod.metadata.name
         self._changed.add(name)
+        self._events += 1
         if deleted:
             self._pods.pop(name, None)
         else:
@@ -83,11 +86,19 @@ class PodReadiness:
             }
         self.on_change()
 
+    def pods_listed(self) -> None:
+        """Compare the pods with those that the label controller has just listed."""
+        self._loop.wake()
+
     async def run(self) -> None:
         """Repair what the watch has missed, until cancelled."""
         while True:
-            await asyncio.sleep(_COMPARE_INTERVAL_S)
-            await self.refresh_if_outdated()
+            await self._loop.rest(None)
+            self._loop.start_round()
+            events = self._events
+            await asyncio.sleep(_WATCH_DELAY_S)
+            if self._events == events:
+                await self.refresh_if_outdated()
 
     async def refresh_if_outdated(self) -> None:
         listed = {name: pod for name, pod in self._listed_pods().items() if isinstance(pod, ObservedPod)}
@@ -103,16 +114,3 @@ class PodReadiness:
 
 def _versions(pods: Mapping[MemberId, ObservedPod]) -> dict[MemberId, str]:
     return {name: pod.resource_version for name, pod in pods.items()}
-
-
-def _probe_time_s(pod: Pod) -> float:
-    """Return the longest time that a readiness probe needs to report a change, with one period as a margin."""
-    probes = (each.readiness_probe for each in (*pod.spec.containers, *pod.spec.init_containers))
-    return max(
-        (
-            (max(probe.failure_threshold, probe.success_threshold) + 1) * probe.period_seconds + probe.timeout_seconds
-            for probe in probes
-            if probe is not None
-        ),
-        default=0.0,
-    )

@@ -10,14 +10,14 @@ Rules:
     Ready. It never does so while the cluster is paused.
  2. *A better pod.* The successor's application passes the health check. If the cause is readiness, the successor's pod
     is also Ready. Without such a pod the leader stays, because an election would repair nothing.
- 3. *Probes lag.* A pod's readiness is outdated for up to `PodHealth.probe_time_s` after a change. For that time, a
-    leader that has just joined the cluster waits for its first successful probe. And a leader that has not been Ready
-    since its election does not trust the readiness of the previous leader: if the application is ready only while it
-    leads, both pods are about to change.
+ 3. *Readiness lags.* A leader that has just joined the cluster waits `STARTUP_S` for its first successful probe. A
+    leader that has not been Ready since its election does not trust the readiness of a pod that led within the last
+    `ROLE_CHANGE_S`: if the application is ready only while it leads, both pods are about to change.
  4. *Back-off.* Leadership itself may be what makes a pod unready, for example if the application restarts when its role
     changes, or if the traffic overloads it. So only the first handover is immediate. Each further one waits twice as
     long as the one before, counted over all members. The series ends when no handover was needed for `CALM_S` after
-    the wait.
+    the wait. A leader whose pod was already unready at its election does not wait, because leading cannot be the
+    reason. That starts no circle, since its successor is Ready at its own election.
 
 `tests/unit/node/test_handover_model.py` runs these rules against such applications.
 """
@@ -38,6 +38,10 @@ FIRST_BACK_OFF_S: Final = 10.0
 MAX_BACK_OFF_S: Final = 600.0
 """Longer than the kubelet's longest restart back-off of five minutes, so that a restarted application can recover."""
 CALM_S: Final = 300.0
+STARTUP_S: Final = 10.0
+"""One period of a readiness probe with Kubernetes' defaults."""
+ROLE_CHANGE_S: Final = 90.0
+"""A minute for an application to learn its role, for example through the downward API, and three failed probes."""
 
 
 class PodHealth(msgspec.Struct, frozen=True):
@@ -45,8 +49,6 @@ class PodHealth(msgspec.Struct, frozen=True):
 
     ready: bool
     terminating: bool = False
-    probe_time_s: float = 0.0
-    """Longest time that the pod's readiness probes need to notice a change."""
 
 
 class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
@@ -62,6 +64,10 @@ class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
     leader_for_s: float = math.inf
     member_for_s: float = math.inf
     """Time since this process first knew a leader."""
+
+    @property
+    def was_elected_unready(self) -> bool:
+        return self.unready_for_s > self.leader_for_s
 
 
 class Peer(msgspec.Struct, frozen=True, kw_only=True):
@@ -139,7 +145,8 @@ def decide_handover(
     successor = best_successor(map(_as_candidate, better))
     if successor is None:
         return Stay(StayReason.NO_SUCCESSOR)
-    if back_off_left_s(handover_ages_s) > 0:
+    was_broken_before = cause is TransferCause.POD_NOT_READY and leader.was_elected_unready
+    if not was_broken_before and back_off_left_s(handover_ages_s) > 0:
         return Stay(StayReason.BACK_OFF)
     return HandOver(successor, cause)
 
@@ -154,15 +161,13 @@ def back_off_left_s(handover_ages_s: Iterable[float]) -> float:
 
 
 def _awaits_first_probe(leader: LeaderHealth) -> bool:
-    assert leader.pod is not None
-    return math.isinf(leader.unready_for_s) and leader.member_for_s < leader.pod.probe_time_s
+    return math.isinf(leader.unready_for_s) and leader.member_for_s < STARTUP_S
 
 
 def _is_ready_as_follower(peer: Peer, leader: LeaderHealth) -> bool:
     if peer.pod is None or not peer.pod.ready:
         return False
-    was_ready_as_leader = leader.unready_for_s < leader.leader_for_s
-    return was_ready_as_leader or peer.since_leading_s >= peer.pod.probe_time_s
+    return not leader.was_elected_unready or peer.since_leading_s >= ROLE_CHANGE_S
 
 
 def _as_candidate(peer: Peer) -> Candidate:

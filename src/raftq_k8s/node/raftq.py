@@ -332,7 +332,7 @@ class Raftq:
 
         leader: TransferOutcome = await running.request(start, target, timeout_s, None)
         if leader is None:
-            raise errors.TransferFailed(f"{target or 'no other voter'} did not take over the leadership in time")
+            raise errors.TransferFailed(f"{target or 'the chosen voter'} did not take over the leadership in time")
         return leader
 
     def set_eligible(self, eligible: bool) -> None:

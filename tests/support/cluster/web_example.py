@@ -3,7 +3,7 @@
 import threading
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import NamedTuple, Self
 
@@ -85,7 +85,7 @@ class Visitors:
     """Shorter than the second after which TCP repeats a connection attempt, which would hide a failure."""
 
     def __init__(self, access: Access, place: Place) -> None:
-        self.attempts: list[Attempt] = []
+        self._visits: list[Future[Attempt]] = []
         self._access = access
         self._place = place
         self._ended = threading.Event()
@@ -101,19 +101,22 @@ class Visitors:
 
     @property
     def failed_at(self) -> list[float]:
-        """When each of the failed connections was opened."""
-        return sorted(each.started_at for each in self.attempts if each.pod is None)
+        """When each of the failed connections was opened. Fails unless the visits outlasted the outage."""
+        attempts = [each.result() for each in self._visits]
+        assert attempts, "no connection was opened"
+        assert attempts[-1].pod is not None, "the last connection failed"
+        return [each.started_at for each in attempts if each.pod is None]
 
     def _run(self) -> None:
         with ThreadPoolExecutor(64) as threads:
             while not self._ended.wait(self.INTERVAL_S):
-                threads.submit(self._visit)
+                self._visits.append(threads.submit(self._visit))
 
-    def _visit(self) -> None:
+    def _visit(self) -> Attempt:
         started_at = time.monotonic()
         try:
             answer = self._access.ask(self._place, "GET", "/", timeout_s=self._TIMEOUT_S)
             pod = answer.json()["pod"] if answer.status == 200 else None
         except Unanswered:
             pod = None
-        self.attempts.append(Attempt(started_at, pod))
+        return Attempt(started_at, pod)

@@ -30,7 +30,7 @@ class FakeReadiness:
         self.on_change()
 
     def health(self, name):
-        return PodHealth(self.watched[name], probe_time_s=10.0)
+        return PodHealth(self.watched[name])
 
     def unready(self):
         return {name for name, ready in self.watched.items() if not ready}
@@ -45,7 +45,7 @@ class FakeReadiness:
 class Leader:
     """The node raftq-0, which leads two other voters, and its controller. Its pod was Ready and no longer is."""
 
-    def __init__(self, health_check=None, application=None):
+    def __init__(self, health_check=None, application=None, was_ready=True):
         self.now = 1000.0
         self.state = SimpleNamespace(paused=None)
         self.voters = {name: MemberStatus(name, "i", "voter", True, 1, 0, 1.0, 1.0, name) for name in NAMES}
@@ -65,7 +65,7 @@ class Leader:
             ask=self.ask,
             clock=lambda: self.now,
         )
-        self.pods.show("raftq-0", True)
+        self.pods.show("raftq-0", was_ready)
         self.pods.show("raftq-0", False)
 
     def status(self):
@@ -74,7 +74,7 @@ class Leader:
     def failovers(self):
         return self.history
 
-    async def ask(self, address):
+    async def ask(self, address, timeout_s):
         self.asked += 1
         return self.answers[address]
 
@@ -185,6 +185,14 @@ async def test_previous_leader_is_distrusted_after_an_election_of_an_unready_pod
     assert await leader.check(after_s=60.0) == ([], "no-successor")
 
 
+async def test_member_that_has_just_joined_waits_for_its_first_probe():
+    leader = Leader(was_ready=False)
+    joined_long_ago, leader.history = leader.history, (Failover(time.time(), None, "raftq-0", 1, "first", 1.0),)
+    assert await leader.check() == ([], "starting")
+    leader.history = joined_long_ago
+    assert await leader.check() == (["raftq-1"], None)
+
+
 async def test_failed_transfer_is_repeated_later_to_another_member(leader):
     leader.transfer_fails = True
     assert await leader.check() == (["raftq-1"], "transfer-failed")
@@ -204,6 +212,8 @@ async def test_application_that_the_agent_started_is_stopped_first():
 
 
 async def test_transfer_without_a_target_avoids_an_unready_pod(leader):
-    assert leader.controller.ready_successor() is None
+    assert await leader.controller.ready_successor() is None
     leader.pods.show("raftq-1", False)
-    assert leader.controller.ready_successor() == "raftq-2"
+    assert await leader.controller.ready_successor() == "raftq-2"
+    leader.answers["raftq-2"] = PeerHealth(may_lead=False)
+    assert await leader.controller.ready_successor() is None

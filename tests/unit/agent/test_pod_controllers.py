@@ -143,6 +143,15 @@ async def test_readiness_is_followed_unless_the_agent_starts_the_application(
     assert (created.followed_readiness is not None) is is_followed
 
 
+async def test_pod_that_the_watch_shows_as_unready_is_read_again_before_a_shutdown(api, controllers):
+    for name in ("raftq-0", "raftq-1", "raftq-2"):
+        api.create(name)
+    await controllers.readiness.refresh()
+    await controllers._raftq.lead(1)
+    api.set_ready("raftq-2", True)
+    assert await controllers._find_unready_peers() == {"raftq-0", "raftq-1"}
+
+
 async def test_api_that_fails_may_show_the_route_later(api, controllers):
     api.refuse = lambda request: 503
     assert not await controllers.is_routed_to("raftq-1")

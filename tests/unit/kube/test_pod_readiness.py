@@ -4,11 +4,12 @@ import asyncio
 
 import pytest
 
-from raftq_k8s.kube import go_json
+from raftq_k8s.kube import go_json, pod_readiness
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig, Pod
 from raftq_k8s.kube.label_protocol import PodSet
 from raftq_k8s.kube.pod_readiness import PodReadiness, WatchedPod
 from tests.support.kube.fake_kube_api import FakeKubeApi
+from tests.support.waiting import until
 
 PODS = PodSet("raftq", "app=raftq")
 
@@ -67,15 +68,10 @@ async def test_list_does_not_overwrite_an_event_that_arrived_meanwhile(api, read
     assert readiness.health("raftq-1").ready
 
 
-@pytest.mark.parametrize(
-    ("spec", "seconds"),
-    [
-        ({"containers": [{"name": "web"}]}, 0),
-        ({"containers": [{"readinessProbe": {}}]}, 41),
-        ({"containers": [{"readinessProbe": {"periodSeconds": 1, "successThreshold": 5, "timeoutSeconds": 2}}]}, 8),
-        ({"containers": [{"readinessProbe": {}}], "initContainers": [{"readinessProbe": {"periodSeconds": 20}}]}, 81),
-    ],
-)
-async def test_probe_time_is_that_of_the_slowest_readiness_probe(api, spec, seconds):
-    api.pods["raftq-0"]["spec"] = spec
-    assert watched(api, "raftq-0").health.probe_time_s == seconds
+async def test_silent_watch_is_repaired_after_a_list_of_the_label_controller(api, readiness, monkeypatch):
+    monkeypatch.setattr(pod_readiness, "_WATCH_DELAY_S", 0.0)
+    running = asyncio.create_task(readiness.run())
+    api.set_ready("raftq-0", False)
+    readiness.pods_listed()
+    await until(lambda: readiness.unready() == {"raftq-0"}, "the list")
+    running.cancel()

@@ -16,7 +16,7 @@ from raftq_k8s.node.handover import (
     decide_handover,
 )
 
-READY, UNREADY = PodHealth(True, probe_time_s=10.0), PodHealth(False, probe_time_s=10.0)
+READY, UNREADY = PodHealth(True), PodHealth(False)
 TERMINATING = PodHealth(True, terminating=True)
 A, B = Peer(name="raftq-1", pod=READY), Peer(name="raftq-2", pod=READY)
 
@@ -70,16 +70,21 @@ def test_new_member_waits_for_its_first_probe():
 
 def test_leader_that_was_elected_unready_distrusts_only_the_previous_leader():
     elected_unready = {"unready_for_s": 100.0, "leader_for_s": 1.0}
-    previous = Peer(name="raftq-1", pod=READY, since_leading_s=9.0)
+    previous = Peer(name="raftq-1", pod=READY, since_leading_s=89.0)
     assert decide(previous, **elected_unready) == Stay("no-successor")
     assert decide(previous, B, **elected_unready).successor == "raftq-2"
-    assert decide(Peer(name="raftq-1", pod=READY, since_leading_s=10.0), **elected_unready).successor == "raftq-1"
+    assert decide(Peer(name="raftq-1", pod=READY, since_leading_s=90.0), **elected_unready).successor == "raftq-1"
     assert decide(previous, unready_for_s=0.1, leader_for_s=9.0).successor == "raftq-1"
 
 
 @pytest.mark.parametrize("recently", ["since_leading_s", "since_attempt_s"])
 def test_pod_that_was_tried_longest_ago_is_chosen(recently):
     assert decide(Peer(name="raftq-1", pod=READY, **{recently: 500.0}), B).successor == "raftq-2"
+
+
+def test_pod_that_was_broken_before_its_election_does_not_back_off():
+    assert decide(A, handovers=[1.0], unready_for_s=100.0, leader_for_s=0.1).successor == "raftq-1"
+    assert decide(A, handovers=[1.0], unready_for_s=0.1, leader_for_s=1.0) == Stay("back-off")
 
 
 def test_back_off_doubles_up_to_its_maximum():

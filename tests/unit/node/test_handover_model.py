@@ -44,10 +44,6 @@ class Cluster:
         self.leader = self.pods[0]
         self.leader.leads, self.elected_at = True, 0
 
-    @property
-    def probe_time_s(self):
-        return (self.failure_threshold + 1) * self.period_s + 1
-
     def run(self, seconds, works):
         """`works(pod, age_s)` says whether the application responds, `age_s` after the pod's last change of role."""
         for _ in range(seconds):
@@ -70,7 +66,7 @@ class Cluster:
 
     def _decide(self):
         leader = LeaderHealth(
-            pod=PodHealth(self.leader.ready, probe_time_s=self.probe_time_s),
+            pod=PodHealth(self.leader.ready),
             paused=self.paused,
             unready_for_s=self.now - self.leader.ready_until,
             leader_for_s=self.now - self.elected_at,
@@ -81,11 +77,7 @@ class Cluster:
             return
         others = {pod.name: pod for pod in self.pods if not pod.leads}
         peers = [
-            Peer(
-                name=pod.name,
-                pod=PodHealth(pod.ready, probe_time_s=self.probe_time_s),
-                since_leading_s=self.now - pod.led_until,
-            )
+            Peer(name=pod.name, pod=PodHealth(pod.ready), since_leading_s=self.now - pod.led_until)
             for pod in others.values()
         ]
         decision = decide_handover(leader, peers, [self.now - at for at in self.handovers[-16:]])
@@ -97,10 +89,10 @@ class Cluster:
 
 
 @st.composite
-def clusters(draw):
-    phases_s = draw(st.lists(st.integers(0, 9), min_size=2, max_size=5))
+def clusters(draw, longest_period_s=10):
+    phases_s = draw(st.lists(st.integers(0, longest_period_s), min_size=2, max_size=5))
     pods = [SimulatedPod(f"raftq-{ordinal}", phase_s) for ordinal, phase_s in enumerate(phases_s)]
-    return Cluster(pods, draw(st.integers(1, 10)), draw(st.integers(1, 3)))
+    return Cluster(pods, draw(st.integers(1, longest_period_s)), draw(st.integers(1, 3)))
 
 
 def healthy(pod, age_s):
@@ -112,11 +104,12 @@ def check_start(cluster):
     assert cluster.handovers == [], "handed over although all applications work"
 
 
-def check_ready_only_while_leading(cluster):
-    for successor in (*cluster.pods[1:], cluster.pods[0]):
-        cluster.run(100, lambda pod, age_s: pod.leads)
+def check_ready_only_while_leading(cluster, delay_s=0):
+    """The application learns its role `delay_s` late."""
+    for successor in (cluster.pods[1], cluster.pods[0], cluster.pods[-1]):
+        cluster.run(150, lambda pod, age_s: pod.leads == (age_s > delay_s))
         cluster.elect(successor)
-    cluster.run(100, lambda pod, age_s: pod.leads)
+    cluster.run(150, lambda pod, age_s: pod.leads == (age_s > delay_s))
     assert cluster.handovers == [], "handed back to the previous leader"
 
 
@@ -136,7 +129,7 @@ def check_overload(cluster, onset_s, recovery_s):
     assert all(gap_s >= min(600, 10 * 2**number) for number, gap_s in enumerate(gaps_s)), "went in circles"
 
 
-few_examples = settings(max_examples=25, deadline=None)
+few_examples = settings(max_examples=settings().max_examples // 2, deadline=None)
 
 
 @given(clusters())
@@ -153,9 +146,9 @@ def test_first_handover_goes_to_a_working_pod_in_the_second_of_the_failed_probe(
     assert cluster.leader.name in working
 
 
-@given(clusters())
-def test_application_that_is_ready_only_while_it_leads_keeps_each_leader(cluster):
-    check_ready_only_while_leading(cluster)
+@given(clusters(), st.integers(0, 60))
+def test_application_that_is_ready_only_while_it_leads_keeps_each_leader(cluster, delay_s):
+    check_ready_only_while_leading(cluster, delay_s)
 
 
 @few_examples
@@ -171,11 +164,11 @@ def test_overload_that_follows_the_traffic_moves_it_less_and_less_often(cluster,
 
 
 @few_examples
-@given(clusters())
+@given(clusters(longest_period_s=30))
 def test_broken_applications_everywhere_cause_no_chain_and_the_first_repair_is_used(cluster):
     cluster.run(100, healthy)
     cluster.run(600, lambda pod, age_s: False)
-    assert len(cluster.handovers) <= 1, "only to a pod whose probe had not failed yet"
+    assert len(cluster.handovers) <= 1 + (cluster.period_s > 10), "only to pods whose probes had not failed yet"
     repaired = next(pod for pod in cluster.pods if not pod.leads)
     cluster.run(cluster.period_s, lambda pod, age_s: pod is repaired)
     assert cluster.leader is repaired
@@ -189,7 +182,7 @@ def test_leadership_reaches_the_working_pod_after_any_history(cluster, history):
             cluster.elect(next(pod for pod in reversed(cluster.pods) if not pod.leads))
         cluster.run(seconds, lambda pod, age_s, broken=broken: int(pod.name[-1]) not in broken)
     cluster.paused = False
-    cluster.run(600 + 3 * cluster.probe_time_s, lambda pod, age_s: pod is cluster.pods[-1])
+    cluster.run(750, lambda pod, age_s: pod is cluster.pods[-1])
     assert cluster.leader is cluster.pods[-1]
 
 
@@ -199,6 +192,7 @@ def test_leadership_reaches_the_working_pod_after_any_history(cluster, history):
         ("_awaits_first_probe", lambda leader: False, check_start),
         ("_is_ready_as_follower", lambda peer, leader: peer.pod.ready, check_ready_only_while_leading),
         ("_is_ready_as_follower", lambda peer, leader: True, check_ready_only_while_leading),
+        ("ROLE_CHANGE_S", 30.0, lambda cluster: check_ready_only_while_leading(cluster, 60)),
         ("back_off_left_s", lambda ages_s: 0.0, lambda cluster: check_restart_on_role_change(cluster, 20)),
         ("CALM_S", 1.0, lambda cluster: check_overload(cluster, 30, 5)),
     ],

@@ -56,7 +56,17 @@ def check_creation(events: Sequence[Event]) -> Trouble:
 
 
 def check_claim(claim: Claim, events: Sequence[Event], classes: Sequence[StorageClass] | None) -> Trouble | None:
-    """`events`: of the claim, the latest first. `classes`: `None` if they are unknown."""
+    """Return why a claim has no volume. `events` are the claim's, the latest first. `classes` is `None` if unknown."""
+    trouble = _check_binding(claim, events, classes)
+    if trouble is None or not trouble.values or claim.metadata.labels.get("raftq.io/volume") != "application":
+        return trouble
+    advice = (
+        "correct storageClassName in extraVolumeClaimTemplates; helm upgrade then explains how to replace the claims"
+    )
+    return Trouble(trouble.check, trouble.found, advice)
+
+
+def _check_binding(claim: Claim, events: Sequence[Event], classes: Sequence[StorageClass] | None) -> Trouble | None:
     if claim.status.phase == "Bound":
         return None
     if claim.status.phase == "Lost":

@@ -102,6 +102,14 @@ def test_unknown_class_is_named(classes, snapshot):
     snapshot(found)
 
 
+def test_claim_of_the_application_is_not_cured_by_the_values_of_the_agent():
+    own = claim(0, storageClassName="fsat")
+    own["metadata"]["labels"]["raftq.io/volume"] = "application"
+    found = only(findings([unscheduled_pod(0, UNBOUND)], [own], classes=[storage_class("fast")]))
+    assert re.fullmatch("volume: .*fsat.*extraVolumeClaimTemplates.*", found)
+    assert "persistence" not in found
+
+
 def test_new_claims_need_a_new_statefulset_and_only_unbound_ones_are_deleted():
     claims = [claim(0, "Bound", storageClassName="fast"), claim(1, storageClassName="fsat")]
     pods = [ready_pod(0), unscheduled_pod(1, UNBOUND)]
