@@ -164,7 +164,11 @@ async def test_unready_leader_stays_if_readiness_is_not_followed(cluster):
     await until(is_reported, "the leader to see that it is not Ready", every_s=0.05)
     await cluster.agents[first]._handover.check()
     status = await cluster.request(first, "/v1/status")
-    assert (status["leader"], status["transferring"], status["health"]["handover_blocked"]) == (first, False, None)
+    assert (status["leader"], status["transferring"], status["health"]["handover_blocked"]) == (
+        first,
+        False,
+        "disabled",
+    )
 
 
 @pytest.mark.parametrize("settings", [{pod: {"leader_priority": "1=1,2=2"} for pod in PODS}])

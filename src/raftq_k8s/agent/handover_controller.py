@@ -86,6 +86,10 @@ class HandoverController:
         if health_check is not None:
             health_check.on_failure = self._loop.wake
 
+    @property
+    def follows_readiness(self) -> bool:
+        return self._pods is not None
+
     def peer_health(self) -> PeerHealth:
         """Return what this agent tells a leader that wants to hand over."""
         healthy = self._health_check is None or self._health_check.is_healthy

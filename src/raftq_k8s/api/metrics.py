@@ -442,7 +442,7 @@ class Metrics(Collector):
             yield from _election_metrics(self._parts.elections, leads=status.role is RaftRole.LEADER)
         if self._parts.application is not None:
             yield from _application_metrics(self._parts.application)
-        yield from _health_metrics(self._parts.health(status.member))
+        yield from _health_metrics(self._parts.health(status))
         yield from _part_metrics(self._parts)
 
     def _failover_metrics(self) -> Iterator[Metric]:

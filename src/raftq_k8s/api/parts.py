@@ -16,7 +16,7 @@ from raftq_k8s.leader_services.controller import LeaderServices
 from raftq_k8s.leases.controller import ReleasedLeases
 from raftq_k8s.node.handover import StayReason
 from raftq_k8s.node.histograms import Histogram
-from raftq_k8s.node.status import Failover
+from raftq_k8s.node.status import Failover, NodeStatus, RaftRole
 from raftq_k8s.programs.application_controller import SidecarController
 from raftq_k8s.programs.election_controller import Elections
 from raftq_k8s.programs.health_watch import PermanentApplicationWatch, StartedApplicationWatch
@@ -53,6 +53,9 @@ class Handovers(Protocol):
 
     blocked: StayReason | None
 
+    @property
+    def follows_readiness(self) -> bool: ...
+
     def peer_health(self) -> PeerHealth: ...
 
     async def ready_successor(self) -> MemberId | None: ...
@@ -73,13 +76,17 @@ class AgentParts(NamedTuple):
     failovers: Callable[[], tuple[Failover, ...]] | None = None
     """Those that this member remembers from earlier processes, too."""
 
-    def health(self, member: MemberId) -> HealthReport:
-        """Return what the agent with this name knows about its pod and its application."""
+    def health(self, status: NodeStatus) -> HealthReport:
+        """Return what the agent with this status knows about its pod and its application."""
         readiness = None if self.pods is None else self.pods.readiness
-        pod = None if readiness is None else readiness.health(member)
+        pod = None if readiness is None else readiness.health(status.member)
+        blocked = None if self.handover is None else self.handover.blocked
+        is_unready_leader = status.role is RaftRole.LEADER and pod is not None and not pod.ready
+        if is_unready_leader and self.handover is not None and not self.handover.follows_readiness:
+            blocked = blocked or StayReason.DISABLED
         return HealthReport(
             pod_ready=None if pod is None else pod.ready,
             application_healthy=None if self.health_watch is None else self.health_watch.is_healthy,
             leader_endpoints=None if readiness is None else readiness.ready_leaders(),
-            handover_blocked=None if self.handover is None else self.handover.blocked,
+            handover_blocked=blocked,
         )

@@ -27,8 +27,8 @@ class HealthReport(msgspec.Struct, frozen=True):
     """The Ready pods with the leader label, which are the endpoints of a Service that selects that label. `None`
     outside of Kubernetes, and until the pods have been read."""
     handover_blocked: str | None = None
-    """Why this agent keeps the leadership although it should hand over: `paused`, `starting`, `no-successor`,
-    `back-off`, `api-unavailable` or `transfer-failed`."""
+    """Why this agent keeps the leadership although it should hand over: `disabled`, `paused`, `starting`,
+    `no-successor`, `back-off`, `api-unavailable` or `transfer-failed`."""
 
 
 class RoutingProblem(msgspec.Struct, frozen=True):
@@ -38,6 +38,8 @@ class RoutingProblem(msgspec.Struct, frozen=True):
     """`leader-pod-not-ready`, `leader-application-unhealthy` or `no-leader-endpoint`."""
     message: str
     """The problem as a sentence."""
+    handover_blocked: str | None = None
+    """Why the leader does not hand over, as in its report."""
 
 
 def find_routing_problems(
@@ -47,10 +49,10 @@ def find_routing_problems(
     blocked = next((each for each in StayReason if each == health.handover_blocked), None)
     stays = "" if blocked is None else f" Leadership stays there because {blocked.description}."
     if health.pod_ready is False:
-        yield RoutingProblem(POD_NOT_READY, f"The leader's pod {leader} is not ready.{stays}")
+        yield RoutingProblem(POD_NOT_READY, f"The leader's pod {leader} is not ready.{stays}", health.handover_blocked)
         stays = ""
     if health.application_healthy is False:
         message = f"The application in the leader's pod {leader} fails its health check.{stays}"
-        yield RoutingProblem(APPLICATION_UNHEALTHY, message)
+        yield RoutingProblem(APPLICATION_UNHEALTHY, message, health.handover_blocked)
     if leader_endpoints is not None and not leader_endpoints:
         yield RoutingProblem(NO_ENDPOINT, "Services that select the leader label have no endpoint.")

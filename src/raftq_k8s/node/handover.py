@@ -15,7 +15,7 @@ Rules:
     `ROLE_CHANGE_S`: if the application is ready only while it leads, both pods are about to change.
  4. *Back-off.* Leadership itself may be what makes a pod unready, for example if the application restarts when its role
     changes, or if the traffic overloads it. So only the first handover is immediate. Each further one waits twice as
-    long as the one before, counted over all members. The series ends when no handover was needed for `CALM_S` after
+    long as the one before, counted over all members. The series ends when there was no handover for `CALM_S` after
     the wait. A leader whose pod was already unready at its election does not wait, because leading cannot be the
     reason. That starts no circle, since its successor is Ready at its own election.
 
@@ -36,8 +36,9 @@ from raftq_k8s.raft.types import MemberId
 
 FIRST_BACK_OFF_S: Final = 10.0
 MAX_BACK_OFF_S: Final = 600.0
-"""Longer than the kubelet's longest restart back-off of five minutes, so that a restarted application can recover."""
-CALM_S: Final = 300.0
+CALM_S: Final = 600.0
+"""Both times are well above the kubelet's longest restart back-off of five minutes. An application that needs longer
+than these to recover from a change of role could be handed over again and again."""
 STARTUP_S: Final = 10.0
 """One period of a readiness probe with Kubernetes' defaults."""
 ROLE_CHANGE_S: Final = 90.0
@@ -85,6 +86,7 @@ class Peer(msgspec.Struct, frozen=True, kw_only=True):
 class StayReason(StrEnum):
     """Why a leader keeps its leadership although it has a cause to hand over. The values appear in the HTTP API."""
 
+    DISABLED = "disabled"
     PAUSED = "paused"
     STARTING = "starting"
     NO_SUCCESSOR = "no-successor"
@@ -98,6 +100,7 @@ class StayReason(StrEnum):
 
 
 _DESCRIPTIONS: Final = {
+    StayReason.DISABLED: "followPodReadiness is off for these pods",
     StayReason.PAUSED: "the cluster is paused",
     StayReason.STARTING: "the pod has only just started",
     StayReason.NO_SUCCESSOR: "no other pod is healthy and able to take over",

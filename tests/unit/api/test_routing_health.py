@@ -48,6 +48,7 @@ def test_old_report_of_a_leader_that_does_not_answer_is_not_used():
 
 @pytest.mark.parametrize("reason", StayReason)
 def test_problem_names_the_pod_and_why_the_leadership_stays(reason):
-    message = view(HealthReport(False, None, (), reason.value)).routing_problems[0].message
-    assert LEADER in message
-    assert reason.description in message
+    problem = view(HealthReport(False, None, (), reason.value)).routing_problems[0]
+    assert problem.handover_blocked == reason
+    assert LEADER in problem.message
+    assert reason.description in problem.message

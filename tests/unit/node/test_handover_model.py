@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 
 import pytest
-from hypothesis import Phase, given, settings
+from hypothesis import Phase, example, given, settings
 from hypothesis import strategies as st
 
 from raftq_k8s.node import handover
@@ -116,7 +116,7 @@ def check_ready_only_while_leading(cluster, delay_s=0):
 def check_restart_on_role_change(cluster, restart_s):
     cluster.run(100, healthy)
     cluster.elect(cluster.pods[1])
-    cluster.run(HOUR_S, lambda pod, age_s: age_s > restart_s)
+    cluster.run(12 * restart_s + 200, lambda pod, age_s: age_s > restart_s)
     assert len(cluster.handovers) <= 2 + max(0, math.log2((restart_s + cluster.period_s) / 10)), "went in circles"
     assert cluster.leader.ready
 
@@ -152,13 +152,14 @@ def test_application_that_is_ready_only_while_it_leads_keeps_each_leader(cluster
 
 
 @few_examples
-@given(clusters(), st.integers(1, 400))
+@given(clusters(), st.integers(1, 580))
+@example(Cluster([SimulatedPod("raftq-0", 0), SimulatedPod("raftq-1", 1)], 2, 1), 400)
 def test_application_that_restarts_when_its_role_changes_comes_to_rest(cluster, restart_s):
     check_restart_on_role_change(cluster, restart_s)
 
 
 @few_examples
-@given(clusters(), st.integers(0, 240), st.integers(0, 120))
+@given(clusters(), st.integers(0, 500), st.integers(0, 120))
 def test_overload_that_follows_the_traffic_moves_it_less_and_less_often(cluster, onset_s, recovery_s):
     check_overload(cluster, onset_s, recovery_s)
 
@@ -168,7 +169,8 @@ def test_overload_that_follows_the_traffic_moves_it_less_and_less_often(cluster,
 def test_broken_applications_everywhere_cause_no_chain_and_the_first_repair_is_used(cluster):
     cluster.run(100, healthy)
     cluster.run(600, lambda pod, age_s: False)
-    assert len(cluster.handovers) <= 1 + (cluster.period_s > 10), "only to pods whose probes had not failed yet"
+    handovers = [at for at in cluster.handovers if at > 100]
+    assert len(handovers) <= 1 + (cluster.period_s > 10), "only to pods whose probes had not failed yet"
     repaired = next(pod for pod in cluster.pods if not pod.leads)
     cluster.run(cluster.period_s, lambda pod, age_s: pod is repaired)
     assert cluster.leader is repaired

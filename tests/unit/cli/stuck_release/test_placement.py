@@ -104,7 +104,7 @@ def test_unknown_class_is_named(classes, snapshot):
 
 def test_claim_of_the_application_is_not_cured_by_the_values_of_the_agent():
     own = claim(0, storageClassName="fsat")
-    own["metadata"]["labels"]["raftq.io/volume"] = "application"
+    own["metadata"]["labels"] = {**own["metadata"]["labels"], "raftq.io/volume": "application"}
     found = only(findings([unscheduled_pod(0, UNBOUND)], [own], classes=[storage_class("fast")]))
     assert re.fullmatch("volume: .*fsat.*extraVolumeClaimTemplates.*", found)
     assert "persistence" not in found
