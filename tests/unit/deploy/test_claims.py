@@ -84,6 +84,7 @@ def test_upgrade_to_other_claims_is_rejected_with_the_steps(
 ) -> None:
     said = refusal(deployment, installed(deployment, *map(claim, before)), *map(claim, after))
     assert REPLACE in said
+    assert "--wait" in said
     snapshot(said)
 
 
@@ -108,6 +109,11 @@ def test_upgrade_that_changes_a_claim_is_rejected_with_the_steps(
     assert named in said
     assert REPLACE in said
     snapshot(said)
+
+
+def test_pending_claims_are_deleted_after_the_statefulset_is_replaced(deployment: Deployment) -> None:
+    said = refusal(deployment, installed(deployment, claim(storageClassName="nope")), claim(storageClassName="fast"))
+    assert "kubectl delete pvc NAME --namespace here" in said.partition(REPLACE)[2]
 
 
 def test_upgrade_that_shrinks_a_claim_is_rejected(deployment: Deployment) -> None:

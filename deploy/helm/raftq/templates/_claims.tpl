@@ -50,7 +50,7 @@ Arguments: context, running StatefulSet.
 {{- end -}}
 {{- end -}}
 {{- if ne (toJson $wantedNames) (toJson $runningNames) -}}
-{{- fail (printf "extraVolumeClaimTemplates: the StatefulSet has the claim templates %v, and an upgrade cannot change them to %v. To replace the StatefulSet, %s. If you add a claim, Kubernetes cannot add it to the running pods, and the rollout may stall: delete the pods one at a time, beginning with the lowest ordinal, and wait until each is ready again. If you remove a claim, its volumes are kept" $runningNames $wantedNames $steps) -}}
+{{- fail (printf "extraVolumeClaimTemplates: the StatefulSet has the claim templates %v, and an upgrade cannot change them to %v. To replace the StatefulSet, %s. If you add a claim, Kubernetes cannot add it to the running pods, so the rollout will stall: upgrade without --wait, then delete the pods one at a time, beginning with the lowest ordinal, and wait until each is ready again. If you remove a claim, its volumes are kept" $runningNames $wantedNames $steps) -}}
 {{- end -}}
 {{- range $new := $wanted -}}
 {{- $claim := $new.metadata.name -}}
@@ -67,7 +67,8 @@ Arguments: context, running StatefulSet.
 {{- $oldFields := include "raftq.claimFields" (list $old $new) | fromJson -}}
 {{- range $field, $value := include "raftq.claimFields" (list $new $new) | fromJson -}}
 {{- if ne (toJson $value) (index $oldFields $field | toJson) -}}
-{{- fail (printf "extraVolumeClaimTemplates: an upgrade cannot change %s of the claim template %q. Restore the previous value. To change it for new volumes only, %s" $field $claim $steps) -}}
+{{- $pending := printf "Existing claims keep the previous value. If some are Pending because of it, upgrade without --wait, then delete only those with `kubectl delete pvc NAME --namespace %s`, and their pods will start. Never delete a Bound claim, because it holds data" $root.Release.Namespace -}}
+{{- fail (printf "extraVolumeClaimTemplates: an upgrade cannot change %s of the claim template %q. Restore the previous value. To change it for new volumes only, %s. %s" $field $claim $steps $pending) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
