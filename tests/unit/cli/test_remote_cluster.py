@@ -286,6 +286,7 @@ def test_doctor_reports_an_unready_application_once(api, capsys, unready, code, 
     slices = [endpoint_slice("web", "raftq-0", ready=unready != 0)]
     exit_code, found = doctor_problems(api, capsys, *pods, services=[service("web", role="leader")], slices=slices)
     assert (exit_code, [each["check"] for each in found]) == (code, [check])
+    assert f"kubectl --namespace shop describe pod raftq-{unready}" in found[0]["advice"]
 
 
 def test_status_from_kubernetes_alone_has_the_routing_problems(api, capsys):

@@ -15,6 +15,7 @@ from raftq_k8s.cli.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.findings import Finding
 from raftq_k8s.cli.output import format_seconds
 from raftq_k8s.cli.status import describe_slow_disks
+from raftq_k8s.cli.stuck_release.trouble import NO_KUBECONFIG, Place
 from raftq_k8s.client import AgentStatus, Client, ClientError, Unauthorized
 from raftq_k8s.client.http import HttpRequest, HttpTransport, NoResponse, RequestNotSent
 from raftq_k8s.client.models import decode
@@ -53,11 +54,11 @@ async def fetch_view(client: Client) -> ClusterView | Finding:
     return cluster
 
 
-async def check_cluster(cluster: ClusterView, token_file: Path | None) -> list[Finding]:
+async def check_cluster(cluster: ClusterView, token_file: Path | None, place: Place) -> list[Finding]:
     async with make_transport(token_file) as http:
         reports = await asyncio.gather(*(_fetch_report(http, member) for member in cluster.members))
     named = zip(cluster.members, reports, strict=True)
-    return [*check_members(cluster, {member.name: report for member, report in named if report is not None})]
+    return [*check_members(cluster, {member.name: report for member, report in named if report is not None}, place)]
 
 
 async def _fetch_report(http: HttpTransport, member: MemberView) -> MemberReport | None:
@@ -85,7 +86,9 @@ def clock_difference_s(date_s: float, began_s: float, ended_s: float) -> float:
     return date_s - ended_s if date_s > ended_s else min(0.0, date_s + 1 - began_s)
 
 
-def check_members(cluster: ClusterView, reports: Mapping[MemberId, MemberReport]) -> Iterator[Finding]:
+def check_members(
+    cluster: ClusterView, reports: Mapping[MemberId, MemberReport], place: Place = NO_KUBECONFIG
+) -> Iterator[Finding]:
     """`reports`: of the members that can be reached from here."""
     members = cluster.members
     yield _check_leader(cluster, reports)
@@ -128,7 +131,7 @@ def check_members(cluster: ClusterView, reports: Mapping[MemberId, MemberReport]
         yield Finding.warning("versions", f"members run {', '.join(versions)}", "complete the rollout")
     if cluster.paused is not None:
         reason = f": {cluster.paused}" if cluster.paused else ""
-        yield Finding.warning("pause", f"the cluster is paused{reason}", "raftq resume ends it")
+        yield Finding.warning("pause", f"the cluster is paused{reason}", f"{place.raftq('resume')} ends it")
 
 
 def _check_leader(cluster: ClusterView, reports: Mapping[MemberId, MemberReport]) -> Finding:
@@ -156,11 +159,12 @@ def _check_voters(cluster: ClusterView) -> Finding:
     away = [member.name for member in cluster.members if (member.kind, member.role) == ("voter", "away")]
     spare, voters = cluster.tolerates, cluster.voters
     if away:
-        tolerance = f"tolerates {spare or 'no'} further failure{'' if spare < 2 else 's'}"
+        tolerance = f"the cluster tolerates {spare or 'no'} further failure{'' if spare < 2 else 's'}"
         if spare < 0:
-            tolerance = "no quorum: writes unavailable"
+            tolerance = "there is no quorum, so writes fail"
         advice = "check these pods; if one and its volume are lost for good: raftq members remove NAME"
-        return Finding.error("voters", f"{', '.join(away)} of {voters} away; {tolerance}", advice)
+        found = f"{len(away)} of {voters} voters {'is' if len(away) == 1 else 'are'} unavailable: {', '.join(away)}"
+        return Finding.error("voters", f"{found}; {tolerance}", advice)
     if voters > 1 and spare == 0:
         return Finding.warning(
             "voters", f"{voters} voters tolerate no failure", "run an odd number of members, at least three"

@@ -30,7 +30,7 @@ from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
 from raftq_k8s.cli.doctor.workloads import LEASES, SERVICES, check_feature, check_leases, check_services
 from raftq_k8s.cli.findings import Finding, Severity, draw
 from raftq_k8s.cli.output import Exit, Panel, fail, print_result
-from raftq_k8s.cli.stuck_release.trouble import PodFinding
+from raftq_k8s.cli.stuck_release.trouble import NO_KUBECONFIG, Place, PodFinding
 from raftq_k8s.client import Client
 from raftq_k8s.kube import object_names
 
@@ -84,12 +84,13 @@ async def examine(servers: list[str] | None, token_file: Path | None, flags: Seq
         servers = _servers_to_ask(servers, planned.config)
     known = () if release is None else release.pod_findings
     of_release = () if release is None else release.findings
+    place = NO_KUBECONFIG if release is None else release.place
     async with make_client(servers, token_file, HTTP_TIMEOUT_S) as client:
         view = await fetch_view(client)
         if planned is not None:
             checks += _environment_checks(planned)
         if isinstance(view, ClusterView):
-            checks += _cluster_checks(view, client, token_file, planned, known)
+            checks += _cluster_checks(view, client, token_file, planned, known, place)
             superseded = {each.finding for each in known if is_superseded(each, view)}
             of_release = tuple(each for each in of_release if each not in superseded)
         found = await asyncio.gather(*(_with_timeout(name, check) for name, check in checks))
@@ -115,16 +116,17 @@ def _cluster_checks(
     token_file: Path | None,
     planned: ResolvedConfig | None,
     known: Sequence[PodFinding],
+    place: Place,
 ) -> Iterator[_Check]:
-    yield "cluster", check_cluster(view, token_file)
-    yield "routing", _check_routing(view, planned, known)
+    yield "cluster", check_cluster(view, token_file, place)
+    yield "routing", _check_routing(view, planned, known, place)
     if view.version is not None:  # otherwise the view comes from Kubernetes alone, and no agent can be reached
         yield SERVICES, check_feature(SERVICES, client.services, check_services)
         yield LEASES, check_feature(LEASES, client.leases, check_leases)
 
 
 async def _check_routing(
-    view: ClusterView, planned: ResolvedConfig | None, known: Sequence[PodFinding]
+    view: ClusterView, planned: ResolvedConfig | None, known: Sequence[PodFinding], place: Place
 ) -> list[Finding]:
     """Check the routing. The agents' report is shown even if the EndpointSlices cannot be read."""
     try:
@@ -135,8 +137,8 @@ async def _check_routing(
     except endpoints.EndpointsUnreadable as error:
         reason = str(error)
     else:
-        return list(check_routing(view, services, known))
-    return [*check_routing(view, None, known), Finding.skipped(endpoints.CHECK, f"not checked: {reason}")]
+        return list(check_routing(view, services, known, place))
+    return [*check_routing(view, None, known, place), Finding.skipped(endpoints.CHECK, f"not checked: {reason}")]
 
 
 async def _read_endpoints(planned: ResolvedConfig | None) -> list[endpoints.ServiceEndpoints] | None:

@@ -9,20 +9,31 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from raftq_k8s.cli.findings import Finding
+from raftq_k8s.cli.stuck_release.trouble import NO_KUBECONFIG, Place, with_commands
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import EndpointSlice, KubeClient, KubeClientConfig, KubeError, NotInCluster, Service
-from raftq_k8s.kube.label_protocol import LEADER
+from raftq_k8s.kube.label_protocol import FOLLOWER, LEADER
+from raftq_k8s.leader_services.definition import SOURCE_LABEL
 from raftq_k8s.raft.types import MemberId
 
 if TYPE_CHECKING:
     from raftq_k8s.cli.kubernetes_api import KubernetesApi
 
 CHECK = "endpoints"
-_RELEASE_LABELS = ("app.kubernetes.io/name", "app.kubernetes.io/instance")
+_NAME = "app.kubernetes.io/name"
+_RELEASE_LABELS = (_NAME, "app.kubernetes.io/instance")
 
 
 class EndpointsUnreadable(Exception):
     """The Kubernetes API is unavailable, or the account lacks a permission."""
+
+
+class Mismatch(NamedTuple):
+    """A label whose value in a selector differs from its value on the leader's pod."""
+
+    key: str
+    selected: str
+    actual: str
 
 
 class ServiceEndpoints(NamedTuple):
@@ -32,6 +43,8 @@ class ServiceEndpoints(NamedTuple):
     slices: Sequence[EndpointSlice]
     ports: Mapping[str, int | str] = {}
     """Target ports by the name of the Service's port. Empty if only the EndpointSlices were read."""
+    mismatch: Mismatch | None = None
+    """Set if the Service selects no pod because of one value, and so is probably meant for the leader."""
 
     @property
     def targets(self) -> set[str]:
@@ -66,23 +79,53 @@ async def read_in_pod(service: str) -> list[ServiceEndpoints]:
 async def read_selecting_services(
     api: "KubernetesApi", label_key: str, pod_labels: Sequence[Mapping[str, str]]
 ) -> list[ServiceEndpoints]:
-    """Read all Services that select the leader among the pods with these labels. Raises `KubernetesError`."""
-    listed_services, listed_slices = await asyncio.gather(
+    """Read all Services that select the leader among the pods with these labels, or fail to by one value.
+
+    Raises `KubernetesError`.
+    """
+    listed_services, listed_slices, listed_pods = await asyncio.gather(
         api.read(f"/api/v1/namespaces/{api.namespace}/services"),
         api.read(f"/apis/discovery.k8s.io/v1/namespaces/{api.namespace}/endpointslices"),
+        api.read(f"/api/v1/namespaces/{api.namespace}/pods", {"labelSelector": f"{_NAME}=raftq"}),
     )
     services = [go_json.convert(each, Service) for each in listed_services.get("items") or ()]
     slices = [go_json.convert(each, EndpointSlice) for each in listed_slices.get("items") or ()]
-    return [
-        ServiceEndpoints(
-            service.metadata.name,
-            [each for each in slices if each.service == service.metadata.name],
-            {port.name: port.target_port for port in service.spec.ports or ()},
-        )
-        for service in services
-        if service.spec.type != "ExternalName"
-        and any(selects_leader(service.spec.selector or {}, label_key, labels) for labels in pod_labels)
-    ]
+    in_use = [each["metadata"]["labels"] for each in listed_pods.get("items") or ()]
+    # A release that is scaled to 0 has no pods, but still has its headless Service.
+    headless = [each.spec.selector or {} for each in services if each.metadata.name.endswith("-headless")]
+    in_use += [each for each in headless if each.get(_NAME) == "raftq"]
+    found = []
+    for service in services:
+        if service.spec.type == "ExternalName":
+            continue
+        name, selector = service.metadata.name, service.spec.selector or {}
+        own_slices = [each for each in slices if each.service == name]
+        if any(selects_leader(selector, label_key, labels) for labels in pod_labels):
+            ports = {port.name: port.target_port for port in service.spec.ports or ()}
+            found.append(ServiceEndpoints(name, own_slices, ports))
+        elif SOURCE_LABEL not in service.metadata.labels and not any(each.endpoints for each in own_slices):
+            mismatches = (_find_mismatch(selector, label_key, labels, in_use) for labels in pod_labels)
+            if mismatch := next(filter(None, mismatches), None):
+                found.append(ServiceEndpoints(name, own_slices, mismatch=mismatch))
+    return found
+
+
+def _find_mismatch(
+    selector: Mapping[str, str], label_key: str, labels: Mapping[str, str], in_use: Sequence[Mapping[str, str]]
+) -> Mismatch | None:
+    """Return the only value that keeps a selector from selecting the pod with these labels while that pod leads.
+
+    `in_use` has the labels of all raftq releases in the namespace. A selector that names one of their values, names
+    the followers, or names no role is meant for other pods.
+    """
+    leading = {**labels, label_key: LEADER}
+    wrong = [key for key, value in selector.items() if leading.get(key) != value]
+    if len(wrong) != 1 or selector.get(label_key) in (None, FOLLOWER):
+        return None
+    [key] = wrong
+    if key not in leading or any(each.get(key) == selector[key] for each in in_use):
+        return None
+    return Mismatch(key, selector[key], leading[key])
 
 
 def selects_leader(selector: Mapping[str, str], label_key: str, labels: Mapping[str, str]) -> bool:
@@ -98,7 +141,11 @@ def selects_leader(selector: Mapping[str, str], label_key: str, labels: Mapping[
 
 
 def check_endpoints(
-    services: Sequence[ServiceEndpoints], leader: MemberId | None, *, is_outage_explained: bool
+    services: Sequence[ServiceEndpoints],
+    leader: MemberId | None,
+    place: Place = NO_KUBECONFIG,
+    *,
+    is_outage_explained: bool,
 ) -> Iterator[Finding]:
     """Check that each Service routes to the leader and to no other pod.
 
@@ -110,17 +157,23 @@ def check_endpoints(
     working = []
     for service in services:
         name, targets = service.name, service.targets
-        if not targets:
+        describe = place.kubectl(f"describe service {name}")
+        if service.mismatch is not None:
+            key, selected, actual = service.mismatch
+            found = f"the Service {name} selects no pod: its selector has {key}={selected}"
+            advice = f"if it is meant for the leader, change that to {key}={actual}:"
+            yield Finding.warning(CHECK, found, with_commands(advice, [place.kubectl(f"edit service {name}")]))
+        elif not targets:
             if not is_outage_explained:
                 advice = (
-                    f"compare its selector with the labels of {leader}: kubectl describe service {name}; "
+                    f"compare its selector with the labels of {leader}: {describe}; "
                     "if they match and this persists, check kube-controller-manager"
                 )
                 yield Finding.error(CHECK, f"the Service {name} has no ready endpoint", advice)
         elif leader is not None and (others := sorted(targets - {leader})):
             advice = (
                 "this is normal for a moment after a failover; if it persists, check that the selector matches only "
-                f"the pods of this release: kubectl describe service {name}"
+                f"the pods of this release: {describe}"
             )
             found = f"the Service {name} routes to {', '.join(others)}, but the leader is {leader}"
             yield Finding.error(CHECK, found, advice)

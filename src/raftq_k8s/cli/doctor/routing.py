@@ -9,7 +9,8 @@ from raftq_k8s.api import routing_health
 from raftq_k8s.api.cluster_view import ClusterView
 from raftq_k8s.cli.doctor.endpoints import ServiceEndpoints, check_endpoints
 from raftq_k8s.cli.findings import Finding
-from raftq_k8s.cli.stuck_release.trouble import PodFinding, with_commands
+from raftq_k8s.cli.stuck_release.trouble import NO_KUBECONFIG, Place, PodFinding, with_commands
+from raftq_k8s.node.handover import StayReason
 
 _GUIDE = "docs/route-to-leader.md"
 
@@ -23,7 +24,10 @@ def is_superseded(known: PodFinding, cluster: ClusterView) -> bool:
 
 
 def check_routing(
-    cluster: ClusterView, services: Sequence[ServiceEndpoints] | None, known: Sequence[PodFinding] = ()
+    cluster: ClusterView,
+    services: Sequence[ServiceEndpoints] | None,
+    known: Sequence[PodFinding] = (),
+    place: Place = NO_KUBECONFIG,
 ) -> Iterator[Finding]:
     """Yield the findings `routing`, `endpoints` and `standby`.
 
@@ -36,58 +40,68 @@ def check_routing(
     problems = cluster.routing_problems
     if any(each.code != routing_health.NO_ENDPOINT or not has_no_label for each in problems):
         found = " ".join(each.message for each in problems)
-        empty = [each.name for each in services or () if not each.targets]
+        empty = [each.name for each in services or () if not each.targets and each.mismatch is None]
         if empty and _has_problem(cluster, routing_health.NO_ENDPOINT):
             found += f" This affects {', '.join(empty)}."
-        yield Finding.error("routing", found, _advise(cluster, known, is_diagnosed=cluster.leader in diagnosed))
+        yield Finding.error("routing", found, _advise(cluster, known, place, is_diagnosed=cluster.leader in diagnosed))
     if services is not None:
         is_explained = has_no_label or _has_problem(cluster, routing_health.NO_ENDPOINT) or cluster.leader in diagnosed
-        yield from check_endpoints(services, cluster.leader, is_outage_explained=is_explained)
-    yield from _check_standbys(cluster, known, diagnosed)
+        yield from check_endpoints(services, cluster.leader, place, is_outage_explained=is_explained)
+    yield from _check_standbys(cluster, known, diagnosed, place)
 
 
 def _has_problem(cluster: ClusterView, code: str) -> bool:
     return any(each.code == code for each in cluster.routing_problems)
 
 
-def _advise(cluster: ClusterView, known: Sequence[PodFinding], *, is_diagnosed: bool) -> str:
+def _advise(cluster: ClusterView, known: Sequence[PodFinding], place: Place, *, is_diagnosed: bool) -> str:
     """Return the advice for the first routing problem, which is the cause of the others."""
     leader = cluster.leader or "POD"
-    standby = next(
-        (
-            each.name
-            for each in cluster.members
-            if each.role == "follower" and each.pod_ready is not False and each.application_healthy is not False
-        ),
-        None,
-    )
-    transfer = "" if standby is None else f"; to move the traffic now, run raftq transfer {standby}"
-    match cluster.routing_problems[0].code:
+    problem = cluster.routing_problems[0]
+    handover = _advise_handover(cluster, problem.handover_blocked, place)
+    match problem.code:
         case routing_health.POD_NOT_READY:
-            if standby is not None:
-                transfer += " (followPodReadiness does this automatically)"
             if is_diagnosed:
-                return f"fix the problem of {leader} that is reported above{transfer}"
-            return with_commands(f"find out why the pod is not ready{transfer}", [_inspect(leader, known)])
-        case routing_health.APPLICATION_UNHEALTHY:
-            return (
-                f"check the application's log in {leader}, and the value applicationHealthCheck; the leader hands over "
-                f"to a healthy pod after applicationHealthCheckToleranceSeconds{transfer}"
+                return "\n".join([f"fix the problem of {leader} that is reported above", *handover])
+            return "\n".join(
+                [with_commands("find out why the pod is not ready:", _inspect(leader, known, place)), *handover]
             )
+        case routing_health.APPLICATION_UNHEALTHY:
+            advice = (
+                f"check the application's log in {leader}, and the value applicationHealthCheck; the leader hands over "
+                "to a healthy pod after applicationHealthCheckToleranceSeconds"
+            )
+            return "\n".join([advice, *handover])
         case routing_health.NO_ENDPOINT:
             advice = f"if this persists, check that {leader} is ready and has the leader label (see {_GUIDE})"
-            return with_commands(advice, ["kubectl get pods --show-labels"])
+            return with_commands(advice, [place.kubectl("get pods --show-labels")])
         case _:  # a code from a later release
             return f"see {_GUIDE}"
 
 
-def _inspect(pod: str, known: Sequence[PodFinding]) -> str:
-    """Return the command that best shows why a pod is not ready."""
+def _advise_handover(cluster: ClusterView, blocked: str | None, place: Place) -> Iterator[str]:
+    """Yield the ways to move the traffic away from an unhealthy leader."""
+    for each in cluster.members:
+        if each.role == "follower" and each.pod_ready is not False and each.application_healthy is not False:
+            yield with_commands("to move the traffic now, run:", [place.raftq(f"transfer {each.name}")])
+            break
+    if blocked == StayReason.PAUSED:
+        yield with_commands("to let the leader hand over automatically, end the pause:", [place.raftq("resume")])
+    elif blocked == StayReason.DISABLED:
+        yield "to let the leader hand over automatically, set the value followPodReadiness to true"
+
+
+def _inspect(pod: str, known: Sequence[PodFinding], place: Place) -> Iterator[str]:
+    """Yield the commands that show why a pod is not ready. Only the pod's events show a failed probe."""
+    yield place.kubectl(f"describe pod {pod}")
     container = next((each.unready_container for each in known if pod in each.pods and each.unready_container), None)
-    return f"kubectl describe pod {pod}" if container is None else f"kubectl logs {pod} --container {container}"
+    if container is not None:
+        yield place.kubectl(f"logs {pod} --container {container}")
 
 
-def _check_standbys(cluster: ClusterView, known: Sequence[PodFinding], diagnosed: set[str]) -> Iterator[Finding]:
+def _check_standbys(
+    cluster: ClusterView, known: Sequence[PodFinding], diagnosed: set[str], place: Place
+) -> Iterator[Finding]:
     """Report followers that could not serve traffic. The check `voters` reports those that are unreachable."""
     followers = [each for each in cluster.members if each.name != cluster.leader and each.role != "away"]
     broken = [each for each in followers if each.pod_ready is False or each.application_healthy is False]
@@ -102,5 +116,5 @@ def _check_standbys(cluster: ClusterView, known: Sequence[PodFinding], diagnosed
     advice = "fix the application in these pods, so that they can serve traffic after a failover"
     if any(each.application_healthy is False for each in reported):
         advice += "; also check the value applicationHealthCheck"
-    commands = [_inspect(each.name, known) for each in reported if each.pod_ready is False]
+    commands = [line for each in reported if each.pod_ready is False for line in _inspect(each.name, known, place)]
     yield Finding.warning("standby", f"{', '.join(states)}; {consequence} take over", with_commands(advice, commands))

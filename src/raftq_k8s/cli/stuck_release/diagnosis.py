@@ -7,13 +7,15 @@ volume finds no node. In both cases only the first one is a cause.
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from raftq_k8s.cli.findings import Finding, Severity
 from raftq_k8s.cli.stuck_release.containers import check_container
 from raftq_k8s.cli.stuck_release.helm_record import CHART, HelmRecord, check_record
 from raftq_k8s.cli.stuck_release.images import check_image
 from raftq_k8s.cli.stuck_release.objects import Pod, ReleaseObjects, Seen
 from raftq_k8s.cli.stuck_release.placement import check_claim, check_creation, check_scheduling
-from raftq_k8s.cli.stuck_release.trouble import WAITS, Place, PodFinding, Trouble, with_commands
+from raftq_k8s.cli.stuck_release.trouble import NO_KUBECONFIG, WAITS, Place, PodFinding, Trouble, with_commands
 
 _MAX_NAMES = 5
 
@@ -25,6 +27,8 @@ class Diagnosis(NamedTuple):
     """Whether one runs that can tell more."""
     pod_findings: tuple[PodFinding, ...] = ()
     """Those of `findings` that explain why pods are not ready."""
+    place: Place = NO_KUBECONFIG
+    """Where the commands that other checks suggest must go."""
 
 
 def diagnose(seen: Seen, place: Place, release: str | None = None) -> Diagnosis:
@@ -41,7 +45,7 @@ def diagnose(seen: Seen, place: Place, release: str | None = None) -> Diagnosis:
         findings.append(Finding(severity, "rights", found, "ask for the ClusterRole view there: more may be wrong"))
     if not findings and not seen.releases:
         findings.append(_describe_absence(seen, place, release))
-    return Diagnosis(tuple(findings), seen.has_agents, of_pods)
+    return Diagnosis(tuple(findings), seen.has_agents, of_pods, replace(place, release=release or ""))
 
 
 def _relevant_records(seen: Seen, release: str | None, *, has_cause: bool) -> Iterator[HelmRecord]:
@@ -77,7 +81,11 @@ def _check_release(release: ReleaseObjects, place: Place) -> Iterator[PodFinding
         if _rank(trouble) == least:
             others = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
             found = f"{', '.join(names[:_MAX_NAMES])}{others}: {trouble.found}"
-            advice = with_commands(trouble.advice, _cure(release, place, names, trouble.values))
+            if trouble.replaces_claim:
+                commands = _replace_claims(release, place, names)
+            else:
+                commands = _cure(release, place, names, trouble.values)
+            advice = with_commands(trouble.advice, commands)
             finding = Finding(trouble.severity, trouble.check, found, advice)
             yield PodFinding(finding, tuple(names), trouble.unready_container)
 
@@ -119,6 +127,14 @@ def _check_pod(release: ReleaseObjects, pod: Pod) -> Iterator[Trouble]:
         for container in pod.unready_containers:
             log = release.logs.get((pod.metadata.name, container.name), "")
             yield check_image(container, events) or check_container(container, events, log)
+
+
+def _replace_claims(release: ReleaseObjects, place: Place, unbound: Sequence[str]) -> Iterator[str]:
+    """Yield the commands that create these claims again. They go last, so that the corrected template is used."""
+    if release.statefulset is not None:
+        yield place.kubectl(f"delete statefulset {release.statefulset.metadata.name} --cascade=orphan")
+    yield f"{place.upgrade(release.helm_release or 'RELEASE')} --values FILE"
+    yield place.kubectl(f"delete pvc {' '.join(unbound)}")
 
 
 def _cure(release: ReleaseObjects, place: Place, names: Sequence[str], values: Sequence[str]) -> Iterator[str]:

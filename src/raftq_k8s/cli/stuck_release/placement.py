@@ -61,9 +61,10 @@ def check_claim(claim: Claim, events: Sequence[Event], classes: Sequence[Storage
     if trouble is None or not trouble.values or claim.metadata.labels.get("raftq.io/volume") != "application":
         return trouble
     advice = (
-        "correct storageClassName in extraVolumeClaimTemplates; helm upgrade then explains how to replace the claims"
+        "correct storageClassName in extraVolumeClaimTemplates in your values FILE, then replace the StatefulSet and "
+        "the unbound claims; this stops no pod, and the pending pods then start by themselves:"
     )
-    return Trouble(trouble.check, trouble.found, advice)
+    return Trouble(trouble.check, trouble.found, advice, replaces_claim=True)
 
 
 def _check_binding(claim: Claim, events: Sequence[Event], classes: Sequence[StorageClass] | None) -> Trouble | None:

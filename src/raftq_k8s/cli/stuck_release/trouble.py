@@ -28,6 +28,8 @@ class Trouble(NamedTuple):
     severity: Severity = Severity.ERROR
     unready_container: str = ""
     """Name of the application's container, if all that is known is that it runs and is not ready."""
+    replaces_claim: bool = False
+    """Whether the object is an unbound claim of the application that must be created again from a new template."""
 
 
 class PodFinding(NamedTuple):
@@ -42,23 +44,35 @@ class PodFinding(NamedTuple):
 class Place(msgspec.Struct, frozen=True):
     """Where commands must go, so that they reach no other cluster."""
 
-    namespace: str
+    namespace: str = ""
+    """Empty if the cluster was not chosen with a kubeconfig. Commands then have no options."""
     context: str = ""
     """If another one than the current context of the kubeconfig was chosen."""
+    release: str = ""
+    """Value of the option `--release`, if it was given."""
 
     def kubectl(self, command: str) -> str:
-        context = f" --context {self.context}" if self.context else ""
-        return f"kubectl{context} --namespace {self.namespace} {command}"
+        return f"kubectl{self._options('--context')} {command}"
 
     def helm(self, command: str) -> str:
-        context = f" --kube-context {self.context}" if self.context else ""
-        return f"helm{context} --namespace {self.namespace} {command}"
+        return f"helm{self._options('--kube-context')} {command}"
+
+    def raftq(self, command: str) -> str:
+        release = f" --release {self.release}" if self.release else ""
+        return f"raftq{self._options('--context')}{release} {command}"
+
+    def _options(self, context_option: str) -> str:
+        options = {context_option: self.context, "--namespace": self.namespace}
+        return "".join(f" {name} {value}" for name, value in options.items() if value)
 
     def upgrade(self, release: str, values: Iterable[str] = ()) -> str:
         """CHART is left to the reader, who knows where it came from."""
         chosen = ",".join(values)
         option = f" --set '{chosen}'" if "[" in chosen else f" --set {chosen}" if chosen else ""
         return self.helm(f"upgrade {release} CHART --reuse-values{option}")
+
+
+NO_KUBECONFIG = Place()
 
 
 def with_commands(advice: str, commands: Iterable[str]) -> str:

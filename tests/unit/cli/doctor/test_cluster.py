@@ -101,4 +101,4 @@ def test_slow_response_is_not_a_wrong_clock(date_s, began_s, ended_s, ahead_s):
 def test_missing_voter_is_named_with_remaining_tolerance():
     seen = cluster(members=5, by_member={4: AWAY}, tolerates=1)
     [voters] = [finding for finding in check_members(seen, reports()) if finding.check == "voters"]
-    assert re.search(r"raftq-4.*\b5\b.*\b1\b", voters.found)
+    assert re.findall(r"raftq-\d|\d", voters.found) == ["1", "5", "raftq-4", "1"]

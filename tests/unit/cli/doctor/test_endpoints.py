@@ -2,11 +2,17 @@
 
 import pytest
 
-from raftq_k8s.cli.doctor.endpoints import EndpointsUnreadable, check_endpoints, read_in_pod, selects_leader
+from raftq_k8s.cli.doctor.endpoints import (
+    EndpointsUnreadable,
+    check_endpoints,
+    read_in_pod,
+    read_selecting_services,
+    selects_leader,
+)
 from raftq_k8s.cli.findings import Severity
 from raftq_k8s.kube.client import KubeClientConfig
-from tests.support.cli.cluster_views import routed
-from tests.support.cli.stuck_objects import LABELS
+from tests.support.cli.cluster_views import endpoint_slice, routed
+from tests.support.cli.stuck_objects import LABELS, metadata
 from tests.support.kube.fake_kube_api import FakeKubeApi
 
 
@@ -75,3 +81,58 @@ async def test_pod_reads_the_slices_of_its_own_service(monkeypatch):
         kube.refuse = lambda request: 403
         with pytest.raises(EndpointsUnreadable):
             await read_in_pod("raftq-leader")
+
+
+NAME, INSTANCE = "app.kubernetes.io/name", "app.kubernetes.io/instance"
+SELECTOR = LABELS | {"role": "leader"}
+OWN_POD = SELECTOR | {"app": "shop"}
+
+
+class Namespace:
+    """A Kubernetes API with the Service `web`, the leaderless release `mail`, and the release `idle` without pods."""
+
+    namespace = "shop"
+
+    def __init__(self, selector, selected=(), labels=None):
+        self.lists = {
+            "services": [
+                {"metadata": metadata("web", labels=labels or {}), "spec": {"selector": selector}},
+                {"metadata": metadata("idle-headless"), "spec": {"selector": LABELS | {INSTANCE: "idle"}}},
+            ],
+            "endpointslices": [endpoint_slice("web", *selected, ready=False)],
+            "pods": [{"metadata": {"labels": each}} for each in (OWN_POD, LABELS | {INSTANCE: "mail", "app": "mail"})],
+        }
+
+    async def read(self, path, query=None):
+        return {"items": self.lists[path.rpartition("/")[2]]}
+
+
+@pytest.mark.parametrize(
+    ("key", "value"), [("role", "Leader"), ("role", "master"), (INSTANCE, "raftqq"), (NAME, "web")]
+)
+async def test_selector_with_one_wrong_value_is_a_warning(key, value):
+    services = await read_selecting_services(Namespace(SELECTOR | {key: value}), "role", [OWN_POD])
+    [finding] = check(*services)
+    assert (finding.state, finding.check) == (Severity.WARNING, "endpoints")
+    assert f"{key}={value}" in finding.found
+    assert f"{key}={SELECTOR[key]}" in finding.advice
+
+
+@pytest.mark.parametrize(
+    "namespace",
+    [
+        pytest.param(Namespace(LABELS | {"role": "follower"}), id="followers of a single member"),
+        pytest.param(Namespace({"raftq.io/direct": "written-by-the-leader"}), id="direct route"),
+        pytest.param(Namespace(SELECTOR | {INSTANCE: "mail"}), id="another release"),
+        pytest.param(Namespace({"app": "mail", "role": "leader"}), id="podLabels of another release"),
+        pytest.param(Namespace(SELECTOR | {INSTANCE: "idle"}), id="release without pods"),
+        pytest.param(Namespace({"role": "none"}, labels={"raftq.io/leader-of": "db"}), id="leader Service"),
+        pytest.param(Namespace({"role": "master"}, ["redis-0"]), id="selects an unready pod"),
+        pytest.param(Namespace({NAME: "web"}), id="no role"),
+        pytest.param(Namespace({"tier": "db", "role": "leader"}), id="unknown label"),
+        pytest.param(Namespace(SELECTOR | {NAME: "web", "role": "master"}), id="two wrong values"),
+        pytest.param(Namespace(None), id="no selector"),
+    ],
+)
+async def test_service_for_other_pods_is_ignored(namespace):
+    assert await read_selecting_services(namespace, "role", [OWN_POD]) == []

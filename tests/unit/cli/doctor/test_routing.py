@@ -7,6 +7,8 @@ from raftq_k8s.api.routing_health import HealthReport, RoutingProblem, find_rout
 from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
 from raftq_k8s.cli.findings import Severity
 from raftq_k8s.cli.stuck_release.diagnosis import diagnose
+from raftq_k8s.cli.stuck_release.trouble import Place
+from raftq_k8s.node.handover import StayReason
 from tests.support.cli.cluster_views import cluster, routed
 from tests.support.cli.stuck_objects import BACK_OFF, RUNNING, SHOP, container, pod, seen, terminated
 
@@ -47,6 +49,27 @@ def test_unready_leader_is_one_error_that_names_the_services():
 def test_transfer_is_advised_only_to_a_healthy_follower():
     assert "raftq transfer raftq-2" in next(check_routing(unready_leader({1: UNREADY}), None)).advice
     assert "raftq transfer" not in next(check_routing(unready_leader({1: UNREADY, 2: FAILING}), None)).advice
+
+
+@pytest.mark.parametrize("blocked", [None, *StayReason])
+def test_only_the_actual_obstacle_to_a_handover_gets_advice(blocked):
+    [finding] = check_routing(cluster(routing_problems=problems(**UNREADY, handover_blocked=blocked)), None)
+    assert ("raftq resume" in finding.advice) == (blocked is StayReason.PAUSED)
+    assert ("followPodReadiness" in finding.advice) == (blocked is StayReason.DISABLED)
+
+
+def test_commands_reach_the_cluster_that_was_examined():
+    view = cluster(by_member={0: UNREADY, 1: UNREADY}, routing_problems=problems(**UNREADY, handover_blocked="paused"))
+    place = diagnose(seen([pod(0)]), Place("shop", "test"), "mail").place
+    found = check_routing(view, None, diagnosed(NOT_READY, 0, 1), place)
+    assert [line.strip() for each in found for line in each.advice.splitlines() if line.startswith(" ")] == [
+        "kubectl --context test --namespace shop describe pod raftq-0",
+        "kubectl --context test --namespace shop logs raftq-0 --container web",
+        "raftq --context test --namespace shop --release mail transfer raftq-2",
+        "raftq --context test --namespace shop --release mail resume",
+        "kubectl --context test --namespace shop describe pod raftq-1",
+        "kubectl --context test --namespace shop logs raftq-1 --container web",
+    ]
 
 
 def test_failing_health_check_of_the_leader_names_the_tolerance():

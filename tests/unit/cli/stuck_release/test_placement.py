@@ -102,12 +102,22 @@ def test_unknown_class_is_named(classes, snapshot):
     snapshot(found)
 
 
-def test_claim_of_the_application_is_not_cured_by_the_values_of_the_agent():
-    own = claim(0, storageClassName="fsat")
-    own["metadata"]["labels"] = {**own["metadata"]["labels"], "raftq.io/volume": "application"}
-    found = only(findings([unscheduled_pod(0, UNBOUND)], [own], classes=[storage_class("fast")]))
-    assert re.fullmatch("volume: .*fsat.*extraVolumeClaimTemplates.*", found)
+@pytest.mark.parametrize("helm_release", ["raftq", "parent"])
+def test_only_unbound_claims_of_the_application_are_replaced_after_the_upgrade(helm_release):
+    phases = ["Bound", "Pending", "Pending"]
+    claims = [claim(number, phase, storageClassName="fsat") for number, phase in enumerate(phases)]
+    for number, each in enumerate(claims):
+        labels = each["metadata"]["labels"] | {"raftq.io/volume": "application"}
+        each["metadata"] |= {"name": f"files-raftq-{number}", "labels": labels}
+    pods = [ready_pod(0), unscheduled_pod(1, UNBOUND), unscheduled_pod(2, UNBOUND)]
+    found = only(findings(pods, claims, classes=[storage_class("fast")], helm_release=helm_release))
+    assert re.match("volume: .*fsat.*extraVolumeClaimTemplates", found)
     assert "persistence" not in found
+    assert found.splitlines()[1:] == [
+        "  kubectl --namespace shop delete statefulset raftq --cascade=orphan",
+        f"  helm --namespace shop upgrade {helm_release} CHART --reuse-values --values FILE",
+        "  kubectl --namespace shop delete pvc files-raftq-1 files-raftq-2",
+    ]
 
 
 def test_new_claims_need_a_new_statefulset_and_only_unbound_ones_are_deleted():
