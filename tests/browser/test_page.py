@@ -98,6 +98,7 @@ async def test_unready_leader_is_not_green(agents, cluster, page):
         await expect(page.locator(".summary .good")).to_have_count(0)
         await expect(page.locator(".card.failing .about .bad")).to_have_count(1)
         await expect(page.locator(".card .about .warn")).to_have_count(2)
+        await expect(page.locator(".bands .failing")).to_have_count(0)  # the start of the failure is unknown
     finally:
         for agent in (leader, *cluster.agents):
             kube.set_ready(agent.name, True)

@@ -331,8 +331,6 @@ function Legend({ view, range }) {
   const latest = changesWithin(view, range).at(-1);
   return html`<p class="legend" aria-hidden="true">
     <span><i class="leads"></i>leader</span>
-    ${view.leader && routingProblems(view).length > 0 &&
-    html`<span><i class="leads failing"></i>leader, routing fails now</span>`}
     <span><i class="follows"></i>follower</span>
     <span><i class="away"></i>away</span>
     ${latest && html`<span><b>${duration(latest.duration_ms / 1000)}</b> without a leader</span>`}

@@ -109,7 +109,7 @@ const BAR = 18;
 const TOP = 22;
 const STEPS_S = [10, 15, 30, 60, 120, 300, 600, 1800, 3600];
 
-/** A band a member: a bar while it leads (red if routing fails now), a line while it follows, hatched while away. */
+/** A band a member: a bar while it leads, a line while it follows, hatched while it is away. */
 export function Bands({ view, recording, range }) {
   const [box, width] = useWidth();
   const start = view.at - range;
@@ -121,7 +121,6 @@ export function Bands({ view, recording, range }) {
   const x = (time) => Math.max(0, Math.min(width, ((time - start) / range) * width));
   const middle = (name) => TOP + names.indexOf(name) * ROW + ROW / 2;
   const changes = changesWithin(view, range);
-  const isFailing = (change) => change.term === view.term && view.leader && view.routing_problems?.length > 0;
 
   return html`<div class="bands">
     <ul class="band-names" aria-hidden="true">
@@ -155,8 +154,7 @@ export function Bands({ view, recording, range }) {
             }),
         )}
         ${leads.map(
-          ({ change, from, until }) => html`<rect key=${change.term} x=${x(from)}
-            class=${isFailing(change) ? "leads failing" : "leads"}
+          ({ change, from, until }) => html`<rect key=${change.term} class="leads" x=${x(from)}
             y=${middle(change.to) - BAR / 2} width=${Math.max(2, x(until) - x(from))} height=${BAR} rx="3" />`,
         )}
         ${changes
