@@ -6,7 +6,8 @@ metadata:
 spec:
   selector:
     app.kubernetes.io/name: raftq
-    app.kubernetes.io/instance: raftq # the name of the Helm release
+    # The name of the StatefulSet: the Helm release's name, or RELEASE-raftq if raftq is a dependency of your chart.
+    app.kubernetes.io/instance: raftq
     role: leader
   ports:
     - name: web

@@ -69,9 +69,22 @@ def test_string_may_render_several_objects_or_none(deployment: Deployment) -> No
     assert added == {("Secret", "mine-0"), ("Secret", "mine-1"), ("ConfigMap", "mine")}
 
 
+def documented_values(name: str) -> Any:
+    """Return the example in install.md that begins with this value."""
+    page = (REPOSITORY / "docs/install.md").read_text()
+    [example] = re.findall(rf"```yaml\n(raftq:\n  {name}:.*?)```", page, re.DOTALL)
+    return yaml.safe_load(example)
+
+
+def test_documented_claim_has_the_documented_name_and_label(deployment: Deployment, tmp_path: Path) -> None:
+    values = documented_values("extraVolumeClaimTemplates")
+    chart = deployment.template(chart=parent_chart(tmp_path), release="shop", **values)
+    assert chart.one("StatefulSet", "shop-raftq")["spec"]["volumeClaimTemplates"][1]["metadata"]["name"] == "files"
+    assert chart.pod()["metadata"]["labels"]["app.kubernetes.io/instance"] == "shop-raftq"
+
+
 def test_documented_service_selects_the_leader_of_a_subchart(deployment: Deployment, tmp_path: Path) -> None:
-    [example] = re.findall(r"```yaml\n(extraObjects:.*?)```", (REPOSITORY / "docs/install.md").read_text(), re.DOTALL)
-    chart = deployment.template(chart=parent_chart(tmp_path), release="shop", raftq=yaml.safe_load(example))
+    chart = deployment.template(chart=parent_chart(tmp_path), release="shop", **documented_values("extraObjects"))
     selector, labels = chart.one("Service", "shop-raftq-web")["spec"]["selector"], chart.pod()["metadata"]["labels"]
     assert [selected(selector, labels | {"role": role}) for role in ("leader", "follower")] == [True, False]
 
