@@ -1,1 +1,1 @@
-"""The HTTP API of a node, on `aiohttp.web`: for applications, people, probes and metrics."""
+"""The HTTP API of a node, built on `aiohttp.web`. It serves applications, operators, probes and Prometheus."""

@@ -1,15 +1,17 @@
-"""Access control: which requests need the token, and which are allowed without one.
+"""Access control: which requests need the API token, and which are allowed without it.
 
-With a token, every change needs `Authorization: Bearer TOKEN`, also from this machine: behind a service mesh all
-clients seem to be on this machine. Reads need it where they are protected, and changes of the document do not where
-they are open. Probes and metrics never do: the kubelet has no token.
+If a token is configured, every change needs `Authorization: Bearer TOKEN`, even from localhost, because behind a
+service mesh all clients appear to be local. Two options change this: `protect_reads` requires the token for reads too,
+and `open_writes` allows changes to the document without it. Probes and metrics never need the token, because the
+kubelet has none.
 
-Without a token, an agent that listens on loopback alone trusts its clients, except pages of other sites in a browser,
-and for administration also requests that a proxy forwarded. Any other agent is then read-only.
+If no token is configured, an agent that listens only on loopback trusts its clients. It still rejects cross-site
+requests from browsers, and administrative requests that a proxy forwarded. An agent without a token that listens on
+other addresses is read-only, unless `open_writes` is set.
 
-The token file is read again when it changes, so that a token is replaced without a restart. Each line is a valid token:
-keep the old one beside the new one while clients change over. Replace the file atomically, as Kubernetes does: a
-half-written token would be accepted.
+The token file is reloaded when it changes, so a token can be rotated without a restart. Each line is a valid token, so
+the file can hold both the old and the new one while clients switch. Replace the file atomically, as Kubernetes does:
+otherwise a half-written token would be accepted.
 """
 
 import hmac
@@ -37,17 +39,17 @@ _CHALLENGE = {"WWW-Authenticate": 'Bearer realm="raftq"'}
 class Access(Enum):
     """What a route does, which decides who may call it."""
 
-    __hash__ = object.__hash__  # `Enum` has one in Python code, and each request needs three
+    __hash__ = object.__hash__  # `Enum.__hash__` is slow Python code, and each request calls it three times
 
     PROBE = "probe"
-    """Tells nothing confidential: for the kubelet and Prometheus."""
+    """The route reveals nothing confidential and needs no token, so that the kubelet and Prometheus can call it."""
     READ = "read"
     WRITE = "write"
-    """Changes the document."""
+    """The route changes the document."""
     CANDIDATE = "candidate"
-    """Takes part in an election. The handler finds out who asks."""
+    """The route is called by the candidates of an election. Its handler authenticates the caller."""
     ADMINISTER = "administer"
-    """Changes the cluster or this process, or tells what only their administrators should know."""
+    """The route changes the cluster or this process, or returns information that is only for administrators."""
 
 
 class Authorizer:
@@ -61,10 +63,10 @@ class Authorizer:
         advertised: str = "",
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`host`: bind address of the HTTP API. `open_writes`: changes of the document need no token. `advertised`:
-        `host:port` that this agent tells its clients.
+        """Load the tokens. Raise `UnusableFile` if `token_file` cannot be read or contains no token.
 
-        Raises `UnusableFile` when `token_file` cannot be read or holds no token.
+        `host` is the bind address of the HTTP API, and `advertised` is the `host:port` that this agent advertises to
+        clients. With `open_writes`, changes to the document need no token.
         """
         self._tokens: ReloadingFile[tuple[bytes, ...]] | None = None
         if token_file is not None:
@@ -88,7 +90,7 @@ class Authorizer:
         return access not in self._open and not self._trusts_clients
 
     def check(self, request: web.BaseRequest, access: Access) -> None:
-        """Raises `Problem` when the client may not do this."""
+        """Raise `Problem` (401 or 403) if the client may not call a route with this kind of access."""
         if self._trusts_clients and access is not Access.PROBE:
             _check_not_rebound(request, self._advertised)
         if access in self._open:
@@ -111,19 +113,22 @@ def _check_token(request: web.BaseRequest, digests: tuple[bytes, ...]) -> None:
         detail = "this request needs the header Authorization: Bearer TOKEN; nothing was done"
         raise Problem(401, "token-missing", "Token missing", detail, headers=_CHALLENGE)
     digest = sha256(token.strip().encode("utf-8", "surrogateescape")).digest()
-    if sum(hmac.compare_digest(digest, valid) for valid in digests) == 0:  # always compares all
+    if sum(hmac.compare_digest(digest, valid) for valid in digests) == 0:  # no short circuit, for constant time
         raise Problem(403, "invalid-token", "Invalid token", "this is not the token of this node; nothing was done")
 
 
 def _check_not_cross_site(request: web.BaseRequest) -> None:
-    """Browsers send some requests for any page to any port that they reach, and mark them."""
+    """Reject a request that a browser marked as cross-site. Any web page can send some requests to any port."""
     if request.headers.get("Sec-Fetch-Site") == "cross-site":
         raise _forbidden("a page of another site may not do this")
 
 
 def _check_not_rebound(request: web.BaseRequest, advertised: str) -> None:
-    """DNS may give a page of another site the address of this machine (DNS rebinding). To the browser, the agent then
-    belongs to that site, but `Host` still names the site."""
+    """Reject a request whose `Host` header suggests DNS rebinding.
+
+    Another site can point its DNS name at this machine. The browser then treats the agent as part of that site, but the
+    `Host` header still contains the site's name.
+    """
     if not _names_this_agent(request.headers.get("Host", ""), advertised):
         raise _forbidden(
             "without a token this agent must be addressed as localhost, by an IP address or as in advertise_http"
@@ -135,14 +140,14 @@ def _names_this_agent(host: str, advertised: str) -> bool:
     try:
         name = urlsplit(f"//{host}").hostname
         if name not in (None, "localhost", urlsplit(f"//{advertised}").hostname):
-            ip_address(name)  # no name, so no DNS
+            ip_address(name)  # an IP address involves no DNS, so it cannot be rebound
     except ValueError:
         return False
     return True
 
 
 def _check_not_forwarded(request: web.BaseRequest) -> None:
-    """Neither a proxy on this machine nor a page of another origin sent it."""
+    """Reject a request that a proxy forwarded, or that a web page with a non-local origin sent."""
     if any(name in request.headers for name in _FORWARDING_HEADERS):
         raise _forbidden("this request was forwarded by a proxy: set a token (token_file), or send it directly")
     if not all(map(_is_local_origin, request.headers.getall("Origin", ()))):
@@ -171,7 +176,7 @@ def _is_loopback(host: str) -> bool:
 
 
 def _read_digests(path: Path) -> tuple[bytes, ...]:
-    """SHA-256 of each token: equal lengths, so that comparing them takes the same time."""
+    """Return the SHA-256 digest of each token in the file. Their equal length makes comparisons constant-time."""
     with path.open("rb") as file:
         lines = to_utf8(file.read(_MAX_TOKEN_FILE_BYTES)).splitlines()
     digests = tuple(sha256(line.strip()).digest() for line in lines if line.strip())

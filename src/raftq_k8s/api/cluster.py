@@ -1,8 +1,8 @@
-"""The cluster over HTTP: leader, members, leadership transfer, pause, history of leaders, and snapshots for backups.
+"""HTTP routes for the cluster: leader, members, leadership transfer, pause, leader history, and backup snapshots.
 
-Any node tells who leads and who is a member, and asks the others for the picture of the whole cluster. What only the
-leader knows (replication lag, when a member was last seen) is null elsewhere, and what only the leader can do is
-redirected to it.
+Any node reports the leader and the members, and queries the other members to build the cluster view. Values that only
+the leader knows (replication lag, when a member was last seen) are null on other nodes. Requests that only the leader
+can carry out are redirected to it.
 """
 
 import asyncio
@@ -43,29 +43,31 @@ from raftq_k8s.raft.types import Incarnation, MemberId, Milliseconds, Term
 from raftq_k8s.state.commands import MAX_REASON_LENGTH, PauseCluster, ResumeCluster
 
 MAX_SNAPSHOTS = 2
-"""Snapshots that may be on their way to clients. Each keeps the state of its moment in memory, as far as it has changed
-since."""
+"""Maximum number of concurrent snapshot downloads. Each one keeps in memory the old version of whatever has changed
+since it started.
+"""
 
 ROUND_S = 1.0
-"""How long `/v1/cluster` waits for members that do not answer."""
+"""Maximum time that `/v1/cluster` waits for the other members to respond."""
 
 
 class LeaderStatus(msgspec.Struct, frozen=True):
-    """`established` and `lease_left_ms` are known to the leader alone: on other nodes they are false and 0."""
+    """The current leader. Only the leader knows `established` and `lease_left_ms`; other nodes report false and 0."""
 
     id: MemberId | None
-    """`None` in an event that says that no leader is known."""
+    """Name of the leader. `None` in an event that reports that no leader is known."""
     address: str | None
-    """`host:port` of its HTTP API, if this node knows it."""
+    """`host:port` of the leader's HTTP API, or `None` if this node does not know it."""
     term: Term
-    """Of its election: the fencing token."""
+    """Term in which the leader was elected. It serves as the fencing token."""
     is_me: bool
     """Whether this agent is the leader."""
     established: bool
-    """A quorum holds an entry of its term. Only then is its pod labelled."""
+    """Whether a quorum has stored an entry of the leader's term. Only then does its pod get the leader label."""
     lease_left_ms: Milliseconds
-    """Time for which no other node can have been elected, by the leader's clock when it answered. 0 without the setting
-    `lease_reads`."""
+    """Remaining time in milliseconds during which no other node can be elected, measured on the leader's clock when it
+    responded. 0 unless the setting `lease_reads` is on.
+    """
 
 
 class MemberReport(MemberStatus, frozen=True, kw_only=True):
@@ -85,7 +87,7 @@ class MemberList(msgspec.Struct, frozen=True):
 
 class TransferRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     to: MemberId | None = None
-    """`None`: the most suitable voter."""
+    """Member that should become the leader. If `None`, the most suitable voter is chosen."""
 
 
 class PauseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -103,8 +105,11 @@ class ClusterApi:
         needs_token: bool,
         handover: Handovers | None = None,
     ) -> None:
-        """`timeout_s`: how long a change waits to be committed. `own_answer`: what this agent tells about the cluster.
-        `needs_token`: whether reads do."""
+        """Create the handlers.
+
+        `timeout_s` limits how long a change waits to be committed. `own_answer` returns this agent's part of the
+        cluster view. `needs_token` is true if reads require the API token.
+        """
         self._raftq = raftq
         self._sidecar = sidecar
         self._timeout_s = timeout_s
@@ -139,7 +144,7 @@ class ClusterApi:
         return web.Response(body=encode_leader(status), headers={hdrs.CONTENT_TYPE: JSON})
 
     async def get_cluster(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Requests that come while the members are asked share the answers."""
+        """Respond with the cluster view. Concurrent requests share one round of queries to the other members."""
         if self._view is None or self._view.done():
             headers: dict[str, str] = (
                 {hdrs.AUTHORIZATION: request.headers[hdrs.AUTHORIZATION]} if self._needs_token else {}
@@ -161,7 +166,7 @@ class ClusterApi:
         return json_response(MemberList(leadership.term, leadership.leader, members))
 
     async def remove_member(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Remove this incarnation for good. To join again, the member needs an empty volume."""
+        """Remove this incarnation of the member permanently. To join again, the member needs an empty volume."""
         redirect_to_leader(self._raftq, request)
         return await self._change(RemoveMember(self._find_member(request)))
 
@@ -187,8 +192,11 @@ class ClusterApi:
     # -------------------------------------------------------------------------------------------------------- transfer
 
     async def transfer_leadership(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Writes that arrive during the transfer wait for the new leader. An application beside the leader stops first,
-        so that the one beside the new leader does not have to wait for it."""
+        """Transfer leadership, and respond with the new leader.
+
+        Writes that arrive during the transfer wait for the new leader. The application in the leader's pod is stopped
+        first, so that the application in the new leader's pod does not have to wait for it.
+        """
         redirect_to_leader(self._raftq, request)
         target = (await self._transfer_requests.read(request)).to
         leadership = self._raftq.leadership()
@@ -206,7 +214,7 @@ class ClusterApi:
         return json_response({"leader": leader, "term": self._raftq.leadership().term})
 
     def _application_suspended(self, target: MemberId | None) -> AbstractAsyncContextManager[None]:
-        """Suspends the application only for a transfer that is possible."""
+        """Return a context that suspends the application, or does nothing if no connected voter can take over."""
         status = self._raftq.status()
         candidates = set(status.voters) & set(status.connected) - {status.member}
         if self._sidecar is None or not (candidates if target is None else target in candidates):
@@ -219,13 +227,13 @@ class ClusterApi:
         return json_response({"paused": self._raftq.state.paused})
 
     async def pause(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Stop automatic promotions, removals and transfers. Elections and manual changes go on."""
+        """Pause automatic promotions, removals and transfers. Elections and manual changes still work."""
         reason = (await self._pause_requests.read(request)).reason
         recorded = await self._raftq.submit(PauseCluster(reason), self._timeout_s)
         return json_response({"paused": reason, "revision": recorded.revision})
 
     async def resume(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Resuming a cluster that is not paused succeeds, too."""
+        """Resume automatic changes. This succeeds even if the cluster is not paused."""
         recorded = await self._raftq.submit(ResumeCluster(), self._timeout_s)
         return json_response({"paused": None, "revision": recorded.revision})
 
@@ -235,8 +243,10 @@ class ClusterApi:
         return json_response({"failovers": self._own_answer().failovers})
 
     async def get_snapshot(self, request: web.BaseRequest) -> web.StreamResponse:
-        """The state of one moment as a backup file. Its last part is a checksum: an incomplete snapshot cannot be
-        restored by mistake."""
+        """Stream a point-in-time snapshot of the state as a backup file.
+
+        The file has a trailing checksum, so an incomplete download cannot be restored by mistake.
+        """
         status = self._raftq.status()
         if status.cluster is None:
             raise not_caught_up()

@@ -1,7 +1,7 @@
-"""One picture of the cluster: who leads, how every member does, and what can fail next.
+"""The cluster view: which member leads, the state of every member, and how many more failures are tolerated.
 
-A client often reaches one agent only (`kubectl port-forward`), so that agent asks the others over HTTP, at the
-addresses that it knows from Raft. `GET /v1/cluster`, the live page and the commands all show this picture.
+A client can often reach only one agent (`kubectl port-forward`), so that agent queries the others over HTTP, at the
+addresses that it knows from Raft. `GET /v1/cluster`, the web UI and the CLI all show this view.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ class LabelReport(msgspec.Struct, frozen=True):
     labelled_leaders: int | None = None
     """Number of pods with the leader label. `None` before the first response of the Kubernetes API."""
     leaders: tuple[str, ...] | None = None
-    """Their names. `None` from 8fbebe1."""
+    """Names of the pods with the leader label. `None` if the member runs an early 0.1.0 build (storage format 1)."""
 
 
 class DurationReport(msgspec.Struct, frozen=True):
@@ -42,31 +42,33 @@ class DurationReport(msgspec.Struct, frozen=True):
 
 
 class StatusReport(NodeStatus, frozen=True):
-    """`/v1/status` of a member. What its release does not send has the default."""
+    """A member's response to `/v1/status`. Fields that its release does not send keep their defaults."""
 
     version: str | None = None
-    """Its release, such as `0.2.0`."""
+    """raftq version that the member runs, such as `0.2.0`."""
     commit: str | None = None
-    """The commit that it was built from."""
+    """Git commit from which that version was built."""
     node: str | None = None
-    """Kubernetes node of its pod."""
+    """Kubernetes node on which the member's pod runs."""
     address: str | None = None
-    """Of its pod; outside of Kubernetes its host in `peers`."""
+    """IP address of the member's pod. Outside of Kubernetes, the member's host in the setting `peers`."""
     paused: str | None = None
-    """Reason of the pause."""
+    """Reason why automatic changes are paused, or `None` if they are not paused."""
     label: LabelReport | None = None
-    """`pending`: the labels may differ from what Raft decided. `labelled_leaders` should be 1, and `leaders` has their
-    names. `None` if pods are not labelled."""
+    """State of the leader label, or `None` if pods are not labelled. `pending` is true while the labels may differ from
+    what Raft decided. `labelled_leaders` counts the pods with the leader label and should be 1; `leaders` lists them.
+    """
     health: HealthReport = HealthReport()
-    """The readiness of its pod, and the health of its application."""
+    """Readiness of the member's pod, and health of its application."""
     durations: dict[str, DurationReport] = msgspec.field(default_factory=dict)
-    """Number and total seconds of its writes to disk (`persist`) and of its clients' writes until they were committed
-    (`commit`), since its start."""
+    """Count and total duration in seconds, since the member started, of its disk writes (`persist`) and of its clients'
+    writes until they were committed (`commit`).
+    """
 
 
 class _MemberReport(MemberStatus, frozen=True, kw_only=True):
     last_seen_ms: Milliseconds | None = None
-    """Missing in a response of the release 8fbebe1."""
+    """Optional here, because early 0.1.0 builds (storage format 1) do not send this field."""
 
 
 class _MemberReports(msgspec.Struct, frozen=True):
@@ -78,13 +80,13 @@ class _FailoverReports(msgspec.Struct, frozen=True):
 
 
 class Answer(NamedTuple):
-    """What one member told about itself and the others."""
+    """What one member reported about itself and the other members."""
 
     at: float
-    """Time of the event loop."""
+    """Event loop time at which the report was received, in seconds."""
     status: StatusReport
     members: Sequence[MemberStatus]
-    """As it sees them. Only those of the leader and of the agent that asks are used."""
+    """All members as this member sees them. Only the lists of the leader and of the collecting agent are used."""
     failovers: Sequence[Failover]
 
 
@@ -92,91 +94,105 @@ class Answer(NamedTuple):
 
 
 class MemberView(msgspec.Struct, frozen=True):
-    """One member. What it tells itself is `None` if it did not answer."""
+    """One member in the cluster view. Values that only the member itself reports are empty until it has responded."""
 
     name: MemberId
     role: str
-    """`leader`, `follower`, `learner`, `candidate`, or `away`: the leader has no connection to it."""
+    """Role of the member: `leader`, `follower`, `learner`, `candidate`, or `away` if the leader has no connection to
+    it.
+    """
     kind: str
-    """`voter` or `learner`."""
+    """Kind of membership: `voter` or `learner`."""
     lag: int | None
     last_seen_ms: Milliseconds | None
     rtt_ms: Milliseconds | None
     log_entries: int | None
-    """Entries in its log."""
+    """Number of entries in the member's log."""
     label: str | None
-    """Label of its pod: `leader` or `follower`; `pending` until Kubernetes has confirmed it; `None` if pods are not
-    labelled."""
+    """Role label of the member's pod: `leader`, `follower`, or `pending` until Kubernetes has confirmed the label.
+    `None` if pods are not labelled.
+    """
     compacted: float | None
-    """Share of all entries ever written that compaction has removed from the log."""
+    """Fraction of all entries ever written that compaction has removed from the log."""
     version: str | None
     commit: str | None
     node: str | None
-    """Kubernetes node of its pod."""
+    """Kubernetes node on which the member's pod runs."""
     address: str | None
-    """Host under which other members reach it."""
+    """Host at which other members reach this member."""
     http_address: str | None
     slow_sync_ms: Milliseconds
-    """Time that a write to its volume takes if that is slow, otherwise 0."""
+    """Duration in milliseconds of a recent slow write to the member's volume, or 0 if there was none."""
     volume_full: bool
     term: int | None
     waiting_for: str | None
     other_clusters: dict[MemberId, ClusterId]
-    """Peers that belong to another cluster, and which."""
+    """Peers that belong to another cluster, each with the ID of that cluster."""
     durations: dict[str, DurationReport]
-    """Its writes to disk (`persist`) and those of its clients (`commit`) since its start."""
+    """Count and total duration of the member's disk writes (`persist`) and its clients' writes (`commit`) since it
+    started.
+    """
     problem: str | None
-    """Why the rest is old or missing: how its HTTP API failed."""
+    """Why the member's HTTP API could not be queried. If this is set, the values that the member reports are stale or
+    missing.
+    """
     answered_s_ago: float | None
-    """Age of its last answer."""
+    """Seconds since the member last responded."""
     pod_ready: bool | None = None
-    """Whether Kubernetes reports its pod as Ready. `None` outside of Kubernetes, or if it is unknown."""
+    """Whether Kubernetes reports the member's pod as Ready. `None` outside of Kubernetes, or if it is unknown."""
     application_healthy: bool | None = None
-    """Whether its application passes `application_health_check`. `None` without that setting, or if it is unknown."""
+    """Whether the member's application passes `application_health_check`. `None` without that setting, or if it is
+    unknown.
+    """
 
 
 class ClusterView(msgspec.Struct, frozen=True):
     at: float
-    """Seconds since the epoch, as the clock of the member tells that was asked."""
+    """Time of this view in seconds since the epoch, on the clock of the member that served the request."""
     asked: MemberId
-    """The member that was asked, and asked the others."""
+    """Member that served the request and queried the other members."""
     version: str | None
-    """Its release, like `commit`."""
+    """raftq version of the member that served the request. `commit` also refers to that member."""
     commit: str | None
     cluster: ClusterId | None
     waiting_for: str | None
-    """As in `/v1/status`, like `paused` and `label`."""
+    """What the member that served the request is waiting for, as in its `/v1/status`. `paused` also comes from that
+    member.
+    """
     term: int
     leader: MemberId | None
     leader_for_s: float | None
-    """For how long it has led."""
+    """Seconds since the current leader was elected, or `None` if that is unknown."""
     leaderless_s: float
-    """For how long there has been no leader."""
+    """Seconds for which there has been no leader, or 0 if there is one."""
     voters: int
     tolerates: int
-    """Further voters that may fail before the quorum is lost; -1 if it is lost."""
+    """Number of additional voters that can fail without losing the quorum, or -1 if the quorum is already lost."""
     paused: str | None
     label: LabelReport | None
-    """As the leader sees the pods; `None` where pods are not labelled."""
+    """State of the leader label as the leader sees it, or `None` if pods are not labelled."""
     members: tuple[MemberView, ...]
     last_failover: Failover | None
-    """The latest change from one leader to the next."""
+    """The most recent change from one leader to the next."""
     failovers: tuple[Failover, ...]
-    """The latest changes of leader, newest last."""
+    """The most recent leader changes, oldest first."""
     routing_problems: tuple[RoutingProblem, ...] = ()
-    """The reasons why traffic does not reach a working application on the leader."""
+    """Reasons why traffic does not reach a healthy application on the leader."""
 
 
 def summarize(
     asked: MemberId, answers: Mapping[MemberId, Answer], problems: Mapping[MemberId, str], now: float, now_s: float
 ) -> ClusterView:
-    """`answers`: the latest of each member, with that of `asked`. `problems`: why later requests failed. `now`: time of
-    the event loop, `now_s`: seconds since the epoch."""
+    """Combine the members' reports into a cluster view.
+
+    `answers` holds the latest report of each member, and must include that of `asked`. `problems` holds the error for
+    each member whose latest query failed. `now` is the event loop time, and `now_s` is in seconds since the epoch.
+    """
     own = answers[asked]
     current = {name: answer for name, answer in answers.items() if name not in problems}
     newest = max((answer.status for answer in current.values()), key=lambda status: (status.term, status.leader or ""))
     leader = newest.leader
-    # The leader knows best how the others do.
+    # Prefer the leader's report, because the leader has the most accurate information about the other members.
     leading = current.get(leader) if leader is not None else None
     best = leading if leading is not None and leading.status.role is RaftRole.LEADER else own
     label = best.status.label
@@ -265,10 +281,12 @@ def _summarize_member(
 
 
 class Collector:
-    """Asks all members for their state. An async context manager: what they answered is kept while it is open."""
+    """Queries all members for their state. It is an async context manager, and caches their reports while
+    it is open.
+    """
 
     def __init__(self, own_answer: Callable[[], Answer], headers: Mapping[str, str]) -> None:
-        """`own_answer`: what this agent tells. `headers`: of the requests to the others."""
+        """Create a collector. `own_answer` returns this agent's report, and `headers` are sent to the other members."""
         self._own_answer = own_answer
         self._headers = headers
         self._answers: dict[MemberId, Answer] = {}
@@ -285,7 +303,10 @@ class Collector:
         await self._http.close()
 
     async def collect(self, wait_s: float) -> ClusterView:
-        """State of the cluster, with what the other members answered within `wait_s`, or earlier."""
+        """Query the other members for up to `wait_s`, and return the cluster view.
+
+        For a member that does not respond in time, the view uses its previous report.
+        """
         own = self._own_answer()
         members = {member.name: member for member in own.members}
         for name in self._answers.keys() - members.keys():  # removed from the cluster
@@ -309,7 +330,7 @@ class Collector:
                 raise ValueError("its HTTP address is unknown")
             url = f"http://{member.http_address}/v1"
             status = await self._get(f"{url}/status", StatusReport)
-            if status.member not in (name, ""):  # it has no name before its start
+            if status.member not in (name, ""):  # a member reports an empty name until it has started
                 raise ValueError(f"{status.member} responds at its address")
             if status.cluster not in (cluster, None):
                 raise ValueError(f"it belongs to cluster {status.cluster}")
@@ -335,7 +356,7 @@ class Collector:
 
 
 def open_session() -> aiohttp.ClientSession:
-    """For requests to other members."""
+    """Open an HTTP client session for requests to other members."""
     return aiohttp.ClientSession(
         connector=aiohttp.TCPConnector(socket_factory=create_client_socket),
         timeout=aiohttp.ClientTimeout(ANSWER_TIMEOUT_S),
@@ -343,7 +364,11 @@ def open_session() -> aiohttp.ClientSession:
 
 
 async def get_json(http: aiohttp.ClientSession, url: str, headers: Mapping[str, str], shape: type[_T]) -> _T:
-    """Raises what `describe_failure` describes."""
+    """Fetch `url` and decode its JSON body as `shape`.
+
+    Raise `aiohttp.ClientError`, `OSError`, `TimeoutError` or `ValueError`, which `describe_failure` turns into a
+    message.
+    """
     async with http.get(url, headers=headers, allow_redirects=False) as response:
         if response.status != HTTPStatus.OK:
             raise ValueError(f"it responds with {response.status}")

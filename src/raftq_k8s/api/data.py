@@ -1,16 +1,16 @@
-"""The document over HTTP: `/v1/data` is the whole document, `/v1/data/{key}` one key of it. Values are JSON, kept as
-they were sent.
+"""HTTP routes for the document: `/v1/data` is the whole document, and `/v1/data/{key}` is one of its keys.
 
-A write is answered when it is committed and applied: 201 for a new key, otherwise 200, with its revision in the body
-and as `ETag`. With `If-Match` or `If-None-Match` it is a compare-and-set. `X-Raftq-Applied-Index` tells which revisions
-a response includes.
+Values are JSON, and are stored as they were sent. A write gets its response once it is committed and applied: 201 for a
+new key, otherwise 200, with its revision in the body and in `ETag`. `If-Match` or `If-None-Match` makes the write a
+compare-and-set. `X-Raftq-Applied-Index` is the revision up to which a response includes all writes.
 
-`?consistency=` of a read is one of
-
-- `linearizable` (default): includes every write that was acknowledged anywhere before the read began. Any node can
-  serve it: it asks the leader for a read index, and waits until it has applied that much (dissertation §6.4).
-- `lease`: the same as long as clocks run at similar rates. The leader responds without asking other nodes.
-- `local`: what this node has applied. It may be old, but is always committed.
+A read takes one of these values for `?consistency=`:
+- `linearizable` (default): the response includes every write that any node acknowledged before the read began. Any node
+  can serve it: the node requests a read index from the leader, and waits until it has applied the log up to that index
+  (dissertation §6.4).
+- `lease`: the same guarantee, as long as clocks run at similar rates. The leader responds without contacting other
+  nodes.
+- `local`: the response shows what this node has applied. It may be stale, but it is always committed.
 """
 
 import asyncio
@@ -44,14 +44,14 @@ from raftq_k8s.state.document import NoKeysError
 from raftq_k8s.state.json_text import InvalidJson, validate_document, validate_value
 
 MAX_LARGE_READS = 4
-"""Copies of a large document that may be on their way to clients at the same time."""
+"""Maximum number of concurrent downloads of a large document."""
 
 _ACCEPT_PATCH = {"Accept-Patch": "application/merge-patch+json"}
 
 
 class DataApi:
     def __init__(self, raftq: Raftq, bodies: BodyReader, writer: DocumentWriter, timeout_s: float) -> None:
-        """`timeout_s`: how long a read waits for a leader."""
+        """Create the handlers. `timeout_s` limits how long a read waits for a leader."""
         self._raftq = raftq
         self._bodies = bodies
         self._writer = writer
@@ -100,7 +100,7 @@ class DataApi:
         return SmallResponse(200, headers, value)
 
     async def delete_key(self, request: web.BaseRequest) -> web.StreamResponse:
-        """404 if there is no such key, also for a client that repeats a delete whose response was lost."""
+        """Delete a key. Respond with 404 if it does not exist, even when a client retries a delete that succeeded."""
         key = key_of(request)
         redirect_if_asked(self._raftq, request)
         return await self._write(request, key, commands.DeleteKey(key))
@@ -108,7 +108,7 @@ class DataApi:
     # ----------------------------------------------------------------------------------------------- the whole document
 
     async def get_document(self, request: web.BaseRequest) -> web.StreamResponse:
-        """The document, or with `?prefix=` the keys with that prefix, each with its revision."""
+        """Respond with the document or, given `?prefix=`, with the matching keys and their revisions."""
         redirect_if_asked(self._raftq, request)
         await self._wait_readable(request)
         document = self._raftq.state.document
@@ -148,7 +148,10 @@ class DataApi:
             raise problems.not_json(error) from None
 
     def _document_chunks(self, request: web.BaseRequest) -> Callable[[], Iterable[bytes]]:
-        """Produces the response body from the document as it is now, as often as it is called. Raises `Problem`."""
+        """Snapshot the document, and return a function that produces the response body from it on every call.
+
+        Raise `Problem` if a prefix is requested but the document is not an object.
+        """
         snapshot, prefix = self._raftq.state.document.snapshot(), request.query.get("prefix")
         if snapshot.segments is None:
             if prefix is not None:
@@ -161,8 +164,7 @@ class DataApi:
     # ------------------------------------------------------------------------------------------------- reads and writes
 
     async def _wait_readable(self, request: web.BaseRequest) -> None:
-        """Return when the document may be read with the consistency that the client asks for. Raises `Problem` or
-        `Overloaded`."""
+        """Wait until the document can be read with the requested consistency. Raise `Problem` or `Overloaded`."""
         consistency = request.query.get("consistency", "linearizable") if request.query_string else "linearizable"
         try:
             match consistency:
@@ -205,8 +207,11 @@ class DataApi:
 
 
 def key_of(request: web.BaseRequest) -> str:
-    """Everything behind `/v1/data/`, percent-decoded: `a/b` and `a%2Fb` are the same key, and dots have no meaning.
-    Raises `Problem`."""
+    """Return the key: everything in the path after `/v1/data/`, percent-decoded.
+
+    `a/b` and `a%2Fb` are the same key, and dots have no special meaning. Raise `Problem` if the key is empty, too long
+    or not UTF-8.
+    """
     raw = request.rel_url.raw_path.split("/", 3)[3]
     if not raw:
         raise Problem(400, "bad-key", "Bad key", "a key has at least one character; the whole document is /v1/data")
@@ -228,11 +233,11 @@ _REVISION = re.compile(r"0|[1-9][0-9]{0,18}")
 
 
 def write_conditions(request: web.BaseRequest, key: str | None) -> tuple[commands.RevisionCondition, ...]:
-    """`If-Match` and `If-None-Match` (RFC 9110 §13) of a write, as conditions on the key, or on the document if `key`
-    is None.
+    """Convert `If-Match` and `If-None-Match` (RFC 9110 §13) to conditions on `key`, or on the document if it is `None`.
 
-    The state machine compares them when it applies the write: comparing here, before the write enters the log, would
-    prove nothing. Weak tags never match, nor do tags that no response carried. Raises `Problem`.
+    The state machine checks the conditions when it applies the write. A check here, before the write enters the log,
+    would prove nothing. Weak tags never match, nor do tags that this API cannot have issued. Raise `Problem` if a
+    header is malformed or can never match.
     """
     conditions: tuple[commands.RevisionCondition, ...] = ()
     if hdrs.IF_MATCH in request.headers:
@@ -243,7 +248,7 @@ def write_conditions(request: web.BaseRequest, key: str | None) -> tuple[command
 
 
 def is_unchanged(request: web.BaseRequest, revision: int) -> bool:
-    """Whether the client has that revision already. Raises `Problem` if it wants another one (`If-Match`)."""
+    """Return whether `If-None-Match` matches this revision. Raise `Problem` if `If-Match` requires another one."""
     headers = request.headers
     if hdrs.IF_MATCH in headers and not _lists_revision(request, hdrs.IF_MATCH, revision, weak=False):
         raise problems.precondition_failed(f"the revision is {revision}", {"found": revision})
@@ -286,7 +291,7 @@ def _lists_revision(request: web.BaseRequest, header: str, revision: int, *, wea
 
 
 def _entity_tags(request: web.BaseRequest, header: str) -> Iterator[tuple[bool, int]]:
-    """Whether a tag is weak, and its revision, for each tag that could be one of ours."""
+    """Yield `(is_weak, revision)` for each entity tag in the header that this API could have issued."""
     text, position = _header_value(request, header), 0
     while position < len(text):
         found = _ENTITY_TAG.match(text, position)
@@ -309,7 +314,7 @@ def _bad_condition(detail: str) -> Problem:
 
 
 def whole_document(segments: Sequence[dict[str, VersionedValue]]) -> Iterator[bytes]:
-    """The document in chunks. Assembling 64 MiB at once would take longer than a leader may be silent."""
+    """Yield the document as JSON in chunks. Building 64 MiB in one step would delay heartbeats for too long."""
     yield b"{"
     yield from _join(
         (b"%s:%s" % (encode_json(key), value) for key, (value, _) in segment.items()) for segment in segments
@@ -320,9 +325,10 @@ def whole_document(segments: Sequence[dict[str, VersionedValue]]) -> Iterator[by
 def keys_with_revisions(
     segments: Sequence[dict[str, VersionedValue]], prefix: str, revision: int, minimum_revision: int = 0
 ) -> Iterator[bytes]:
-    """`{"revision": 21, "keys": {"locks/a": {"revision": 12, "value": {"by": "me"}}}}` in chunks.
+    """Yield the keys that start with `prefix`, with their revisions and values, as JSON in chunks.
 
-    `revision` is that of the whole document, so that `GET /v1/events?after=` continues from there.
+    Example: `{"revision": 21, "keys": {"locks/a": {"revision": 12, "value": {"by": "me"}}}}`. The outer `revision` is
+    that of the whole document, so that `GET /v1/events?after=` can continue from it.
     """
     yield b'{"revision":%d,"keys":{' % revision
     yield from _join(
@@ -337,8 +343,10 @@ def keys_with_revisions(
 
 
 def _join(segments: Iterable[Iterable[bytes]]) -> Iterator[bytes]:
-    """Members with commas between them, in chunks of `CHUNK_BYTES` or one segment. A segment without members yields an
-    empty chunk, so that the event loop can serve others."""
+    """Join JSON object members with commas, and yield a chunk after `CHUNK_BYTES` and after each segment.
+
+    An empty segment yields an empty chunk, so that the event loop can serve other clients.
+    """
     separator = b""
     for members in segments:
         chunk: list[bytes] = []

@@ -1,8 +1,8 @@
-"""Names of the release 8fbebe1 that this API keeps beside today's, so that programs written for them keep working.
+"""Deprecated names from early 0.1.0 builds (storage format 1), which the API keeps so that old clients still work.
 
-Fields are kept where their structs are: `heard_ms` in `cluster.py`, `ask_left_ms` in `programs/hooks.py`. Here are the
-words inside of fields and metrics. A word that a program reads as the only value of a field cannot be kept: today's is
-the value of `type` in an error, and `earlier_type` has the other one.
+Deprecated fields are declared in their structs: `heard_ms` in `cluster.py`, and `ask_left_ms` in `programs/hooks.py`.
+This module has the names that appear as values in fields and metric labels. A field with a single value cannot hold
+both names, so an error has the current name in `type` and the deprecated one in `earlier_type`.
 """
 
 from collections.abc import Mapping
@@ -24,16 +24,17 @@ PROBLEM_KINDS: Final[Mapping[str, str]] = MappingProxyType(
         "too-many-streams": "too-many-listeners",
     }
 )
-"""Ends of the types of errors, by today's."""
+"""Maps the current kind of an error (the last part of its `type`) to the deprecated one."""
 FRAME_KINDS: Final[Mapping[str, str]] = MappingProxyType({"tls-dialed": "tls-dialled"})
-"""Label `kind` of `raftq_bad_frames_total`, by that of `raftq_invalid_frames_total`."""
+"""Maps the label `kind` of `raftq_invalid_frames_total` to that of the deprecated `raftq_bad_frames_total`."""
 OUTCOMES: Final[Mapping[str, str]] = MappingProxyType({"rejected": "refused"})
-"""Outcomes of clients' writes in the status. Labels of a metric have today's words only: under both names, every sum
-over a metric would count a rejection twice."""
+"""Maps the current name of a write outcome in `/v1/status` to the deprecated one. Metric labels use only the current
+names, because with both names every sum over the metric would count a rejection twice.
+"""
 
 
 def renamed(values: Mapping[str, _T], names: Mapping[str, str]) -> dict[str, _T]:
-    """`values` under their earlier names."""
+    """Return a copy of `values` in which each key is replaced by its deprecated name, if it has one."""
     return {names.get(name, name): value for name, value in values.items()}
 
 

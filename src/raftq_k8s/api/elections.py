@@ -1,11 +1,14 @@
-"""Programs that run once, over HTTP. `raftq run --election` asks Raft's leader, and each answer lists all members by
-their IP addresses, so that the wrapper needs no DNS afterwards.
+"""HTTP routes for singletons, which the `raftq run --election` wrapper calls on the Raft leader.
 
-A pod proves by a projected token which one it is, when it joins an election and when it reports the end of an earlier
-start. Its election belongs to its namespace. Everything else is proved by the random key of the candidate, because
-tokens expire while the Kubernetes API is away. Without a projected token the rules for writes hold (`auth.py`).
+Each response to a wrapper lists the IP addresses of all members, so that the wrapper needs no DNS afterwards.
 
-Wrappers are copied into images, and outlive releases of the agents. So fields that are not known here are ignored.
+A pod authenticates with a projected service account token when it joins an election, and when it reports that an
+earlier instance of its container has exited. The election belongs to the pod's namespace. All other requests
+authenticate with the candidate's random key, because tokens expire while the Kubernetes API is unavailable. A client
+without a projected token is subject to the access rules for writes (see `auth.py`).
+
+Wrappers are copied into application images and are upgraded independently of the agents, so unknown fields in their
+requests are ignored.
 """
 
 import asyncio
@@ -45,34 +48,40 @@ class _Whereabouts(msgspec.Struct, frozen=True, kw_only=True):
     """Where a candidate runs."""
 
     container: _Place = ""
-    """`POD-UID/NAME`, if its next instance proves that this one has ended."""
+    """The container as `POD-UID/NAME`. It is set only if a restart of the container proves that this instance has
+    exited.
+    """
     pod: _Place = ""
-    """Name of the pod or machine. A projected token has precedence."""
+    """Name of the pod or machine. The name in a projected token takes precedence."""
     namespace: _Place = ""
 
 
 class JoinRequest(_Whereabouts, frozen=True, kw_only=True):
     key: _Key
-    """Random, for this candidate alone."""
+    """Random secret that identifies this candidate."""
     stops_within_ms: Annotated[int, msgspec.Meta(ge=SHORTEST_LEASE, le=KEEPS_MS)] = 10_000
-    """At most 60,000, or 10^12 for a program that goes on without agents."""
+    """Length of the lease in milliseconds, within which the program stops if it cannot renew. From 5,000 to 60,000, or
+    10^12 for a program that keeps running while the agents are unreachable.
+    """
     hold_ms: _Hold = 0.0
-    """The answer may come so much later."""
+    """Maximum time in milliseconds for which the agent may hold the request before it responds."""
     began_at: float = 0.0
-    """When the wrapper began, in seconds since the epoch."""
+    """Start time of the wrapper, in seconds since the epoch."""
 
 
 class JoinAnswer(msgspec.Struct, frozen=True):
     members: tuple[str, ...]
-    """`host:port` of the agents, Raft's leader first."""
+    """`host:port` of each agent, with the Raft leader first."""
     namespace: str
-    """Of the pod. Empty outside of Kubernetes."""
+    """Namespace of the candidate's pod. Empty outside of Kubernetes."""
     token: int | None = None
-    """The candidate may renew it, and start when that succeeds. `None`: ask again."""
+    """Fencing token granted to the candidate, which may start once it has renewed the token. If `None`, the candidate
+    must join again.
+    """
     previous: int | None = None
-    """Token of an earlier start of this container: report it as stopped first."""
+    """Fencing token of an earlier instance of this container, which the candidate must first report as stopped."""
     problem: str | None = None
-    """For the log of a pod that waits: what to change."""
+    """A configuration problem and its remedy, which a waiting candidate should log."""
 
 
 class RenewRequest(msgspec.Struct, frozen=True):
@@ -85,7 +94,9 @@ class RenewRequest(msgspec.Struct, frozen=True):
 class RenewAnswer(msgspec.Struct, frozen=True):
     members: tuple[str, ...]
     lease_ms: Milliseconds | None
-    """The program may run for so long from before the request. `None`: it must stop at once."""
+    """Milliseconds for which the program may run, counted from before the request was sent. If `None`, the program must
+    stop immediately.
+    """
     stop: bool
     """Whether the program should stop, because another candidate is to take over."""
 
@@ -93,24 +104,26 @@ class RenewAnswer(msgspec.Struct, frozen=True):
 class StopReport(_Whereabouts, frozen=True, kw_only=True):
     token: Annotated[int, msgspec.Meta(ge=1)]
     key: _Key | None = None
-    """Of the candidate that was started. Without it, the container proves the end."""
+    """Key of the candidate that ran the program. Without it, a report from a new instance of the same container proves
+    that the program has exited.
+    """
 
 
 class ElectionMoveRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     namespace: str | None = None
-    """`None`: the only one with an election of this name."""
+    """Namespace of the election. It may be `None` if only one namespace has an election with this name."""
     to: str | None = None
-    """Name of a pod that waits; `None`: the next one."""
+    """Name of the standby pod that should take over. If `None`, the next candidate takes over."""
 
 
 class ReleaseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     namespace: str | None = None
-    """`None`: the only one with an election of this name."""
+    """Namespace of the election. It may be `None` if only one namespace has an election with this name."""
 
 
 class PeerAddresses(Protocol):
     def remote_host(self, peer: MemberId) -> str | None:
-        """IP address of a connected member."""
+        """Return the IP address of a member, or `None` if it is not connected."""
 
 
 class ElectionApi:
@@ -122,7 +135,7 @@ class ElectionApi:
         tokens: PodTokens | None,
         peers: PeerAddresses | None,
     ) -> None:
-        """`tokens`: `None` outside of Kubernetes."""
+        """Create the handlers. `tokens` verifies projected tokens, and is `None` outside of Kubernetes."""
         self._raftq = raftq
         self._elections = elections
         self._auth = auth
@@ -149,7 +162,7 @@ class ElectionApi:
     # ------------------------------------------------------------------------------------------------------- candidates
 
     async def join(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Responds when the candidate may start, or after `hold_ms`."""
+        """Add a candidate to the election. Respond as soon as it may start, or after `hold_ms`."""
         asked = await self._joins.read(request)
         if LONGEST_LEASE < asked.stops_within_ms < KEEPS_MS:
             detail = f"stops_within_ms is {asked.stops_within_ms}, above {LONGEST_LEASE}; nothing was done"
@@ -168,7 +181,7 @@ class ElectionApi:
             raise self._not_serving(request) from None
         except Refused as error:
             raise _refused(error) from None
-        if answer is None and is_crowded:  # who waits must not keep programs from renewing
+        if answer is None and is_crowded:  # waiting candidates must not use up the connections that renewals need
             raise too_many_connections({"members": self._members(request), "leader": None})
         token = answer.token if isinstance(answer, Invitation) else None
         previous = answer.token if isinstance(answer, PreviousStart) else None
@@ -176,7 +189,7 @@ class ElectionApi:
         return json_response(JoinAnswer(self._members(request), pod.namespace, token, previous, problem))
 
     async def renew(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Responds after `hold_ms`, or as soon as the program should stop."""
+        """Renew the lease of a running program. Respond after `hold_ms`, or as soon as the program should stop."""
         asked = await self._renewals.read(request)
         name, digest = _named(request, asked.namespace), _digest(asked.key)
         _end_with_connection(request)
@@ -188,11 +201,12 @@ class ElectionApi:
             raise self._not_serving(request)
         if not isinstance(renewal, Renewed):
             return json_response(RenewAnswer(self._members(request), None, stop=False))
-        self._elections.note_wrapper(digest, request.headers.get(hdrs.USER_AGENT))  # anybody may ask with any key
+        # Record the wrapper only after a successful renewal, because anyone can send a request with any key.
+        self._elections.note_wrapper(digest, request.headers.get(hdrs.USER_AGENT))
         return json_response(RenewAnswer(self._members(request), renewal.lease_ms, renewal.stop))
 
     async def report_stopped(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Responds when the end of the program is in the log."""
+        """Record that a program has exited, and respond once that is in the log."""
         report = await self._stops.read(request)
         namespace, digest = report.namespace, None if report.key is None else _digest(report.key)
         container = ""
@@ -209,7 +223,10 @@ class ElectionApi:
         return json_response({"members": self._members(request)})
 
     async def _identify(self, request: web.BaseRequest, claimed: _Whereabouts) -> PodIdentity:
-        """Who asks. Raises `Problem`."""
+        """Identify the calling pod by its projected token or, without one, by what an authorized client claims.
+
+        Raise `Problem` if the token is invalid or the client is not authorized.
+        """
         scheme, _, token = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")
         if self._tokens is None or scheme.lower() != "bearer" or token.count(".") != 2:
             self._check_client(request)
@@ -225,12 +242,15 @@ class ElectionApi:
         return pod
 
     def _container(self, claimed: _Whereabouts, pod: PodIdentity) -> str:
-        """The container, if its next instance proves the end of this one. In Kubernetes only a projected token shows
-        which pod it belongs to: static pods have the same UID on every node."""
+        """Return the claimed container if its restart can prove that this instance has exited, otherwise "".
+
+        In Kubernetes this requires a projected token. Only the token shows which pod the container belongs to, because
+        static pods have the same UID on every node.
+        """
         return claimed.container if pod.uid or self._tokens is None else ""
 
     def _check_client(self, request: web.BaseRequest) -> None:
-        """A client without a projected token. Raises `Problem`."""
+        """Authorize a client that has no projected token. Raise `Problem` unless it may write."""
         try:
             self._auth.check(request, Access.WRITE)
         except Problem as problem:
@@ -245,7 +265,7 @@ class ElectionApi:
     # ---------------------------------------------------------------------------------------------------------- members
 
     def _members(self, request: web.BaseRequest) -> tuple[str, ...]:
-        """`host:port` of the agents, Raft's leader first."""
+        """Return `host:port` of each agent, with the Raft leader first."""
         status = self._raftq.status()
         found: dict[MemberId, str] = {}
         for member in self._raftq.members.statuses():
@@ -268,11 +288,11 @@ class ElectionApi:
     # ----------------------------------------------------------------------------------------------------------- people
 
     async def move(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Responds when the program runs at another candidate."""
+        """Move a singleton to another candidate, and respond once it runs there."""
         redirect_to_leader(self._raftq, request)
         wanted = await self._moves.read(request)
         name = self._find(path_parameter(request), wanted.namespace)
-        _end_with_connection(request)  # the next program may never start
+        _end_with_connection(request)  # the move could wait forever, because the next program may never start
         try:
             pod = await self._elections.move(name, wanted.to)
         except NotServing:
@@ -282,7 +302,7 @@ class ElectionApi:
         return json_response({"holder": pod})
 
     async def release(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Responds when the log names the program no more."""
+        """Record, on an operator's word, that a singleton has exited. Respond once that is in the log."""
         redirect_to_leader(self._raftq, request)
         wanted = await self._releases.read(request)
         name = self._find(path_parameter(request), wanted.namespace)
@@ -295,13 +315,13 @@ class ElectionApi:
         return json_response({"released": pod})
 
     def _find(self, name: str, namespace: str | None) -> str:
-        """Full name of an election. Raises `Problem`."""
+        """Return the full name of an existing election. Raise `Problem` if there is none or the name is ambiguous."""
         named = [each.namespace for each in self._elections.list() if each.name == name]
         return full_name(find_namespace(name, namespace, named, "election", "election"), name)
 
 
 def _end_with_connection(request: web.BaseRequest) -> None:
-    """Cancel this request when the client has gone: a candidate that cannot hear it is not to be chosen."""
+    """Cancel this request when the client disconnects, so that a candidate is not chosen if it cannot be told."""
     connection, task = request.protocol, asyncio.current_task()
     if isinstance(connection, Connection) and task is not None:
         connection.call_at_end(partial(_cancel, task))
@@ -312,13 +332,13 @@ def _cancel(task: "asyncio.Task[object]") -> None:
 
 
 def _own_address(request: web.BaseRequest) -> str | None:
-    """IP address of this agent at which the client has reached it."""
+    """Return the local IP address at which the client reached this agent."""
     socket_name = request.transport.get_extra_info("sockname") if request.transport is not None else None
     return socket_name[0] if socket_name else None
 
 
 def _named(request: web.BaseRequest, namespace: str) -> str:
-    """Full name of the election in the path. Raises `Problem`."""
+    """Return the full name of the election in the path. Raise `Problem` if the name is invalid."""
     name = path_parameter(request)
     if ELECTION_NAME.fullmatch(name) is None:
         detail = f"{name[:100]!r} is no name of an election: use letters, digits, dots and dashes; nothing was done"

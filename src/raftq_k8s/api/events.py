@@ -1,20 +1,20 @@
-"""Changes as server-sent events: `/v1/events` for the document, `/v1/leader/events` for the leader.
+"""Server-sent event streams: `/v1/events` for changes to the document, and `/v1/leader/events` for leader changes.
 
-Each event of the document is one revision with everything that its write changed; the revision is the event's id:
+Each document event is one revision, with everything that its write changed. The revision is the event's ID:
 
     id: 12
     event: change
     data: {"revision":12,"changes":[{"key":"a","value":1},{"key":"b","deleted":true}]}
 
-A change of the whole document is `{"document": ...}`. A client that reconnects with `Last-Event-ID` (or `after`) misses
-no event and gets none twice, on whatever node. If changes since then are no longer kept it gets 410, and reads the
-document first. With `prefix` it gets only changes of keys with that prefix. Ids without an event in between move its
-position on, so that a client whose keys seldom change can still resume.
+A change of the whole document is sent as `{"document": ...}`. A client that reconnects to any node with `Last-Event-ID`
+(or `after`) misses no event and receives none twice. If the changes since that revision are no longer kept, the client
+gets 410 and must read the document first. With `prefix`, a client receives only changes to keys with that prefix. IDs
+without an event advance its position, so that it can resume even if its keys seldom change.
 
 Slow clients delay neither each other nor the event loop. Events are encoded once and written to a few clients at a
-time, and between rounds the sender rests for as long as it worked: it uses at most half of the event loop. A client
-that leaves too much unread is disconnected, and resumes from the last event it got. When a snapshot replaces the
-document, the changes in between are unknown: all clients are disconnected, and get 410 when they resume.
+time. After each round the sender sleeps for as long as it worked, so it uses at most half of the event loop's time. A
+client with too much unread data is disconnected, and resumes from the last event that it received. When a snapshot
+replaces the document, the changes in between are unknown, so all clients are disconnected and get 410 when they resume.
 """
 
 import asyncio
@@ -41,25 +41,26 @@ from raftq_k8s.raft.types import NO_INDEX, Index
 from raftq_k8s.state.document import HistoryCompacted, KeyChange
 
 KEEP_ALIVE_S = 15.0
-"""Interval of messages to idle clients, which shows them that the connection works."""
+"""Interval between keep-alive messages, which show idle clients that the connection works."""
 CLIENTS_PER_TURN = 8
-"""Clients written to before the event loop serves others."""
+"""Number of clients to write to before yielding to the event loop."""
 CATCH_UP_EVENTS = 64
-"""Past events sent at a time to a client that resumes."""
+"""Number of past events sent in one batch to a client that resumes."""
 MAX_UNREAD_BYTES = 32 << 20
-"""Events that clients have not read yet, all together. Each client has an equal share of it, but at least
-`MIN_SHARE_BYTES`."""
+"""Maximum total size of the events that the clients of one `Broadcast` have not read yet. Each client gets an equal
+share, but at least `MIN_SHARE_BYTES`.
+"""
 MIN_SHARE_BYTES = 16 << 10
 
 _HEADERS = {
     hdrs.CONTENT_TYPE: "text/event-stream",
     hdrs.SERVER: SERVER,
     hdrs.CACHE_CONTROL: "no-store",
-    "X-Accel-Buffering": "no",  # nginx would hold events back
+    "X-Accel-Buffering": "no",  # otherwise nginx would buffer the events
 }
 _NUMBER = re.compile(r"[0-9]{1,19}")
 _NEWLINES_TO_SPACES = bytes.maketrans(b"\r\n", b"  ")
-"""In JSON, line ends are white space, and never part of a string."""
+"""Translation table that puts JSON on one line. This is safe, because a JSON string never contains a raw line break."""
 
 _split_members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
@@ -69,11 +70,11 @@ log = logging.getLogger(__name__)
 
 
 class EventStream:
-    """The response to one client."""
+    """The event stream to one client."""
 
     def __init__(self, request: web.BaseRequest, *, position: int = 0, prefix: str = "") -> None:
         self.position = position
-        """The client has all events up to this revision."""
+        """Revision up to which the client has been sent all events."""
         self.prefix = prefix
         self.is_head = request.method == hdrs.METH_HEAD
         self._request = request
@@ -81,7 +82,7 @@ class EventStream:
         self._ended = asyncio.get_running_loop().create_future()
 
     async def open(self, headers: Mapping[str, str]) -> web.StreamResponse:
-        """Send the headers. The connection ends with the stream."""
+        """Send the response headers. The connection will be closed when the stream finishes."""
         connection = self._request.protocol
         assert isinstance(connection, Connection)
         connection.call_at_end(self.end)
@@ -92,8 +93,10 @@ class EventStream:
         return response
 
     def send(self, data: bytes, max_unread_bytes: int = MAX_UNREAD_BYTES) -> None:
-        """Write without waiting. A client with more unread data is disconnected. `data` itself is queued, not a copy
-        for each client."""
+        """Write without waiting, or disconnect the client if it has more than `max_unread_bytes` of unread data.
+
+        `data` is queued without being copied, so all clients share one buffer.
+        """
         transport = self._request.transport
         if transport is None or transport.is_closing():
             self.end()
@@ -106,7 +109,7 @@ class EventStream:
             transport.write(data)
 
     async def drain(self) -> None:
-        """Wait until the client has read most of what was sent. Raises `ConnectionError`."""
+        """Wait until the client has read most of what was sent. Raise `ConnectionError` if it is too slow or gone."""
         try:
             async with asyncio.timeout(RESPONSE_GRACE_S):
                 await self._request.writer.drain()
@@ -120,7 +123,7 @@ class EventStream:
             self._ended.set_result(None)
 
     async def ended(self) -> None:
-        """Wait until the client has gone or was let go."""
+        """Wait until the client has disconnected or the server has finished the stream."""
         await self._ended
 
 
@@ -131,8 +134,12 @@ class Broadcast:
     """Sends the same events to many clients."""
 
     def __init__(self, start_feed: Callable[[], Feed], keep_alive: Callable[[EventStream], bytes]) -> None:
-        """`start_feed` is called when the first client comes. What it returns runs as long as there are clients, and
-        sends everything that happens from that call on. `keep_alive` is what an idle client gets."""
+        """Create a broadcast without clients.
+
+        `start_feed` is called when the first client connects. The feed that it returns runs as long as there are
+        clients, and must send everything that happens after that call. `keep_alive` returns the message for an idle
+        client.
+        """
         self._start_feed = start_feed
         self._keep_alive = keep_alive
         self._streams: dict[EventStream, None] = {}
@@ -178,7 +185,7 @@ class Broadcast:
             await self.send(self._keep_alive)
 
     async def _run(self, feed: Feed) -> None:
-        """When a feed ends or fails, its clients are disconnected and may come back."""
+        """Run a feed. When it returns or fails, disconnect all clients so that they can reconnect."""
         try:
             await feed()
         except Exception:
@@ -243,7 +250,7 @@ class EventApi:
         catch_up: Callable[[EventStream], Awaitable[None]],
         headers: dict[str, str],
     ) -> web.StreamResponse:
-        """`catch_up` sends what happened before the stream joins the broadcast."""
+        """Serve one stream until it finishes. `catch_up` sends past events before the stream joins the broadcast."""
         if stream.is_head:
             return web.Response(headers=_HEADERS | headers)
         if len(self) >= self._max_streams:
@@ -261,7 +268,7 @@ class EventApi:
     # --------------------------------------------------------------------------------------------------------- changes
 
     def _revisions_after(self, position: int) -> list["Revision"]:
-        """Raises `HistoryCompacted`."""
+        """Return the changes after `position`, grouped by revision. Raise `HistoryCompacted` if some are gone."""
         changes = self._raftq.state.changes.since(position)
         return [Revision(index, tuple(group)) for index, group in groupby(changes, key=lambda change: change.revision)]
 
@@ -284,7 +291,8 @@ class EventApi:
             stream.position = max(applied_index, stream.position)
 
     async def _feed_changes(self, sent_index: Index) -> None:
-        applied = NO_INDEX  # not the index of the document: the last entries of the log may hold no command
+        # This is tracked apart from the document's applied index, because the last log entries may hold no command.
+        applied = NO_INDEX
         with suppress(HistoryCompacted, NotStarted):
             while True:
                 applied = await self._raftq.next_applied(applied)
@@ -312,8 +320,10 @@ def _same_for_all(event: bytes, _: EventStream) -> bytes:
 
 
 def _requested_position(request: web.BaseRequest, applied_index: int) -> int:
-    """Revision after which events are wanted. The header wins: a browser that reconnects sends it with the original
-    URL."""
+    """Return the revision after which the client wants events. Raise `Problem` if it is not a number.
+
+    `Last-Event-ID` overrides `after`, because a browser that reconnects sends the header with the original URL.
+    """
     position = request.headers.get("Last-Event-ID") or request.query.get("after")
     if position is None:
         return applied_index
@@ -331,8 +341,10 @@ class Revision(NamedTuple):
 
 
 def _new_events(revisions: Sequence[Revision], applied_index: Index) -> Callable[[EventStream], bytes]:
-    """Events of one round, for each client those that it does not have yet. Encoded once for all with the same position
-    and prefix. `revisions` are all changes up to `applied_index`."""
+    """Return a function that gives each stream the events that it lacks, and advances the stream's position.
+
+    `revisions` holds all changes up to `applied_index`. Streams with the same position and prefix share one encoding.
+    """
     encoded: dict[tuple[int, str], bytes] = {}
 
     def events_for(stream: EventStream) -> bytes:
@@ -346,12 +358,12 @@ def _new_events(revisions: Sequence[Revision], applied_index: Index) -> Callable
 
 
 def encode_events(revisions: Iterable[Revision], position: int, prefix: str) -> bytes:
-    """Events for a client that has everything up to `position`."""
+    """Encode the revisions after `position` as events, with only the keys that start with `prefix`."""
     return b"".join(_encode_revision(revision, prefix) for revision in revisions if revision.revision > position)
 
 
 def _position(position: int) -> bytes:
-    """An id without an event: the client has missed nothing up to there."""
+    """Encode an ID without an event, which tells the client that it has missed nothing up to that revision."""
     return b":\nid: %d\n\n" % position
 
 

@@ -1,4 +1,7 @@
-"""Leases that the agents may release, over HTTP. Raft's leader knows best: it releases them."""
+"""The HTTP route that lists the Kubernetes Leases that the agents may release.
+
+The Raft leader has the most accurate list, because it is the member that releases them.
+"""
 
 from collections.abc import Iterator
 

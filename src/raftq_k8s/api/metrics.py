@@ -1,7 +1,7 @@
-"""Prometheus metrics, read from the node when they are scraped. Served as OpenMetrics to clients that ask for it,
-otherwise in the text format.
+"""Prometheus metrics, read from the node at each scrape.
 
-`METRICS` declares all of them: nothing else can be exported, `docs/http.md` lists them from there, and alerts and
+They are served as OpenMetrics to clients that request it, and otherwise in the Prometheus text format. `METRICS`
+declares every metric that can be exported. The list in `docs/http.md` is generated from it, and the alerts and
 dashboards are checked against it.
 """
 
@@ -47,20 +47,20 @@ from raftq_k8s.storage.disk_space import free_bytes, used_bytes
 
 class MetricInfo(NamedTuple):
     name: str
-    """As in queries. Those of a histogram add `_bucket`, `_sum` or `_count`."""
+    """Name of the metric as used in queries. The series of a histogram add `_bucket`, `_sum` or `_count`."""
     type: Literal["counter", "gauge", "histogram", "info"]
     help: str
     labels: tuple[str, ...] = ()
 
     @property
     def unit(self) -> str:
-        """The end of the name, as OpenMetrics wants it; empty for plain numbers."""
+        """The OpenMetrics unit, taken from the suffix of the name. Empty for a metric without a unit."""
         last_word = self.name.removesuffix("_total").rpartition("_")[2]
         return last_word if last_word in ("seconds", "bytes") else ""
 
     @property
     def series(self) -> tuple[str, ...]:
-        """Names that a query can use."""
+        """The series names that a query can use for this metric."""
         suffixes = ("_bucket", "_sum", "_count") if self.type == "histogram" else ("",)
         return tuple(self.name + suffix for suffix in suffixes)
 
@@ -333,24 +333,26 @@ _REQUEST_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.05, 0.25, 2.5)
 _DISK_TIMEOUT_S = 0.5
 
 _OTHER = "other"
-"""Route and method of requests that no route serves, so that clients cannot add series."""
+"""Label value for the route and method of requests that match no route, so that clients cannot create new series."""
 
 
 class RequestStatistics:
-    """HTTP requests since the start of this process. `observe` runs for each of them, and must stay cheap."""
+    """Statistics of the HTTP requests since this process started. `observe` runs for every request, so it
+    must be fast.
+    """
 
     def __init__(self) -> None:
         self.counts: Counter[tuple[str, str, int]] = Counter()
-        """By route, method and status code."""
+        """Number of requests by route, method and status code."""
         self.durations = {access: histograms.Histogram(_REQUEST_BUCKETS_S) for access in Access}
-        """By what the request does. A histogram for each route would take most of the time of a scrape."""
+        """Request durations by kind of access. One histogram per route would dominate the time of a scrape."""
 
     def observe(self, route: Route | None, response: web.StreamResponse, seconds: float) -> None:
         if route is None:
             self.counts[_OTHER, _OTHER, response.status] += 1
             return
         self.counts[route.path, route.method, response.status] += 1
-        if not response.prepared:  # otherwise it was sent in chunks, as fast as the client reads them
+        if not response.prepared:  # skip streamed responses, whose duration depends on how fast the client reads
             self.durations[route.access].observe(seconds)
 
 
@@ -362,8 +364,8 @@ class _VolumeSpace:
         self._measurement: asyncio.Task[dict[str, int]] | None = None
 
     async def measure(self) -> Mapping[str, int]:
-        """Bytes by kind. Empty before the volume exists, and while the disk does not respond."""
-        if self._measurement is None or self._measurement.done():  # never a second thread that hangs
+        """Return the `used` and `free` bytes, or nothing if the volume does not exist yet or the disk hangs."""
+        if self._measurement is None or self._measurement.done():  # a hanging disk blocks at most one thread
             self._measurement = asyncio.create_task(asyncio.to_thread(self._measure))
         done, _ = await asyncio.wait({self._measurement}, timeout=_DISK_TIMEOUT_S)
         return next(iter(done)).result() if done else {}
@@ -379,7 +381,7 @@ class _VolumeSpace:
 
 
 class Metrics(Collector):
-    """Serves `/metrics`, and is the collector behind it. Its registry holds nothing else that lives in this process."""
+    """Serves `/metrics` and collects its values. It has its own registry, so it exports no other library's metrics."""
 
     def __init__(
         self,
@@ -446,9 +448,9 @@ class Metrics(Collector):
         yield from _part_metrics(self._parts)
 
     def _failover_metrics(self) -> Iterator[Metric]:
-        """The time is read once for each failover: calculated for each scrape, it would vary a little."""
+        """Yield the metrics of the last failover. It is cached, because its computed time varies between calls."""
         failovers = self._raftq.failovers()
-        if not failovers or failovers[-1].from_ is None:  # the first leader replaced none
+        if not failovers or failovers[-1].from_ is None:  # the first election is not a failover
             return
         if self._last_failover is None or self._last_failover.term != failovers[-1].term:
             self._last_failover = failovers[-1]
@@ -468,19 +470,19 @@ def _node_metrics(status: NodeStatus) -> Iterator[Metric]:
     yield _metric("raftq_log_base_index", status.base_index)
     yield _metrics("raftq_elections_total", status.elections)
     yield _metric("raftq_leader_changes_total", status.leader_changes)
-    if status.incarnation is not None:  # it is read from the volume, and time counts from then on
+    if status.incarnation is not None:  # the volume is open, which is when the leaderless time starts to count
         yield _metric("raftq_leaderless_seconds", status.leaderless_ms / 1000)
     yield _metrics("raftq_proposals_total", status.proposals)
     yield _metrics("raftq_ignored_messages_total", status.ignored_messages)
 
 
 def _member_metrics(status: NodeStatus, members: Sequence[MemberStatus]) -> Iterator[Metric]:
-    """Most of this is known to the leader only: other nodes have no such series."""
+    """Yield the metrics about members. Only the leader knows most of them, so other nodes lack those series."""
     yield _metrics("raftq_members", {"voter": len(status.voters), "connected": len(status.connected)})
     yield _info("raftq_member_info", {(member.name,) for member in members})
     if status.role is RaftRole.LEADER:
         failures = tolerable_failures([member.connected for member in members if member.kind == "voter"])
-        yield _metric("raftq_tolerable_failures", max(0, failures))  # without a quorum it will not lead for long
+        yield _metric("raftq_tolerable_failures", max(0, failures))  # a leader without a quorum soon steps down
     lags = {member.name: member.lag for member in members if member.lag is not None}
     yield _metrics("raftq_peer_lag_entries", lags)
     round_trips_s = {
@@ -571,13 +573,12 @@ def _part_metrics(parts: AgentParts) -> Iterator[Metric]:
 
 
 def _metric(name: str, value: float) -> Metric:
-    """A declared counter or gauge without labels."""
+    """Build a declared counter or gauge that has no labels."""
     return _metrics(name, {(): value})
 
 
 def _metrics(name: str, values: Mapping[Any, float]) -> Metric:
-    """A declared counter or gauge. The keys are the value of its label, or a tuple with the values of all its
-    labels."""
+    """Build a declared counter or gauge. Each key of `values` is a label value, or a tuple of all label values."""
     _, kind, description, labels = declared = METRICS[name]
     family_type = CounterMetricFamily if kind == "counter" else GaugeMetricFamily
     family = family_type(name, description, labels=labels, unit=declared.unit)
@@ -600,7 +601,7 @@ def _histogram(name: str, durations: histograms.Histogram) -> Metric:
 
 
 def _histograms(name: str, durations: Mapping[Any, histograms.Histogram]) -> Metric:
-    """The keys are the values of all labels."""
+    """Build a declared histogram. Each key of `durations` is a tuple of all label values."""
     declared = METRICS[name]
     family = HistogramMetricFamily(name, declared.help, labels=declared.labels, unit=declared.unit)
     for key, histogram in durations.items():

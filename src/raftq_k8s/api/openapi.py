@@ -64,7 +64,7 @@ class Operation(NamedTuple):
     summary: str
     responses: Mapping[int, Json]
     problems: Mapping[int, str] = MappingProxyType({})
-    """Errors beyond those that every route of its kind has."""
+    """Error responses by status code, in addition to those that all routes with the same kind of access have."""
     parameters: tuple[Json, ...] = ()
     body: Json | None = None
 

@@ -25,19 +25,19 @@ from raftq_k8s.transport.websocket import WebsocketTransport
 
 
 class LoopStatistics(Protocol):
-    """Measurements of the event loop by the agent, which lies above this package."""
+    """Event loop measurements, implemented in the `agent` package."""
 
     @property
     def lag(self) -> Histogram:
-        """How late timers fire, in seconds."""
+        """Histogram of how late timers fire, in seconds."""
 
     @property
     def stalls(self) -> int:
-        """Times that the loop was blocked for over a quarter of the minimum election timeout."""
+        """Number of times that the loop was blocked for more than 25 % of the minimum election timeout."""
 
 
 class KubernetesParts(Protocol):
-    """What an agent has only on Kubernetes. The object that holds it lies above this package."""
+    """The parts that an agent has only on Kubernetes, implemented in the `agent` package."""
 
     client: KubeClient
     label: LabelController
@@ -49,7 +49,7 @@ class KubernetesParts(Protocol):
 
 
 class Handovers(Protocol):
-    """The agent's handover controller, which lies above this package."""
+    """The handover controller, implemented in the `agent` package."""
 
     blocked: StayReason | None
 
@@ -62,7 +62,7 @@ class Handovers(Protocol):
 
 
 class AgentParts(NamedTuple):
-    """Parts of an agent whose state the HTTP API shows. `None`: there is no such part."""
+    """The parts of an agent whose state the HTTP API shows. A field is `None` if the agent has no such part."""
 
     volume: Path | None = None
     transport: WebsocketTransport | None = None
@@ -74,7 +74,7 @@ class AgentParts(NamedTuple):
     loop: LoopStatistics | None = None
     elections: Elections | None = None
     failovers: Callable[[], tuple[Failover, ...]] | None = None
-    """Those that this member remembers from earlier processes, too."""
+    """Returns the failovers that this member remembers, including those from before its process last started."""
 
     def health(self, status: NodeStatus) -> HealthReport:
         """Return what the agent with this status knows about its pod and its application."""

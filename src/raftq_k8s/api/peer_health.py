@@ -1,7 +1,8 @@
-"""What an agent tells a leader that wants to hand over, in its response to `GET /is-application-healthy`.
+"""An agent's response to `GET /is-application-healthy`, which a leader checks before it hands over to that agent.
 
-The status code says whether the application passes its health check. Two headers add the rest, so that agents of
-earlier releases still understand the response. The route needs no token, and ages need no synchronized clocks.
+The status code shows whether the application passes its health check. The other values are in two headers, so that
+agents of earlier releases still understand the response. The route needs no token. Times are sent as ages, so clocks
+need not be synchronized.
 """
 
 import asyncio
@@ -31,7 +32,7 @@ class PeerHealth(NamedTuple):
 
     @classmethod
     def from_response(cls, status: int, headers: Mapping[str, str]) -> "PeerHealth":
-        """Raises `ValueError` for an invalid header."""
+        """Parse a response from its status code and headers. Raise `ValueError` if a header is invalid."""
         ages_s = tuple(map(float, filter(None, headers.get(HANDOVERS_HEADER, "").split(","))))
         if not all(0 <= age_s < math.inf for age_s in ages_s):
             raise ValueError(f"{HANDOVERS_HEADER} has an invalid age")
@@ -39,7 +40,7 @@ class PeerHealth(NamedTuple):
 
 
 async def ask_peer(address: str, timeout_s: float) -> PeerHealth | None:
-    """Ask the agent at `host:port`. Return `None` if it does not respond, or its release lacks the route."""
+    """Query the health of the agent at `host:port`. Return `None` if it gives no valid response or lacks the route."""
     try:
         async with (
             asyncio.timeout(timeout_s),

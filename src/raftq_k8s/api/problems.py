@@ -1,8 +1,8 @@
-"""Errors as problem details (RFC 9457): a type for programs, a title, and a sentence about this case.
+"""Error responses as problem details (RFC 9457): a machine-readable type, a title, and a description of the case.
 
-Handlers raise `Problem`; the server sends it. Errors of the node and of the state machine are mapped to status codes
-here and nowhere else. After 429 and 503 a client may repeat the request: nothing was done. After a 504 with
-`"outcome": "unknown"` the write may or may not take effect: read before repeating it.
+Handlers raise `Problem`, and the server sends it. Errors of the node and of the state machine are mapped to status
+codes only here. After 429 or 503, nothing was done and the client may retry. After a 504 with `"outcome": "unknown"`,
+the write may or may not take effect, so the client should read before it retries.
 """
 
 from collections.abc import Mapping
@@ -23,8 +23,12 @@ _encode = msgspec.json.Encoder().encode
 
 
 class Problem(Exception):
-    """An error response. `kind` is the end of its type, `urn:raftq:problem:KIND`; `members` are further members of the
-    JSON object; `close` ends the connection, whose next bytes cannot be trusted or are not worth reading."""
+    """An error that is sent to the client as problem details.
+
+    `kind` is the last part of the type, `urn:raftq:problem:KIND`. `members` are additional members of the JSON object.
+    `close` closes the connection after the response, for cases where its remaining input is unreliable or not worth
+    reading.
+    """
 
     def __init__(
         self,
@@ -73,7 +77,7 @@ def body_too_large(limit_bytes: int) -> Problem:
 
 
 def too_many_connections(members: Mapping[str, object] | None = None) -> Problem:
-    """`members`: further members of the JSON object."""
+    """Return the problem for an exceeded connection limit. `members` are added to the JSON object."""
     detail = "this node has too many connections (connection_limit); nothing was done"
     return Problem(
         503, "too-many-connections", "Too many connections", detail, headers=RETRY_AFTER, members=members, close=True
@@ -116,7 +120,7 @@ def no_such_key(headers: Mapping[str, str], members: Mapping[str, object] | None
 
 
 def from_error(error: Exception) -> Problem:
-    """`Raftq` documents its errors; any other is an internal error."""
+    """Convert an error that `Raftq` documents to a problem. Any other exception becomes an internal error."""
     match error:
         case errors.NoLeader() | errors.NotLeader() | errors.NotStarted():
             return no_leader()

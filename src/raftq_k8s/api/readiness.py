@@ -1,16 +1,16 @@
-"""Readiness: whether a pod receives requests, and whether a rollout may go on to the next one.
+"""Readiness: whether a pod receives requests, and whether a rollout may continue with the next pod.
 
-A member is ready when it has caught up with a leader once since its start. Losing the leader or the quorum later does
-not change that, and leading is no condition.
+A member is ready once it has caught up with a leader since its start. It stays ready if it later loses the leader or
+the quorum, and it does not have to be the leader.
 
 A member that finds no leader becomes ready after a minute, so that a rollout that repairs a lost quorum can continue.
-But not while another pod leads: then there is a quorum that this member cannot join, perhaps because of its new
-release. It stays unready, so that the rollout stops at the first pod. Only the Kubernetes API can tell, so this member
-stays unready, too, until the API has responded. While the others change their leader no pod has the label, so a leader
-counts until it has been missing in several lists.
+The exception is when another pod leads. Then a quorum exists that this member cannot join, perhaps because of its new
+release, so the member stays unready and the rollout stops at the first pod. Only the Kubernetes API can show whether
+another pod leads, so the member also stays unready until the API has responded. No pod has the leader label during a
+leader change, so a leader counts as present until it is missing from several consecutive pod lists.
 
-A member without a leader also stays unready while peers belong to another cluster: it is open which one counts
-(`raft.other_clusters`). One that serves stays ready beside them: they are an error in its log.
+A member without a leader also stays unready while some peers belong to another cluster, because it is unclear which
+cluster is the right one (see `raft.other_clusters`). A member that is already serving stays ready and logs an error.
 """
 
 import asyncio
@@ -27,30 +27,32 @@ from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds
 
 READY_WITHOUT_LEADER_MS: Milliseconds = 60_000.0
 _REPORT_AFTER_MS: Milliseconds = 10_000.0
-"""Time without a leader after which the log names the missing voters."""
+"""Time without a leader after which the missing voters are logged."""
 _CHECK_INTERVAL_S = 5.0
 _LISTS = 3
-"""In a row that must show no leader. They begin early enough to be there after `READY_WITHOUT_LEADER_MS`."""
+"""Number of consecutive pod lists that must show no leader. Listing starts early enough for them to be complete after
+`READY_WITHOUT_LEADER_MS`.
+"""
 
 _log = logging.getLogger(__name__)
 
 ListReadyLeaders: TypeAlias = Callable[[], Awaitable[tuple[str, ...]]]
-"""Names of the pods that are ready and have the leader label. Raises `KubeError`."""
+"""Returns the names of the Ready pods with the leader label. Raises `KubeError` if they cannot be listed."""
 
 
 class Readiness:
     def __init__(self, raftq: Raftq, list_ready_leaders: ListReadyLeaders | None = None) -> None:
-        """Without `list_ready_leaders` no other pod is taken into account."""
+        """Create the check. Without `list_ready_leaders`, it assumes that no other pod leads."""
         self._raftq = raftq
         self._list_ready_leaders = list_ready_leaders
         self._lists: deque[tuple[str, ...]] = deque([()] if list_ready_leaders is None else [], _LISTS)
-        """Of ready leaders, the latest first."""
+        """The most recent results of `list_ready_leaders`, newest first."""
         self._loop = ControlLoop(_log)
         self._reported_clusters: dict[MemberId, ClusterId] = {}
         self.is_draining = False
 
     def unready_reason(self) -> str | None:
-        """Why this member is not ready, as a sentence; `None` when it is."""
+        """Return a sentence that explains why this member is not ready, or `None` if it is ready."""
         if self.is_draining:
             return "this member is drained: its process is about to end"
         if self._raftq.failure.done():
@@ -59,14 +61,15 @@ class Readiness:
         return unready_reason(self._raftq.status(), ready_leaders)
 
     async def run(self) -> None:
-        """Check until cancelled."""
+        """Call `check` periodically until cancelled."""
         while True:
             await self.check()
             await asyncio.sleep(_CHECK_INTERVAL_S)
 
     async def check(self) -> None:
-        """Log members of other clusters. If no leader is found, log which voters are missing, and list the pods that
-        lead."""
+        """Log peers that belong to other clusters. Without a leader, log the missing voters and list the
+        leader pods.
+        """
         status = self._raftq.status()
         self._report_other_clusters(status)
         if status.cluster is None or status.leaderless_ms < _REPORT_AFTER_MS:
@@ -99,7 +102,10 @@ def describe_other_clusters(status: NodeStatus) -> str:
 
 
 def unready_reason(status: NodeStatus, ready_leaders: tuple[str, ...] | None) -> str | None:
-    """Why a node with this status is not ready. `ready_leaders`: `None` before the API has responded."""
+    """Return why a node with this status is not ready, or `None` if it is ready.
+
+    `ready_leaders` are the Ready pods with the leader label, or `None` until the Kubernetes API has responded.
+    """
     if status.waiting_for is not None:
         return status.waiting_for
     if status.cluster is None:

@@ -32,14 +32,14 @@ class HealthReport(msgspec.Struct, frozen=True):
 
 
 class RoutingProblem(msgspec.Struct, frozen=True):
-    """A reason why traffic does not reach a working application on the leader."""
+    """A reason why traffic does not reach a healthy application on the leader."""
 
     code: str
-    """`leader-pod-not-ready`, `leader-application-unhealthy` or `no-leader-endpoint`."""
+    """Kind of problem: `leader-pod-not-ready`, `leader-application-unhealthy` or `no-leader-endpoint`."""
     message: str
-    """The problem as a sentence."""
+    """Human-readable description of the problem."""
     handover_blocked: str | None = None
-    """Why the leader does not hand over, as in its report."""
+    """Why the leader does not hand over, as in `health.handover_blocked` of its status."""
 
 
 def find_routing_problems(

@@ -1,6 +1,7 @@
-"""The HTTP API of a node: an `aiohttp.web` server, its routes, and what every request passes.
+"""The HTTP server of a node: it assembles the routes, and applies the checks that every request must pass.
 
-Each chapter declares its routes: `data`, `transactions`, `events`, `cluster`, `agent`, `metrics`.
+The routes are declared by the other modules of this package, such as `data`, `transactions`, `events`, `cluster`,
+`agent` and `metrics`.
 """
 
 import asyncio
@@ -46,11 +47,13 @@ from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import RaftRole
 
 SHUTDOWN_GRACE_S = 3.0
-"""How long requests may still take when the server closes."""
+"""Time that running requests get to finish when the server closes."""
 BACKLOG = 1024
 _READS = frozenset({hdrs.METH_GET, hdrs.METH_HEAD})
 _SERVED_BEYOND_LIMIT = frozenset({Access.PROBE, Access.CANDIDATE})
-"""Without renewals, programs of elections stop. Candidates that wait are refused earlier, by their handler."""
+"""Kinds of access that are served beyond the connection limit. Candidates are included because a singleton stops if it
+cannot renew its lease. The join handler already rejects waiting candidates before the limit is reached.
+"""
 
 log = logging.getLogger(__name__)
 
@@ -59,9 +62,9 @@ class HttpLimits(msgspec.Struct, frozen=True):
     body_bytes: int = 1 << 20
     connections: int = 2048
     idle_timeout_s: float = 75.0
-    """Until a connection is closed whose client sends no request or reads no response."""
+    """Time after which a connection is closed if its client sends no request or reads no response."""
     operation_timeout_s: float = 5.0
-    """How long a write waits to be committed, and a read for a leader."""
+    """Maximum time that a write waits to be committed, or that a read waits for a leader."""
 
 
 class HttpApi:
@@ -79,8 +82,11 @@ class HttpApi:
         operations: AgentOperations | None = None,
         ui: bool = True,
     ) -> None:
-        """`port` 0 takes any free port. Without `auth` there is no token; without `operations` or an application their
-        paths do not exist. `ui`: whether the live page does."""
+        """Assemble the routes. The server does not listen until `start` is called.
+
+        If `port` is 0, any free port is used. Without `auth`, no API token is configured. The routes for `operations`
+        and for the application exist only if those parts are given. `ui` enables the web UI.
+        """
         self._host = host
         self._port = port
         self._version = identity.version
@@ -136,14 +142,14 @@ class HttpApi:
 
     @property
     def port(self) -> int:
-        """The port in use, once started."""
+        """The port on which the server listens, or the configured port while it is not listening."""
         if self._listener is None:
             return self._port
         port: int = self._listener.sockets[0].getsockname()[1]
         return port
 
     async def start(self) -> None:
-        """Listen. Raises `OSError` when the port is taken."""
+        """Start listening. Raise `OSError` if the port is in use."""
         server = web.Server(self._handle)
         self._runner = web.ServerRunner(server, shutdown_timeout=SHUTDOWN_GRACE_S / 2)  # aiohttp may wait twice as long
         await self._runner.setup()
@@ -152,12 +158,14 @@ class HttpApi:
         self._listener = await loop.create_server(connect, self._host, self._port, backlog=BACKLOG)
 
     def begin_shutdown(self) -> None:
-        """Keep serving, but close each connection after its next response, so that clients connect to another node
-        before this process ends."""
+        """Report this member as unready, and close each connection after its next response.
+
+        The server keeps serving, so that clients can move to another node before this process exits.
+        """
         self.connections.is_draining = self._readiness.is_draining = True
 
     def role_changed(self, role: RaftRole) -> None:
-        """Let clients of the leader connect again once this node no longer leads."""
+        """Make clients reconnect when this node loses leadership, so that they reach the new leader."""
         if role is RaftRole.LEADER:
             self.connections.outdated_before = -inf
         elif self._was_leader:
@@ -193,7 +201,7 @@ class HttpApi:
         except ConnectionError:
             if request.transport is not None:
                 request.transport.abort()
-            return web.Response()  # aiohttp wants one, and drops it
+            return web.Response()  # aiohttp requires a response, but discards it
         except Exception as error:
             problem = from_error(error)
             if problem.status == HTTPStatus.INTERNAL_SERVER_ERROR:
@@ -216,7 +224,7 @@ class HttpApi:
         return json_response(await asyncio.to_thread(self._describe))
 
     def _describe(self) -> Mapping[str, object]:
-        """The OpenAPI document. Takes too long for the event loop, with the import above all."""
+        """Build the OpenAPI document. Call this in a thread: it is too slow for the event loop, mainly the import."""
         from raftq_k8s.api import openapi
 
         return openapi.document(self.routes, version=self._version, needs_token=self._auth.needs_token)
@@ -226,8 +234,11 @@ class HttpApi:
 
 
 def _is_well_formed(request: web.BaseRequest) -> bool:
-    """Check what aiohttp's parser lets through: HTTP/0.9, and beside an `Upgrade` header a body with an unknown
-    transfer encoding, so that its end cannot be found."""
+    """Return false for two kinds of malformed request that aiohttp's parser accepts.
+
+    One is HTTP/0.9. The other is a request with an `Upgrade` header and an unknown transfer encoding, for which the
+    length of the body cannot be determined.
+    """
     if hdrs.TRANSFER_ENCODING in request.headers:
         encodings = request.headers.getall(hdrs.TRANSFER_ENCODING)
         if encodings[-1].rpartition(",")[2].strip().lower() != "chunked":

@@ -1,4 +1,4 @@
-"""Leader Services over HTTP. Any agent lists them; Raft's leader moves them."""
+"""HTTP routes for leader Services. Any agent can list them, but only the Raft leader can move them."""
 
 import asyncio
 from collections.abc import Iterator
@@ -17,14 +17,14 @@ from raftq_k8s.node.raftq import Raftq
 
 class MoveRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     namespace: str | None = None
-    """`None`: the only one with a leader Service of this name."""
+    """Namespace of the leader Service. It may be `None` if only one namespace has a leader Service with this name."""
     to: str | None = None
-    """Name of a pod; `None`: the best one."""
+    """Name of the pod to route to. If `None`, the most suitable pod is chosen."""
 
 
 class ServiceApi:
     def __init__(self, raftq: Raftq, services: LeaderServices, timeout_s: float) -> None:
-        """`timeout_s`: how long a move may take."""
+        """Create the handlers. `timeout_s` limits how long a request waits for a move."""
         self._raftq = raftq
         self._services = services
         self._timeout_s = timeout_s
@@ -38,7 +38,7 @@ class ServiceApi:
         return json_response(self._services.list())
 
     async def move(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Responds when the route leads to the other pod."""
+        """Move a leader Service to another pod, and respond once the Service routes to it."""
         redirect_to_leader(self._raftq, request)
         wanted = await self._moves.read(request)
         controller = self._find(path_parameter(request), wanted.namespace)

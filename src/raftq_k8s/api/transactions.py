@@ -1,16 +1,16 @@
-"""Writes that belong together and writes that take effect once: `/v1/transactions` and `/v1/sessions`.
+"""HTTP routes for atomic writes (`/v1/transactions`) and for exactly-once writes (`/v1/sessions`).
 
-A transaction compares everything in `if`, then applies everything in `do`, or nothing. All its changes have one
-revision:
+A transaction checks all conditions in `if`, and then applies either all operations in `do` or none. All of its changes
+get the same revision:
 
     {"if": [{"key": "owner", "revision": 12}, {"key": "next", "exists": false}],
      "do": [{"put": "next", "value": {"by": "me"}}, {"delete": "owner"}, {"patch": {"a": null}}, {"replace": {}}]}
 
-A condition without `key` is about the whole document, whose revision is that of its last change.
+A condition without `key` applies to the whole document, whose revision is that of its last change.
 
-A client that wants each write to take effect exactly once opens a session and sends `Idempotency-Key: SESSION/SEQUENCE`
-with each write, the sequence counting upwards. A repeated write, on whatever node, gets the first response again. A
-session expires when it is idle: a client that lost the response to `POST /v1/sessions` opens another one.
+To make each write take effect exactly once, a client opens a session and sends `Idempotency-Key: SESSION/SEQUENCE` with
+each write, using increasing sequence numbers. A write that is retried on any node gets the original response again.
+Idle sessions expire, so a client that lost the response to `POST /v1/sessions` can simply open another one.
 """
 
 import re
@@ -64,10 +64,10 @@ _decode = msgspec.json.Decoder(TransactionBody).decode
 
 
 class DocumentWriter:
-    """Submits changes of the document for a request, within its session if it names one."""
+    """Submits a request's changes to the document, within a session if the request has an `Idempotency-Key`."""
 
     def __init__(self, raftq: Raftq, timeout_s: float) -> None:
-        """`timeout_s`: how long a write waits to be committed."""
+        """Create a writer. `timeout_s` limits how long a write waits to be committed."""
         self._raftq = raftq
         self._timeout_s = timeout_s
         self._leader: MemberId | None = None
@@ -76,7 +76,10 @@ class DocumentWriter:
     async def submit(
         self, request: web.BaseRequest, command: commands.DocumentCommand | commands.UploadCommand
     ) -> commands.Applied | commands.TransactionApplied:
-        """Returns when the change is committed and applied here. Raises `Problem`, and what `Raftq.submit` raises."""
+        """Submit a change, and wait until it is committed and applied on this node.
+
+        Raise `Problem` if the change is rejected or `Idempotency-Key` is invalid. Errors of `Raftq.submit` propagate.
+        """
         submitted: commands.DocumentCommand | commands.SessionCommand
         if IDEMPOTENCY_KEY in request.headers:
             submitted = _in_session(", ".join(request.headers.getall(IDEMPOTENCY_KEY)), command)
@@ -91,7 +94,7 @@ class DocumentWriter:
         raise from_document_rejection(result, command)
 
     def leader_header(self) -> dict[str, str]:
-        """`X-Raftq-Leader`, where a leader is known."""
+        """Return the header `X-Raftq-Leader`, or no header if no leader is known."""
         leader = self._raftq.leadership().leader
         if leader != self._leader:
             self._leader = leader
@@ -126,7 +129,7 @@ class TransactionApi:
         return json_response(body, status=201, headers={"Location": f"/v1/sessions/{opened.session}"})
 
     async def close_session(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Closing a session that does not exist succeeds, too."""
+        """Close a session. This succeeds even if the session does not exist."""
         session = path_parameter(request)
         if not _NUMBER.fullmatch(session) or int(session) > MAX_INTEGER:
             raise Problem(404, "no-such-session", "No such session", "a session is a number, see POST /v1/sessions")
@@ -147,7 +150,7 @@ def _in_session(
 
 
 def parse_transaction(body: bytes) -> commands.Transaction:
-    """Raises `Problem`."""
+    """Parse a request body as a transaction. Raise `Problem` if it is invalid or too large."""
     try:
         transaction = _decode(body)
     except msgspec.ValidationError as error:
@@ -209,7 +212,7 @@ def key_too_long(status: int) -> Problem:
 
 
 def header_value(text: str) -> str:
-    """Printable ASCII characters of `text`, `?` for others."""
+    """Make `text` safe for a header: drop unprintable characters, and replace other non-ASCII characters with `?`."""
     return "".join(filter(str.isprintable, text)).encode("ascii", "replace").decode()
 
 

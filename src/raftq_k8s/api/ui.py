@@ -1,11 +1,11 @@
-"""The live page `/ui`: the whole cluster in a browser, from any agent.
+"""The web UI at `/ui`, which shows the whole cluster from any agent.
 
-This agent asks the others (`cluster_view.py`) only while pages are open, and once for all of them: every second, and
-at once when the leader changes. A member that does not respond delays nothing: the page shows what was last heard of
-it.
+This agent queries the other members (see `cluster_view.py`) only while the UI is open in a browser, and all open pages
+share the result. It queries every second, and immediately when the leader changes. An unresponsive member does not hold
+up the view: the UI shows that member's last report.
 
-The page's own files (`raftq_k8s/ui`) tell nothing about the cluster, so they need no token. Where reads need one, the
-page asks for it, and this agent sends the token of a page to the other members, too.
+The static files of the UI (`raftq_k8s/ui`) reveal nothing about the cluster, so they need no API token. If reads
+require the token, the UI prompts for it, and this agent passes it on to the other members.
 """
 
 import asyncio
@@ -25,10 +25,10 @@ from raftq_k8s.node.errors import NotStarted
 from raftq_k8s.node.raftq import Raftq
 
 REFRESH_S = 1.0
-"""Interval between two events of a page while the leader stays."""
+"""Interval between the events sent to a page while the leader does not change."""
 MIN_REFRESH_S = 0.1
 ROUND_S = 0.25
-"""How long an event waits for members that have not answered yet."""
+"""Maximum time that an event waits for members to respond."""
 
 _FILES = Path(raftq_k8s.__file__).parent / "ui"
 _CONTENT_TYPES = {
@@ -38,7 +38,7 @@ _CONTENT_TYPES = {
     ".svg": "image/svg+xml",
 }
 _HEADERS = {
-    # Nothing but these files runs or loads, and no text can become markup, even by a mistake in the page.
+    # Allow only the UI's own files to load or run, and prevent text from becoming markup, even if the UI has a bug.
     "Content-Security-Policy": (
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
         "base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
@@ -46,13 +46,18 @@ _HEADERS = {
     ),
     "X-Content-Type-Options": "nosniff",
     "Referrer-Policy": "no-referrer",
-    hdrs.CACHE_CONTROL: "no-store",  # the next agent may run another release, whose files have the same time and size
+    # The next request may reach an agent of another release, whose files can have the same timestamp and size.
+    hdrs.CACHE_CONTROL: "no-store",
 }
 
 
 class PageApi:
     def __init__(self, raftq: Raftq, own_answer: Callable[[], Answer], max_pages: int, *, needs_token: bool) -> None:
-        """`own_answer`: what this agent tells about the cluster. `needs_token`: whether reads do."""
+        """Create the handlers.
+
+        `own_answer` returns this agent's part of the cluster view. `needs_token` is true if reads require the API
+        token.
+        """
         self._raftq = raftq
         self._own_answer = own_answer
         self._max_pages = max_pages
@@ -60,11 +65,11 @@ class PageApi:
         self._files = {file.name: file for folder in (_FILES, _FILES / "vendor") for file in folder.iterdir()}
         self._pages = Broadcast(lambda: self._feed, lambda _: b":\n\n")
         self._polls: set[EventStream] = set()
-        """Streams that end after one event."""
+        """Streams that are closed after one event."""
         self._authorization: dict[str, str] = {}
-        """Header of the latest page, for the other members."""
+        """`Authorization` header of the page that connected last. It is used to query the other members."""
         self._latest = b""
-        """Event for a page that comes between two rounds."""
+        """The most recent event, which is sent to a page that connects between two rounds."""
 
     def routes(self) -> Iterator[Route]:
         yield Route("GET", "/", Access.PROBE, self.redirect_to_page)
@@ -77,7 +82,7 @@ class PageApi:
         self._pages.end()
 
     async def redirect_to_page(self, request: web.BaseRequest) -> web.StreamResponse:
-        raise Redirect("ui")  # relative, as the page's own links are: a proxy may add a path before it
+        raise Redirect("ui")  # relative, like the UI's own links, because a proxy may add a path prefix
 
     async def get_page(self, request: web.BaseRequest) -> web.StreamResponse:
         return _file_response(self._files["index.html"])
@@ -89,7 +94,7 @@ class PageApi:
         return _file_response(file)
 
     async def stream_cluster(self, request: web.BaseRequest) -> web.StreamResponse:
-        """With `?once=1` the stream ends after one event, for pages behind a proxy that holds it back."""
+        """Stream the cluster view. With `?once=1`, send only one event, for pages behind a buffering proxy."""
         stream = EventStream(request)
         if stream.is_head:
             return web.Response(headers={hdrs.CONTENT_TYPE: "text/event-stream"})

@@ -1,8 +1,8 @@
-"""`/v1/upload`: replace the document by one that is larger than a request may be.
+"""HTTP routes of `/v1/upload`, which replace the document with one that is too large for a single request.
 
-`POST` adds the members of a JSON object to the upload of the client's session, as often as needed. `PUT` replaces the
-document by the uploaded one, if that has as many keys as the body says: `{"keys": 41}`. Both need `Idempotency-Key`, so
-a request that is repeated takes effect once. Readers see the old document or the new one.
+Each `POST` adds the members of a JSON object to the upload of the client's session. `PUT` then replaces the document
+with the upload, provided that the upload has the number of keys given in the body: `{"keys": 41}`. Both methods require
+`Idempotency-Key`, so a retried request takes effect only once. Readers see either the old document or the new one.
 """
 
 from collections.abc import Iterator
@@ -24,12 +24,12 @@ from raftq_k8s.state.json_text import InvalidJson, is_object, validate_document
 
 class FinishRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     keys: commands.Count
-    """Number of keys of the whole document."""
+    """Total number of keys that the uploaded document must have."""
 
 
 class UploadApi:
     def __init__(self, raftq: Raftq, bodies: BodyReader, writer: DocumentWriter, timeout_s: float) -> None:
-        """`timeout_s`: how long the first upload waits for the cluster version."""
+        """Create the handlers. `timeout_s` limits how long the first upload waits for the cluster version to rise."""
         self._raftq = raftq
         self._bodies = bodies
         self._writer = writer
@@ -59,7 +59,10 @@ class UploadApi:
         return json_response({"revision": result.revision}, headers=self._writer.leader_header())
 
     async def _prepare(self, request: web.BaseRequest) -> None:
-        """Make sure that the log may hold uploads. Raises `Problem` or `Redirect`."""
+        """Raise the cluster version to one that supports uploads, unless it already does.
+
+        Only the leader can do this, so other nodes raise `Redirect`. Raise `Problem` if the version cannot be raised.
+        """
         if self._raftq.members.version >= UPLOAD_VERSION:
             return
         redirect_to_leader(self._raftq, request)

@@ -1,6 +1,7 @@
-"""What the agents do for other workloads, for the live page: programs that run once, and leader Services.
+"""The HTTP route that lists singletons and leader Services for the web UI.
 
-A browser often reaches one agent only, and only Raft's leader knows who waits for an election. So this agent asks it.
+A browser can often reach only one agent, and only the Raft leader knows the waiting candidates of an election, so this
+agent fetches the elections from the leader.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -20,7 +21,7 @@ from raftq_k8s.programs.election_controller import Elections
 from raftq_k8s.programs.election_status import ElectionList, ElectionStatus
 
 MOST: Final = 200
-"""Elections and leader Services of one answer. Those with a problem come first."""
+"""Maximum number of elections, and of leader Services, in one response. Those with a problem come first."""
 
 _T = TypeVar("_T", ElectionStatus, ServiceStatus)
 
@@ -29,16 +30,16 @@ class Workloads(msgspec.Struct, frozen=True):
     elections: tuple[ElectionStatus, ...]
     services: tuple[ServiceStatus, ...]
     problem: str | None
-    """Why the elections are missing."""
+    """Why the elections could not be listed, or `None` if they were listed."""
     namespaces: dict[str, str]
-    """Namespaces whose leader Services cannot be read, each with what to do."""
+    """Namespaces whose leader Services cannot be read, each with a message that gives the remedy."""
 
 
 class WorkloadApi:
     def __init__(
         self, raftq: Raftq, elections: Elections | None, services: LeaderServices | None, *, needs_token: bool
     ) -> None:
-        """`needs_token`: whether reads do. Then the leader gets the one of the page."""
+        """Create the handler. If reads require the API token (`needs_token`), it is passed on to the leader."""
         self._raftq = raftq
         self._elections = elections
         self._services = services
