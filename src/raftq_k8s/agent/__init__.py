@@ -1,1 +1,1 @@
-"""The agent: one member of a cluster as a process, for example in a pod."""
+"""The agent: a process that runs one member of a cluster, for example in a pod."""

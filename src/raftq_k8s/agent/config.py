@@ -1,8 +1,8 @@
 """All settings of the agent, with their descriptions, defaults and checks.
 
-Command line, environment variables, TOML keys, `raftq agent --help` and the table in the documentation are generated
-from `AgentConfig`. `config_loader.py` reads the values; `resolve` checks whether they work together, before anything
-on disk is changed.
+The command-line options, environment variables, TOML keys, `raftq agent --help` and the table in the documentation are
+generated from `AgentConfig`. `config_loader.py` reads the values. `resolve` checks that they are consistent before
+anything on disk is changed.
 """
 
 import ipaddress
@@ -24,7 +24,7 @@ from raftq_k8s.transport.dialer import HostPort
 
 
 class ConfigError(Exception):
-    """An invalid setting. The message is one line that names the setting and what to do."""
+    """An invalid setting. The message is one line that gives the setting and the remedy."""
 
 
 Profile = Literal["fast", "steady"]
@@ -35,11 +35,11 @@ _Timeout = Annotated[float, Meta(ge=1, le=60000)]
 _Wait = Annotated[int, Meta(ge=0, le=3600000)]
 _Descriptor = Annotated[int, Meta(ge=0, le=1 << 20)]
 _MAX_MEMBERS = 64
-"""Number of pods that the Role of the chart names."""
+"""Maximum initial size of a cluster. It matches the number of pod names in the chart's RBAC Role."""
 
 
 def _doc(text: str, *, ge: float | None = None, le: float | None = None) -> Meta:
-    """Description of a setting, for help and documentation, with the limits of its value."""
+    """Return the metadata of a setting: its description for help and documentation, and the limits of its value."""
     return Meta(description=text, ge=ge, le=le)
 
 
@@ -302,7 +302,9 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     ] = ""
 
     warnings: tuple[str, ...] = ()
-    """Not a setting: sentences about earlier names that were used. `resolve` adds its own."""
+    """Warnings about deprecated setting names that were used. This is not a setting. `resolve` adds
+    further warnings.
+    """
 
 
 SECTIONS: Mapping[str, tuple[str, ...]] = {
@@ -363,13 +365,13 @@ SECTIONS: Mapping[str, tuple[str, ...]] = {
     ),
     "Logs": ("log_format", "log_level", "trace"),
 }
-"""Sections of the help and the documentation."""
+"""The settings in each section of the help and the documentation, by section title."""
 
 _MAY_BE_SECRET = frozenset({"application_exec", "application_webhook", "application_health_check"})
 
 
 def describe_settings(config: AgentConfig) -> dict[str, Any]:
-    """Settings that differ from their defaults, for reports. Values that may contain a secret are left out."""
+    """Return the settings that differ from their defaults, with values that may contain a secret masked."""
     defaults = msgspec.structs.asdict(AgentConfig())
     return {
         key: "(set)" if key in _MAY_BE_SECRET else value
@@ -388,37 +390,37 @@ PROFILES: Mapping[Profile, RaftTimings] = {"fast": RaftTimings(100, 400, 800), "
 
 
 class ResolvedConfig(NamedTuple):
-    """Checked settings, with what follows from them."""
+    """The validated settings, and the values derived from them."""
 
     config: AgentConfig
     name: MemberId
     name_prefix: str
-    """Member names without the ordinal: the name of the StatefulSet."""
+    """Member name without its ordinal, which is the name of the StatefulSet."""
     peers: Mapping[MemberId, HostPort]
-    """Empty if the members are found by DNS."""
+    """Raft address of each member. Empty if the members are discovered through DNS."""
     bootstrap_rule: BootstrapRule
     kubernetes: bool
     """Whether the Kubernetes API is used."""
     direct_route: OwnRoute | None
-    """Where this member writes its address while it leads."""
+    """The direct route to which this member writes its address while it leads, or `None` if there is none."""
     leader_services: tuple[str, ...]
-    """Namespaces."""
+    """Namespaces in which the agents manage leader Services."""
     released_leases: tuple[ReleasedLease, ...]
     leader_priorities: Mapping[int, int]
-    """By ordinal."""
+    """Leader priority of each member, by ordinal."""
     timings: RaftTimings
     address: str | None
-    """Host of this member as others see it: that of its pod, or the one in `peers`. `None` if it is unknown."""
+    """Host at which others reach this member: its pod's IP address, or its host in `peers`. `None` if it is unknown."""
     advertise_http: str
     warnings: tuple[str, ...]
 
 
 _RUN_ONCE = "; to run a program in one place at a time: raftq run --election NAME --server URL -- COMMAND"
-"""For `raftq run` without its option `--election`, which makes this process a member."""
+"""Hint for a user who may have forgotten `--election`, without which `raftq run` starts a cluster member."""
 
 
 def resolve(config: AgentConfig) -> ResolvedConfig:
-    """Raises `ConfigError` for settings that do not work together."""
+    """Validate the settings and derive values from them. Raise `ConfigError` if they are invalid or inconsistent."""
     config = msgspec.structs.replace(
         config, raft_host=_without_brackets(config.raft_host), http_host=_without_brackets(config.http_host)
     )
@@ -542,7 +544,7 @@ def _parse_port(text: str) -> EndpointPort:
 
 
 def split_member_name(name: str) -> tuple[str, int]:
-    """Prefix and ordinal of a member's name. Raises `ConfigError`."""
+    """Split a member name into its prefix and ordinal. Raise `ConfigError` if it does not have the form `NAME-0`."""
     match = _NAME.fullmatch(name)
     if match is None:
         raise ConfigError(f"name {name!r} does not end in an ordinal: members are called NAME-0, NAME-1, …")
@@ -573,7 +575,7 @@ def _parse_priorities(text: str) -> dict[int, int]:
 
 
 def parse_address(setting: str, text: str) -> HostPort:
-    """Parse `host:port`, with an IPv6 host in square brackets. Raises `ConfigError`."""
+    """Parse `host:port`, with an IPv6 host in square brackets. Raise `ConfigError` if it is invalid."""
     given, _, port = text.rpartition(":")
     host = _without_brackets(given)
     valid = _is_ipv6(host) if host != given else re.fullmatch(_HOST, host)
@@ -583,7 +585,7 @@ def parse_address(setting: str, text: str) -> HostPort:
 
 
 def _without_brackets(host: str) -> str:
-    """IPv6 addresses are written in square brackets where a port follows, and often where none does."""
+    """Strip the square brackets from an IPv6 address. Users often write them even when no port follows."""
     return host[1:-1] if host.startswith("[") and host.endswith("]") else host
 
 
@@ -592,11 +594,11 @@ def _is_ipv6(host: str) -> bool:
         ipaddress.IPv6Address(host)
     except ValueError:
         return False
-    return host.isprintable() and " " not in host  # the zone of an address may contain anything
+    return host.isprintable() and " " not in host  # `ipaddress` accepts almost anything as the zone ID
 
 
 def _initial_members(config: AgentConfig, name_prefix: str, peers: Mapping[MemberId, HostPort]) -> tuple[MemberId, ...]:
-    """Members that bootstrap a new cluster, lowest ordinal first."""
+    """Return the members that bootstrap a new cluster, lowest ordinal first."""
     size = config.initial_cluster_size if config.initial_cluster_size is not None else len(peers) or 3
     if not 1 <= size <= _MAX_MEMBERS:
         raise ConfigError(f"initial_cluster_size {size}: a cluster has 1 to {_MAX_MEMBERS} members")
@@ -613,7 +615,10 @@ def _initial_members(config: AgentConfig, name_prefix: str, peers: Mapping[Membe
 
 
 def _resolve_timings(config: AgentConfig) -> RaftTimings:
-    """What is not set comes from the profile, and is shorter if that is too long for a timeout that is set."""
+    """Return the heartbeat interval and election timeouts. Raise `ConfigError` if they are inconsistent.
+
+    A value that is not set comes from the profile, and is reduced if it is too long for a timeout that is set.
+    """
     profile = PROFILES[config.profile]
     maximum = config.maximum_election_timeout_ms or profile.maximum_election
     minimum = config.minimum_election_timeout_ms or min(profile.minimum_election, maximum / 2)

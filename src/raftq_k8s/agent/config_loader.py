@@ -1,16 +1,16 @@
-"""Reads the settings: defaults, then a TOML file, then environment variables, then options; the later ones win.
+"""Reads the settings from defaults, a TOML file, environment variables and options. Later sources take precedence.
 
-A setting `raft_port` is the TOML key `raft_port`, the variable `RAFTQ_RAFT_PORT` and the option `--raft-port`.
-Unknown names are errors in all three, because a misspelt setting would have no effect.
+The setting `raft_port` is the TOML key `raft_port`, the variable `RAFTQ_RAFT_PORT` and the option `--raft-port`. An
+unknown name is an error in all three, because a misspelt setting would otherwise be ignored silently.
 
-Kubernetes sets variables for each Service of the namespace in every container. For a release named `raftq` they begin
-like ours (`RAFTQ_LEADER_SERVICE_HOST`, `RAFTQ_PORT_7480_TCP`, `RAFTQ_HTTP_PORT=tcp://…`). They are recognised by
-their form and ignored.
+Kubernetes injects variables for each Service of the namespace into every container. For a Helm release named `raftq`,
+they have the same prefix as the settings (`RAFTQ_LEADER_SERVICE_HOST`, `RAFTQ_PORT_7480_TCP`,
+`RAFTQ_HTTP_PORT=tcp://…`). They are recognised by their form and ignored.
 
-An empty variable counts as not set, as `RAFTQ_PROFILE=${PROFILE:-}` of docker compose means it. Blanks around a value
-and the letter case of a choice have no meaning, and files may come from any editor (`text_input.py`).
+An empty variable counts as unset, which is the intent of `RAFTQ_PROFILE=${PROFILE:-}` in Docker Compose. Whitespace
+around a value and the letter case of a choice are ignored, and files may come from any editor (see `text_input.py`).
 
-Settings of earlier releases are read like all others, and then replaced by today's (`earlier_settings.py`).
+Deprecated settings are read like all others, and then converted to the current ones (see `earlier_settings.py`).
 """
 
 import argparse
@@ -34,23 +34,23 @@ _HELP_WIDTH = 100
 _OTHER_VARIABLES = frozenset(
     {
         CONFIG,
-        "RAFTQ_SERVER",  # this one and the next are for commands that call an agent
+        "RAFTQ_SERVER",  # this variable and the next are for CLI commands that call an agent
         "RAFTQ_TOKEN",
-        "RAFTQ_ROLE",  # this one and the following are set by raftq itself for hooks and for the program of `raftq run`
+        "RAFTQ_ROLE",  # raftq sets this variable and the following ones for hooks and for the program of `raftq run`
         "RAFTQ_TERM",
         "RAFTQ_MEMBER",
         "RAFTQ_LEADER",
         "RAFTQ_LEADER_ADDRESS",
     }
 )
-"""Variables that are no settings."""
+"""Environment variables that start with `RAFTQ_` but are not settings."""
 _NAMESPACE_FILE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
 _SERVICE_LINK = re.compile(r"(.+_)?(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)")
 _SERVICE_LINK_URL = re.compile(r"(tcp|udp|sctp)://.*")
 
 
 class SettingInfo(msgspec.Struct, frozen=True):
-    """Name, description and type of a setting, for option, variable and documentation."""
+    """The name, description and type of a setting, from which its option, variable and documentation are derived."""
 
     key: str
     description: str
@@ -67,7 +67,7 @@ class SettingInfo(msgspec.Struct, frozen=True):
 
     @property
     def choices(self) -> tuple[str, ...]:
-        """Possible values of an enumeration, else nothing."""
+        """The allowed values if the setting is an enumeration, otherwise an empty tuple."""
         return next((get_args(part) for part in _parts(self.type) if get_origin(part) is Literal), ())
 
     @property
@@ -78,7 +78,7 @@ class SettingInfo(msgspec.Struct, frozen=True):
 
     @property
     def expects(self) -> str:
-        """Description of valid values, to follow the words `is not`."""
+        """A description of the valid values, worded to follow "is not" in an error message."""
         if self.choices:
             return "one of " + ", ".join(self.choices)
         if not {int, float} & set(_parts(self.type)):
@@ -92,7 +92,7 @@ class SettingInfo(msgspec.Struct, frozen=True):
 
 @cache
 def all_settings() -> Mapping[str, SettingInfo]:
-    """Settings by key, in the order of `SECTIONS`."""
+    """Return the current settings by key, in the order of `SECTIONS`."""
     fields = {field.name: field for field in msgspec.structs.fields(AgentConfig)}
     return {
         key: SettingInfo(key, _description(fields[key].type), fields[key].default, fields[key].type)
@@ -103,13 +103,15 @@ def all_settings() -> Mapping[str, SettingInfo]:
 
 @cache
 def _readable_settings() -> Mapping[str, SettingInfo]:
-    """All settings and those of earlier releases, by key."""
+    """Return the current and the deprecated settings by key."""
     renamed = {earlier: msgspec.structs.replace(all_settings()[key], key=earlier) for earlier, key in RENAMED.items()}
     return {**all_settings(), **renamed, BIRTH: SettingInfo(BIRTH, "", None, BirthRule)}
 
 
 def load_config(arguments: Sequence[str], environment: Mapping[str, str]) -> AgentConfig:
-    """Raises `ConfigError`. Exits only for `--help`."""
+    """Read and merge the settings from all sources. Raise `ConfigError` if one is invalid. `--help` exits
+    the process.
+    """
     options = _parse_options(arguments)
     file = trim(options.pop("config", None) or environment.get(CONFIG, ""))
     sources = [
@@ -127,13 +129,13 @@ def load_config(arguments: Sequence[str], environment: Mapping[str, str]) -> Age
 
 
 def _parse_options(arguments: Sequence[str]) -> dict[str, Any]:
-    """Values by key. Raises `ConfigError`."""
+    """Return the values of the command-line options by key. Raise `ConfigError` for an unknown or malformed option."""
     parser = build_parser()
     options, unknown = parser.parse_known_args(arguments)
     if unknown:
         flags = [setting.flag for setting in all_settings().values()]
         if "application_watchdog" in options:
-            from raftq_k8s.run.command import OPTIONS  # needed only for a mistake
+            from raftq_k8s.run.command import OPTIONS  # imported late: only this error needs it
 
             flags += OPTIONS
         suggestion = "" if unknown[0] == "--" else suggest(unknown[0], flags)
@@ -168,7 +170,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def _help_width() -> int:
-    """Width of the terminal, which would otherwise break longer lines within words."""
+    """Return a help width that fits the terminal, which would otherwise wrap long lines in the middle of words."""
     return min(_HELP_WIDTH, shutil.get_terminal_size((_HELP_WIDTH + 1, 0)).columns - 1)
 
 
@@ -178,7 +180,7 @@ class _OneLineParser(argparse.ArgumentParser):
 
 
 def _from_pod(environment: Mapping[str, str]) -> dict[str, Any]:
-    """Name and namespace of the pod, from the usual variables and the mounted service account."""
+    """Return the pod's name and namespace, from `POD_NAME`, `POD_NAMESPACE` and the mounted service account."""
     values = {}
     if environment.get("POD_NAME"):
         values["name"] = environment["POD_NAME"]
@@ -224,8 +226,11 @@ def _is_service_link(variable: str, value: str) -> bool:
 
 
 def _converted(given: Mapping[str, tuple[str, Any]]) -> dict[str, Any]:
-    """Values by key, from (key, value) by origin. A string is converted to any type; other values must have the right
-    one."""
+    """Convert values to the types of their settings, and return them by key. Raise `ConfigError` for an invalid one.
+
+    `given` maps the origin of each value, as shown in error messages, to `(key, value)`. A string is parsed as any
+    type, while other values must already have the correct type.
+    """
     settings = _readable_settings()
     values = {}
     for origin, (key, value) in given.items():
@@ -240,7 +245,7 @@ def _converted(given: Mapping[str, tuple[str, Any]]) -> dict[str, Any]:
 
 
 def _parts(kind: Any) -> tuple[Any, ...]:
-    """A type with its annotations and the members of its unions."""
+    """Return a type and, recursively, its annotations and the members of its unions."""
     inner = () if get_origin(kind) is Literal else get_args(kind)
     return (kind, *(part for each in inner for part in _parts(each)))
 

@@ -1,7 +1,7 @@
-"""Settings of earlier releases, which keep working beside today's: as option, variable and key of the TOML file.
+"""Deprecated settings from earlier releases, which still work as options, environment variables and TOML keys.
 
-The agent logs a warning for each one that is used. If a file, the environment or the command line contains a setting
-by both names, the values must be equal.
+The agent logs a warning for each one that is used. If one source (the file, the environment or the command line) has a
+setting under both names, the values must be equal.
 """
 
 from collections.abc import Mapping
@@ -15,19 +15,21 @@ RENAMED: Final[Mapping[str, str]] = {
     "maximum_election_ms": "maximum_election_timeout_ms",
     "minimum_election_ms": "minimum_election_timeout_ms",
 }
-"""Today's name by earlier name. The values are the same."""
+"""Maps each deprecated setting name to the current one. Both names take the same values."""
 
 BIRTH: Final = "birth"
-"""How a new cluster was created. Today `kubernetes` decides that, and a new cluster always waits for all of its initial
-members: with the value `witness`, a majority was enough, and could miss the member whose volume still had the data."""
+"""Name of the deprecated setting that chose how a cluster is bootstrapped. The setting `kubernetes` now decides that,
+and a new cluster always waits for all of its initial members. With the value `witness` a majority was enough, and that
+majority could exclude the member whose volume still had the data.
+"""
 
 BirthRule = Literal["lowest", "witness"]
 
 
 def use_current_names(given: Mapping[str, Any]) -> tuple[dict[str, Any], list[str]]:
-    """The settings of one source by today's names, and a warning for each earlier name. `birth` remains.
+    """Return the settings of one source under their current names, and a warning for each deprecated name.
 
-    Raises `ConfigError` if both names of a setting have different values.
+    `birth` is left for `replace_birth`. Raise `ConfigError` if the two names of a setting have different values.
     """
     values, warnings = dict(given), []
     for earlier, key in RENAMED.items():
@@ -41,10 +43,11 @@ def use_current_names(given: Mapping[str, Any]) -> tuple[dict[str, Any], list[st
 
 
 def replace_birth(values: dict[str, Any]) -> list[str]:
-    """Replace `birth` in the settings of all sources by what it means today, and return a warning if it was there.
+    """Replace `birth` in the merged settings with its current equivalent, and return a warning if it was set.
 
-    `lowest` changes nothing: outside of Kubernetes the lowest member creates the cluster, and in Kubernetes it was, as
-    today, the ConfigMap that had to allow it. `witness` needs the ConfigMap. Raises `ConfigError` if there is none.
+    `lowest` changes nothing, because it is the current behaviour: outside of Kubernetes the member with the lowest
+    ordinal creates the cluster, and in Kubernetes the ConfigMap must allow it. `witness` needs the ConfigMap, so it
+    turns `kubernetes` on. Raise `ConfigError` if `kubernetes` is explicitly off in that case.
     """
     match values.pop(BIRTH, None):
         case None:

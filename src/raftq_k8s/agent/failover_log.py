@@ -1,10 +1,12 @@
-"""The failovers that this member remembers, also those before the last start of its process.
+"""The failover history of this member, which survives restarts of its process.
 
-They are kept in a small file beside the database, for people alone. Nothing that elects, labels or writes relies on it.
-A file that is damaged, foreign or of another cluster counts as none, and one that cannot be written is reported once.
-It is written some seconds after a change of leader, when the disk is no longer needed for the election, and without a
-sync: after a power failure the other members remember. Its name does not begin with `raftq.`, because a member does not
-start with files of that name that it may not read.
+The history is kept in a small file next to the database, and is only informational: elections, labels and writes do not
+depend on it. A file that is damaged, was written by another program or belongs to another cluster is ignored. A failure
+to write the file is logged once.
+
+The file is written a few seconds after a leader change, when the election no longer needs the disk. It is not synced,
+because after a power failure the other members still have the history. Its name does not begin with `raftq.`, because a
+member refuses to start if a file with that prefix is unreadable.
 
 Format 2 adds the optional field `cause` to each failover of format 1. A reader of either format can read the other.
 """
@@ -30,9 +32,9 @@ from raftq_k8s.storage.permissions import share_with_group
 
 FILE = "failovers.json"
 MAX_BYTES = 64 << 10
-"""Longer than 50 failovers, whatever the members are called. A longer file is foreign."""
+"""Maximum size of the file. 50 failovers always fit, so a larger file must have been written by another program."""
 WRITE_DELAY_S = 5.0
-"""From a change of leader to the write."""
+"""Delay between a leader change and writing the file."""
 
 log = logging.getLogger(__name__)
 
@@ -55,7 +57,7 @@ def encode(remembered: Remembered) -> bytes:
 
 
 def decode(data: bytes) -> Remembered:
-    """Raises `ValueError`."""
+    """Decode the content of the file. Raise `ValueError` if it is malformed or its checksum is wrong."""
     file = msgspec.json.decode(data, type=_File)
     if crc32(file.content) != file.checksum:
         raise ValueError("wrong checksum")
@@ -67,13 +69,13 @@ class FailoverLog:
         self._node = node
         self._path = directory / FILE
         self._earlier: Remembered | None = None
-        """What the file had at the start. `None` until it was read."""
+        """Content of the file when this process started, or `None` until it has been read."""
         self._written: Remembered | None = None
         self._writing = threading.Lock()
         self._loop = ControlLoop(log)
 
     def failovers(self) -> tuple[Failover, ...]:
-        """The latest failovers that this member saw, newest last."""
+        """Return the most recent failovers that this member saw, oldest first."""
         seen, record = self._node.failovers(), self._node.bootstrap_record
         if self._earlier is None or record is None or self._earlier.cluster != record.cluster:
             return seen
@@ -91,7 +93,7 @@ class FailoverLog:
                 await asyncio.sleep(WRITE_DELAY_S)
 
     async def save(self) -> None:
-        """Write the file if there are new failovers, and space. Raises nothing."""
+        """Write the file if there are new failovers and the volume is not full. Write errors are logged, not raised."""
         record = self._node.bootstrap_record
         if self._earlier is None or record is None or self._node.status().volume_full:
             return
@@ -104,7 +106,7 @@ class FailoverLog:
             return decode(_read_file(self._path))
         except FileNotFoundError:
             return Remembered()
-        except (OSError, ValueError, RecursionError) as error:  # also those of msgspec
+        except (OSError, ValueError, RecursionError) as error:  # `ValueError` covers msgspec's errors
             log.warning("the earlier failovers in %s cannot be read, and are forgotten: %s", self._path, error)
             return Remembered()
 
@@ -112,7 +114,7 @@ class FailoverLog:
         new = self._path.with_suffix(".new")
         with self._writing:
             try:
-                new.unlink(missing_ok=True)  # whatever it is: opening a pipe would block
+                new.unlink(missing_ok=True)  # remove any leftover first, because opening a named pipe would block
                 try:
                     with new.open("xb") as file:
                         share_with_group(new)
@@ -127,12 +129,14 @@ class FailoverLog:
 
 
 def _terms(remembered: Remembered | None) -> Sequence[object]:
-    """What tells whether there is something new: times vary a little each time that they are calculated."""
+    """Return a key for detecting new failovers. It omits their times, which vary slightly each time they
+    are computed.
+    """
     return [] if remembered is None else [remembered.cluster, *(each.term for each in remembered.failovers)]
 
 
 def _read_file(path: Path) -> bytes:
-    """Raises `OSError`, or `ValueError` for what is no small file."""
+    """Read the file. Raise `OSError` if that fails, or `ValueError` if it is not a regular file or is too large."""
     descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)  # opening a pipe does not block
     with os.fdopen(descriptor, "rb") as file:
         found = os.fstat(descriptor)

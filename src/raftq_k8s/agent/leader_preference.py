@@ -1,12 +1,13 @@
-"""Leader preference: transfers leadership to the member that should lead, while it is healthy.
+"""Leader preference: transfers leadership to the preferred member while that member is healthy.
 
-Members rank by their priority, then by whether they run in the preferred zone. Both settings are the same on all
-members, so no member needs to be asked. Only the leader acts, by an ordinary leadership transfer: the ranks have no
-influence on elections, and a cluster without a healthy preferred member is led by any other. Where the agents
-follow the readiness of the pods, a member whose pod is not Ready does not count as healthy.
+Members are ranked by their priority, and then by whether they run in the preferred zone. Both settings are the same on
+all members, so the leader can rank the others without contacting them. Only the leader acts, and it uses an ordinary
+leadership transfer. Ranks do not influence elections, so if no preferred member is healthy, any other member leads. If
+the agents follow pod readiness, a member whose pod is not Ready does not count as healthy.
 
 **No flapping.** The target must be the best choice for a whole minute before leadership moves. That time doubles with
-each failed transfer, and each time that the target lost the leadership within the last hour.
+each failed transfer, and with each time after the first that the target lost leadership within the last hour, up to 64
+minutes.
 """
 
 import asyncio
@@ -41,12 +42,12 @@ log = logging.getLogger(__name__)
 
 class Preference(msgspec.Struct, frozen=True):
     priorities: Mapping[int, int] = {}
-    """By ordinal; 0 for all others."""
+    """Priority of each member, by ordinal. Members that are not listed have priority 0."""
     zone: str = ""
-    """Empty for none."""
+    """Zone in which the leader should run. Empty if there is no preference."""
 
     def rank(self, member: MemberId, zones: Mapping[str, str | None]) -> tuple[int, bool]:
-        """The member with the highest rank should lead. `zones`: zone of each pod, as far as it is known."""
+        """Return the member's rank; the highest rank should lead. `zones` maps pod names to their zones, if known."""
         ordinal = int(member.rpartition("-")[2])
         return self.priorities.get(ordinal, 0), bool(self.zone) and zones.get(member) == self.zone
 
@@ -54,21 +55,23 @@ class Preference(msgspec.Struct, frozen=True):
 def preferred_leader(
     me: MemberId, members: Sequence[MemberStatus], rank: Callable[[MemberId], tuple[int, bool]]
 ) -> MemberId | None:
-    """The healthy voter that should lead instead of `me`, the leader. `None` if none ranks higher."""
+    """Return the healthy voter that should lead instead of the leader `me`, or `None` if none ranks higher."""
     healthy = (each for each in successor_candidates(me, members) if each.lag is not None and not each.volume_full)
     best = best_successor(Candidate(each.name, preference=rank(each.name)) for each in healthy)
     return best if best is not None and rank(best) > rank(me) else None
 
 
 def stable_time(target: MemberId, failed_transfers: int, failovers: Sequence[Failover], time_s: float) -> float:
-    """Seconds for which `target` must be the best choice before leadership moves to it. `time_s`: current time in
-    seconds since the epoch."""
+    """Return the number of seconds for which `target` must be the best choice before leadership moves to it.
+
+    `time_s` is the current time in seconds since the epoch.
+    """
     losses = sum(failover.from_ == target and time_s - failover.at < _HOUR_S for failover in failovers)
     return _STABLE_S * 2.0 ** min(max(0, losses - 1) + failed_transfers, _MAX_DOUBLINGS)
 
 
 def zones_of_pods(slices: Iterable[EndpointSlice]) -> dict[str, str | None]:
-    """Zone of each pod behind a Service, by its name."""
+    """Return the zone of each pod in these EndpointSlices, by pod name."""
     endpoints = (endpoint for each in slices for endpoint in each.endpoints or ())
     return {endpoint.target_ref.name: endpoint.zone for endpoint in endpoints if endpoint.target_ref is not None}
 
@@ -86,8 +89,11 @@ class PreferenceController:
         is_shutting_down: Callable[[], bool] = lambda: False,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`service`: headless Service of the pods. Its EndpointSlices show their zones to a ServiceAccount that has
-        rights in its namespace alone. `clock` returns seconds."""
+        """Create the controller. `clock` returns seconds.
+
+        `service` is the headless Service of the agents. Zones are read from its EndpointSlices, because that needs no
+        permissions outside of the namespace.
+        """
         self._node = node
         self._preference = preference
         self._kube = kube
@@ -102,16 +108,16 @@ class PreferenceController:
         self._target: MemberId | None = None
         self._target_since = 0.0
         self._failed_transfers = 0
-        """To the current target."""
+        """Number of failed transfers to the current target."""
 
     async def run(self) -> None:
-        """Check until cancelled."""
+        """Call `check` periodically until cancelled."""
         while True:
             await self.check()
             await asyncio.sleep(_CHECK_INTERVAL_S)
 
     async def check(self) -> None:
-        """Transfer leadership if another member should have led for long enough."""
+        """Transfer leadership if another member has been the best choice for long enough."""
         target = await self._find_target()
         now = self._clock()
         if target != self._target:
@@ -138,7 +144,7 @@ class PreferenceController:
         return preferred_leader(status.member, members, lambda member: self._preference.rank(member, self._zones))
 
     async def _read_zones(self, me: MemberId) -> None:
-        """A leader in the preferred zone need not know those of the others."""
+        """Refresh the zones of the pods at most once a minute, unless this leader is already in the preferred zone."""
         zone, now = self._preference.zone, self._clock()
         if self._kube is None or zone in ("", self._zones.get(me)) or now - self._zones_read_at < _ZONES_INTERVAL_S:
             return

@@ -1,10 +1,11 @@
 """Measures how late the event loop runs timers, and warns of stalls.
 
-Heartbeats, votes and responses wait for the event loop. A leader whose loop stalls for an election timeout is
-replaced, so a stall of a quarter of the minimum election timeout is logged and counted as an early warning. The lag
-is the delay between the time at which a timer is due and the time at which it runs. The timer runs as rarely as
-possible, because it wakes up an idle process; a stall of three times the limit is never missed. The CPU time of the
-thread tells a blocking operation from a process that was frozen, throttled or starved.
+Heartbeats, votes and responses all wait for the event loop, and a leader whose loop stalls for an election timeout is
+replaced. As an early warning, a stall longer than 25 % of the minimum election timeout is logged and counted.
+
+The lag is the delay between the time at which a timer is due and the time at which it runs. The timer wakes up an idle
+process, so it runs only often enough to detect every stall of three times the limit. The CPU time of the thread
+distinguishes a blocking operation from a process that was frozen, throttled or starved.
 """
 
 import asyncio
@@ -31,7 +32,7 @@ class LoopMonitor:
         cpu_clock: Callable[[], float] = time.thread_time,
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
     ) -> None:
-        """Both clocks are in seconds; `cpu_clock` is the CPU time of the event loop's thread."""
+        """Create the monitor. Both clocks return seconds; `cpu_clock` is the CPU time of the event loop's thread."""
         self._limit_s = minimum_election_timeout / 4 / 1000.0
         self._clock = clock
         self._cpu_clock = cpu_clock
@@ -40,7 +41,7 @@ class LoopMonitor:
         self._not_logged = 0
         self.lag = Histogram(_BUCKETS_S)
         self.stalls = 0
-        """Number of stalls longer than a quarter of the minimum election timeout."""
+        """Number of stalls longer than 25 % of the minimum election timeout."""
 
     async def run(self) -> None:
         while True:

@@ -1,7 +1,10 @@
-"""`raftq agent`: from the command line to an exit code.
+"""The entry point of `raftq agent`.
 
-0: stopped as requested. 1: failed while running, and a restart may help. 2: cannot run as configured (a setting, a
-port or the volume); one line says why, and nothing was changed on disk.
+Exit codes:
+- 0: the agent stopped as requested.
+- 1: the agent failed while running, and a restart may help.
+- 2: the agent cannot run as configured, because of a setting, a port or the volume. It prints the reason in one line,
+  and has changed nothing on disk.
 """
 
 import asyncio
@@ -24,10 +27,10 @@ from raftq_k8s.release import release
 from raftq_k8s.storage.volume import DiskFull, VolumeUnusable, WriteFailed
 
 CLOSE_TIMEOUT_S = 5.0
-"""Fits into what is left of a pod's grace period after the shutdown."""
+"""Time limit for closing the agent. It fits into what remains of a pod's grace period after the shutdown steps."""
 
 _STOP_REQUESTED = 1
-"""Position in what `_run_agent` waits for."""
+"""Result of `_first` when a stop signal arrives first. Callers pass `signals.stop.wait()` at this index."""
 
 logger = logging.getLogger(__name__)
 
@@ -50,7 +53,7 @@ def main(arguments: Sequence[str]) -> int:
 
 
 async def _run(resolved: ResolvedConfig, close_timeout_s: float) -> int | None:
-    """Returns the exit code, or `None` to restart. Exits the process itself if the agent cannot be closed."""
+    """Run and close the agent. Return the exit code, or `None` to restart. Exit the process if closing hangs."""
     signals = _Signals()
     config = resolved.config
     log_filter = process.configure_logging(resolved.name, config.log_format, config.log_level)
@@ -73,7 +76,7 @@ async def _run(resolved: ResolvedConfig, close_timeout_s: float) -> int | None:
 
 
 async def _run_agent(agent: Agent, log_filter: process.MemberLogFilter, signals: "_Signals") -> int | None:
-    """Until the agent can be closed. Returns the exit code, or `None` to restart."""
+    """Run the agent until it is ready to be closed. Return the exit code, or `None` to restart."""
     try:
         ended = await _first(_start_and_wait(agent, log_filter), signals.stop.wait(), agent.restart.wait_requested())
         if ended == _STOP_REQUESTED:
@@ -87,7 +90,7 @@ async def _run_agent(agent: Agent, log_filter: process.MemberLogFilter, signals:
     except WriteFailed as error:
         logger.error("stopping: %s", error)
         return 1
-    except Exception:  # whatever failed: the next process starts from the volume
+    except Exception:  # exiting is safe after any failure, because the next process starts from the volume
         logger.exception("stopping after an unexpected error")
         return 1
 
@@ -101,7 +104,7 @@ async def _start_and_wait(agent: Agent, log_filter: process.MemberLogFilter) -> 
     await agent.start(log_filter)
     try:
         await agent.wait_failed()
-    except DiskFull as error:  # a restart frees no space, so the process stays and says why it takes no part
+    except DiskFull as error:  # a restart would free no space, so keep running and report the problem
         logger.error("waiting for disk space: %s", error)
         await agent.wait_for_disk_space()
         agent.restart.request(process.no_work)
@@ -109,7 +112,7 @@ async def _start_and_wait(agent: Agent, log_filter: process.MemberLogFilter) -> 
 
 
 async def _first(*calls: Coroutine[Any, Any, Any]) -> int:
-    """Position of the first call that ended. Raises what it raised, and cancels the others."""
+    """Run the calls concurrently until one finishes, and cancel the others. Return its index, or raise its error."""
     tasks = [asyncio.create_task(call) for call in calls]
     done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     for task in tasks:
@@ -121,10 +124,10 @@ async def _first(*calls: Coroutine[Any, Any, Any]) -> int:
 
 
 class _BoundedClose:
-    """Exits the process if closing takes too long or another signal comes.
+    """Exits the process if closing takes too long or another signal arrives.
 
-    A thread that waits for a hanging disk can be neither cancelled nor joined. Everything acknowledged is on disk
-    already.
+    A thread that waits for a hanging disk can be neither cancelled nor joined. Exiting is safe, because every
+    acknowledged write is already on disk.
     """
 
     def __init__(self, agent: Agent, signals: "_Signals", timeout_s: float, code: int) -> None:
@@ -148,11 +151,12 @@ class _BoundedClose:
 
 
 class _Signals:
-    """SIGTERM and SIGINT: the first one requests a shutdown, each further one to hurry.
+    """Handles signals. The first SIGTERM or SIGINT requests a shutdown, and each further one cuts the current wait
+    short.
 
-    SIGHUP only leaves a line in the log: logrotate, `systemctl reload` and a closed terminal send it to processes that
-    should go on. Files that can be replaced are loaded again by themselves. The signal has a handler because hooks
-    would inherit it if it were ignored.
+    SIGHUP is only logged, because logrotate, `systemctl reload` and a closed terminal send it to processes that should
+    keep running. Replaceable files are reloaded automatically anyway. SIGHUP has a handler instead of being ignored,
+    because hooks would inherit an ignored signal.
     """
 
     def __init__(self) -> None:

@@ -1,6 +1,7 @@
-"""The half of an agent that exists only on Kubernetes: the controllers that read and write objects of its API.
+"""The part of an agent that exists only on Kubernetes: the controllers that read and write Kubernetes objects.
 
-They share one client. The shutdown asks here which pod should lead next, and where the Services route.
+The controllers share one API client. The shutdown uses this module to choose the next leader, and to check where the
+Services route.
 """
 
 import asyncio
@@ -56,7 +57,7 @@ class PodControllers:
         application: SidecarController | None,
         operations: LocalAgentOperations,
     ) -> None:
-        """Creates a client that must be closed. Raises `ConfigError` outside of a pod."""
+        """Create the controllers and a client that must be closed. Raise `ConfigError` outside of a pod."""
         config = resolved.config
         self._member = resolved.name
         self._release = release = resolved.name_prefix
@@ -90,7 +91,7 @@ class PodControllers:
         follow = config.follow_pod_readiness
         is_followed = follow == "on" or (follow == "auto" and application is None)
         self.followed_readiness = self.readiness if is_followed else None
-        """The readiness of the pods, if it influences which pod leads."""
+        """The readiness of the pods if it influences which pod leads, otherwise `None`."""
         self._pod_watch = ObjectWatch(client.config, [_watched(pods)], self._pod_observed)
         self.leader_services = (
             LeaderServices(client, raftq, resolved.leader_services, release) if resolved.leader_services else None
@@ -121,7 +122,9 @@ class PodControllers:
                     tasks.create_task(run_with_restarts(name, controller.run), name=name)
 
     def program_started(self, start: ElectionStarting) -> None:
-        """Show it in an event of the pod, and lead the Services there that follow the election."""
+        """Record a singleton's start in an Event on its pod, and reconcile the leader Services that
+        follow elections.
+        """
         namespace, _, name = start.election.rpartition("/")
         pod, _, container = start.container.partition("/")
         if namespace and container:
@@ -136,7 +139,7 @@ class PodControllers:
         self.readiness.pod_changed(pod, deleted)
 
     async def list_ready_leaders(self) -> tuple[str, ...]:
-        """Names of the pods that are ready and have the leader label. Raises `KubeError`."""
+        """Return the names of the Ready pods with the leader label. Raise `KubeError` if they cannot be listed."""
         labelled = await self.client.list_pods_with_status(
             f"{self._pod_set.selector},{self._pod_set.label_key}={LEADER}"
         )
@@ -148,7 +151,10 @@ class PodControllers:
         return choose_successor(self._member, self._raftq.members.statuses(), self.label.state.pods, unready)
 
     async def _find_unready_peers(self) -> frozenset[MemberId]:
-        """A rollout deletes this pod as soon as the previous pod is Ready, which the watch may not have shown yet."""
+        """Return the members whose pods are not Ready, after confirming that with the Kubernetes API if possible.
+
+        A rollout deletes this pod as soon as the previous pod is Ready, and the watch may not have reported that yet.
+        """
         readiness = self.followed_readiness
         if readiness is None or self._raftq.leadership().role != "leader":
             return frozenset()
@@ -159,12 +165,15 @@ class PodControllers:
         return readiness.unready()
 
     async def release_routes(self) -> None:
-        """Let no Service route clients of the leader to this pod any more, within a limited time."""
+        """Remove this pod's leader label and release the direct route, within a limited time."""
         await all_completed(route.release() for route in (self.label, self.direct_route) if route is not None)
 
     async def is_routed_to(self, successor: MemberId) -> bool:
-        """Whether the Services of the leader route to this member alone. Raises `KubeError` if that cannot be found
-        out; an API that does not respond may do so later."""
+        """Return whether the Services of the leader route only to `successor`.
+
+        Return false if the Kubernetes API is unreachable, because it may respond later. Raise `KubeError` for other
+        errors.
+        """
         try:
             slices = await self._list_leader_endpoints()
         except KubeUnreachable:
@@ -172,7 +181,7 @@ class PodControllers:
         return is_routed_to(successor, object_names.leader_service(self._release), slices)
 
     async def is_routed_here(self) -> bool:
-        """Whether a Service of the leader routes to this member, among others or alone. Raises `KubeError`."""
+        """Return whether any Service of the leader routes to this pod. Raise `KubeError` if that is unknown."""
         return any(pod == self._member for _, pod in routes(await self._list_leader_endpoints()))
 
     async def _list_leader_endpoints(self) -> tuple[EndpointSlice, ...]:
@@ -181,9 +190,9 @@ class PodControllers:
 
 
 async def obtain_auth_secret(resolved: ResolvedConfig) -> None:
-    """Have the Secret `NAME-auth` filled and copied, before an `Agent` reads the copies.
+    """Ensure that the Secret `NAME-auth` is filled and copied to the volume. Call this before creating an `Agent`.
 
-    Raises `ConfigError` and `VolumeUnusable`.
+    Raise `ConfigError` or `VolumeUnusable` if that fails.
     """
     client = _create_client(resolved)
     try:
@@ -223,8 +232,10 @@ def choose_successor(
     pods: Mapping[MemberId, ObservedPod | AbsentPod],
     unready: Collection[MemberId] = (),
 ) -> MemberId | None:
-    """Voter that should lead after this member, or `None` to let Raft choose. In a rollout, a pod with our revision is
-    still to be replaced."""
+    """Return the voter that should lead after `me`, or `None` to let Raft choose.
+
+    Pods with the same revision as this one rank lower, because a rollout has yet to replace them.
+    """
     own = pods.get(me)
     if not isinstance(own, ObservedPod):
         return None
@@ -242,14 +253,16 @@ def choose_successor(
 
 
 def is_routed_to(pod: MemberId, service: str, slices: Collection[EndpointSlice]) -> bool:
-    """Whether `service` has the address of this pod, and no Service in `slices` that of another. A Service without
-    slices does not exist: nobody uses it."""
+    """Return whether `service` routes to `pod`, and no Service in `slices` routes to another pod.
+
+    If `service` has no slices, it does not exist and has no clients, so only the second condition applies.
+    """
     services, behind = {each.service for each in slices}, routes(slices)
     return all(name == pod for _, name in behind) and (service not in services or (service, pod) in behind)
 
 
 def routes(slices: Collection[EndpointSlice]) -> set[tuple[str | None, str]]:
-    """Each Service with each pod that it routes to."""
+    """Return a `(Service name, pod name)` pair for each ready endpoint in these EndpointSlices."""
     return {
         (each.service, endpoint.target_ref.name)
         for each in slices

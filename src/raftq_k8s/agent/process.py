@@ -1,4 +1,4 @@
-"""What the agent needs from the operating system: open files, free ports, log lines, and a restart in place."""
+"""Operating system support for the agent: the open file limit, port checks, logging, and restarting in place."""
 
 import asyncio
 import contextlib
@@ -26,13 +26,14 @@ log = logging.getLogger(__name__)
 
 MAX_OPEN_FILES = 65536
 _MAX_OPEN_FILES_OF_MACOS = 10240
-"""More is an error there, although no hard limit says so."""
+"""macOS rejects a higher soft limit, even if the hard limit allows it."""
 
 
 def raise_open_file_limit() -> None:
-    """Raise the soft limit of open files, sockets included, as far as the hard limit allows.
+    """Raise the soft limit on open files, including sockets, to `MAX_OPEN_FILES` or the hard limit if that is lower.
 
-    Many systems start processes with 1024, for programs that use `select`. The HTTP API adapts to what it gets.
+    Many systems default to 1024 for the sake of programs that use `select`. The HTTP API adapts its connection limit to
+    the result.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for most in (MAX_OPEN_FILES, _MAX_OPEN_FILES_OF_MACOS):
@@ -47,12 +48,12 @@ def raise_open_file_limit() -> None:
 class ListenAddress(NamedTuple):
     purpose: str
     host: str
-    """Empty for all addresses."""
+    """Bind address. Empty for all addresses."""
     port: int
 
 
 def check_ports_free(*addresses: ListenAddress) -> None:
-    """Raises `ConfigError` if this process cannot listen on all addresses at once. Nothing has been changed then."""
+    """Raise `ConfigError` if this process cannot listen on all addresses simultaneously. No socket stays open."""
     with ExitStack() as sockets:
         for number, address in enumerate(addresses):
             try:
@@ -81,7 +82,7 @@ def _listen(address: ListenAddress, sockets: ExitStack) -> None:
             listener.listen(1)
         except OSError as error:
             if address.host or error.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):
-                raise  # a machine without IPv6 or IPv4 is fine
+                raise  # only a missing address family (IPv4 or IPv6) is tolerated, and only when binding all addresses
 
 
 class MemberLogFilter(logging.Filter):
@@ -113,17 +114,18 @@ def configure_logging(member: str, log_format: LogFormat, level: LogLevel) -> Me
     root.handlers = [handler]
     root.setLevel(level.upper())
     logging.getLogger("aiohttp.access").setLevel(logging.WARNING)
-    # Otherwise it warns of each resolver on a node without free inotify instances. They work without.
+    # aiodns would log a warning for each resolver on a node that has no free inotify instances, although resolvers work
+    # without them.
     logging.getLogger("aiodns").setLevel(logging.ERROR)
     return member_filter
 
 
 class RecentLog(logging.Handler):
-    """Keeps the latest lines in memory, for `raftq report`."""
+    """Keeps the most recent log lines in memory, for `raftq report`."""
 
     _LINES = 500
     _MAX_HALF = 1000
-    """Characters kept of the beginning and of the end of a long message, such as a traceback."""
+    """Number of characters kept from each end of a long message, such as a traceback."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -134,7 +136,7 @@ class RecentLog(logging.Handler):
         date = time.strftime("%Y-%m-%d", time.localtime(record.created))
         try:
             line = f"{date} {self.format(record)}"
-        except Exception:  # otherwise it would be raised where the message is logged
+        except Exception:  # a formatting error must not propagate to the code that logs the message
             self.handleError(record)
             return
         if len(line) > 2 * self._MAX_HALF:
@@ -142,12 +144,12 @@ class RecentLog(logging.Handler):
         self._lines.append(line)
 
     def lines(self) -> tuple[str, ...]:
-        """Oldest first."""
+        """Return the stored lines, oldest first."""
         return tuple(self._lines)
 
 
 class _TextFormatter(logging.Formatter):
-    """`07:31:04.512 INFO    raftq-0 term 3 leader · message`"""
+    """Formats a record as `07:31:04.512 INFO    raftq-0 term 3 leader · message`."""
 
     def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 - logging's name
         moment = time.strftime("%H:%M:%S", time.localtime(record.created))
@@ -168,20 +170,22 @@ def _json_formatter() -> logging.Formatter:
 
 
 RestartWork: TypeAlias = Callable[[], None]
-"""Changes the volume while no agent runs on it. Blocks. If it raises, it has changed nothing."""
+"""A blocking function that changes the volume while no agent has it open. If it raises, it has changed nothing."""
 
 
 class Restart:
-    """Request to restart in place: the agent ends, the volume is changed, and the same command starts under the same
-    process id."""
+    """A request to restart in place.
+
+    The agent is closed, `work` changes the volume, and the same command is executed again with the same process ID.
+    """
 
     def __init__(self) -> None:
         self._requested = asyncio.Event()
         self.work: RestartWork = no_work
-        """To be run once the agent has ended."""
+        """The function to call after the agent has been closed."""
 
     def request(self, work: RestartWork) -> bool:
-        """Returns `False` if a restart was requested before, with other work."""
+        """Request a restart that runs `work`. Return `False`, and ignore `work`, if one was already requested."""
         if self._requested.is_set():
             return False
         self.work = work
@@ -193,19 +197,19 @@ class Restart:
 
 
 def no_work() -> None:
-    """The volume needs no change before the restart."""
+    """Do nothing. This is the `RestartWork` of a restart that needs no change to the volume."""
 
 
 def run_work(work: RestartWork) -> None:
-    """Blocks. After an error the process restarts with the volume unchanged."""
+    """Run `work`, which blocks. If it fails, log the error, so that the process restarts with the volume unchanged."""
     try:
         work()
-    except Exception:  # the restart must not depend on it
+    except Exception:  # the restart must happen even if the work fails
         log.exception("the volume was left unchanged")
 
 
 def exec_again() -> NoReturn:
     """Replace this process by a new one with the same command line."""
-    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until the new one handles it
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # ignore SIGHUP until the new process installs its handler
     nonblocking_output.drain()
     os.execv(sys.executable, sys.orig_argv)

@@ -1,9 +1,9 @@
-"""Recovery from a lost quorum, requested from a running agent by `raftq recover`.
+"""Recovery from a lost quorum, which `raftq recover` requests from a running agent.
 
-The volume is changed only after the node has stopped: the agent ends as in any shutdown, archives its volume, turns
-it into that of the new cluster or into an empty one, and restarts in the same process. A node that recently heard a
-leader of its cluster rejects the request, because that leader has a quorum: two clusters with one name would serve
-different data.
+The volume is changed only after the node has stopped. The agent closes, archives its volume, converts the volume to
+that of the new cluster or empties it, and restarts in the same process. A node that recently heard from a leader of its
+cluster rejects the request. That leader has a quorum, so a recovery would create two clusters with the same name that
+serve different data.
 """
 
 import logging
@@ -32,8 +32,10 @@ log = logging.getLogger(__name__)
 
 
 class LocalAgentOperations:
-    """Operations on this agent that a person requests over HTTP. Each raises `OperationRefused`, and then changes
-    nothing."""
+    """Operations on this agent that an operator requests over HTTP.
+
+    An operation that is not allowed raises `OperationRefused` and changes nothing.
+    """
 
     def __init__(
         self,
@@ -46,8 +48,11 @@ class LocalAgentOperations:
         settings: Mapping[str, Any],
         recent_log: RecentLog,
     ) -> None:
-        """`request_restart` ends the agent, runs the work and restarts the process. It returns `False` if a restart was
-        requested before."""
+        """Create the operations.
+
+        `request_restart` closes the agent, runs the given work and restarts the process. It returns `False` if a
+        restart was already requested.
+        """
         self._node = node
         self._data = data
         self._member = member
@@ -57,7 +62,7 @@ class LocalAgentOperations:
         self._recent_log = recent_log
         self._objection: OperationRefused | None = None
         self.on_drain: Callable[[], object] = lambda: None
-        """Called when a person asks to drain this agent."""
+        """Called when an operator requests a drain of this agent."""
 
     def diagnose(self) -> Diagnostics:
         system = os.uname()
@@ -72,7 +77,7 @@ class LocalAgentOperations:
         self.on_drain()
 
     async def recover(self, old: ClusterId) -> ClusterId:
-        """Continue alone, as a new cluster with the data of this node. Returns the id of the new cluster."""
+        """Restart as the only member of a new cluster that has this node's data. Return the ID of the new cluster."""
         status = self._node.status()
         if status.cluster != old:
             raise OperationRefused(f"this node belongs to {_describe(status.cluster)}, not {old}; nothing was changed")
@@ -98,7 +103,7 @@ class LocalAgentOperations:
         return new
 
     async def join(self, new: ClusterId) -> None:
-        """Archive the volume, and join that cluster with an empty one."""
+        """Restart, archive the volume, and join cluster `new` with an empty volume."""
         self.join_cluster(new)
 
     def join_cluster(self, new: ClusterId) -> None:
@@ -109,14 +114,17 @@ class LocalAgentOperations:
 
         def empty_volume() -> None:
             self._check_objection()
-            restrict_join(self._data, new)  # before: an empty volume joins any cluster that it meets
+            restrict_join(self._data, new)  # this comes first, because an empty volume joins any cluster that it finds
             folder = archive_volume(self._data, f"{status.cluster or 'no-cluster'}-left")
             log.warning("joining cluster %s with an empty volume; the old one is in %s", new, folder)
 
         self._restart(empty_volume)
 
     def join_recovered(self, new: ClusterId) -> None:
-        """Join the cluster that was recovered from this node's, according to the bootstrap record."""
+        """Try to join cluster `new`, which was recovered from this node's cluster according to the bootstrap record.
+
+        If joining is refused, log the reason.
+        """
         log.warning("the bootstrap record says that the cluster of this node was recovered as cluster %s", new)
         try:
             self.join_cluster(new)
@@ -124,7 +132,7 @@ class LocalAgentOperations:
             log.warning("cannot join it now: %s", error)
 
     def check_still_leaderless(self) -> None:
-        """To be called just before the node stops. If there is a leader by now, the requested change is not made."""
+        """Cancel a requested recovery or join if a leader has appeared since. Call this just before the node stops."""
         try:
             self._check_leaderless(self._node.status())
         except OperationRefused as error:

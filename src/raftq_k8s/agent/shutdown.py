@@ -1,18 +1,18 @@
-"""Orderly shutdown of an agent, so that clients of the cluster do not notice it.
+"""Graceful shutdown of an agent, so that clients of the cluster do not notice it.
 
-Steps, each for a limited time:
+Each step has a time limit:
 
- 1. The member cannot be elected any more, and asks HTTP clients to open their next connection elsewhere.
- 2. It waits while the others alone would have no quorum, because another member may be about to return.
- 3. The application beside it is stopped, and that is committed to the log, so that the next leader need not wait for
-    it.
- 4. If it leads, leadership is transferred. Then its own label is removed; and its address from the direct route, unless
-    another member leads.
- 5. It waits until the Services of the leader route to the successor.
- 6. It forwards requests for a while, because not every node of Kubernetes knows that yet.
+1. The member tells HTTP clients to open their next connection elsewhere.
+2. It waits while the other members would have no quorum without it, because a missing member may be about to return.
+3. The application in its pod is stopped, and that is committed to the log, so that the next leader need not wait for
+   the application.
+4. The member makes itself ineligible for election and, if it leads, transfers leadership. It then removes its own
+   label. It also removes its address from the direct route, unless another member leads.
+5. It waits until the Services of the leader route to the successor.
+6. It keeps forwarding requests for a while, because not every Kubernetes node has the new endpoints yet.
 
-The caller then closes the agent. A shutdown is started by whatever asks first (a signal, `POST /v1/drain`, the
-deletion of the pod); later requests wait for the same one. It cannot be cancelled by its callers.
+The caller then closes the agent. The first trigger (a signal, `POST /v1/drain`, or the deletion of the pod) starts the
+shutdown, and later triggers wait for the same shutdown. Cancelling a caller does not cancel the shutdown.
 """
 
 import asyncio
@@ -37,20 +37,20 @@ log = logging.getLogger(__name__)
 TRANSFER_ELECTION_TIMEOUTS = 4
 """Longest time for the leadership transfer, in maximum election timeouts."""
 QUORUM_WAIT_S, ROUTE_WAIT_S, ENDPOINT_SETTLE_S = 10.0, 5.0, 3.0
-"""Defaults in a pod. Elsewhere there are no Services, and the process should end at once."""
+"""Default timeouts on Kubernetes. Elsewhere they are 0, because there are no Services to wait for."""
 
 _POLL_S = 0.1
 
 
 class ShutdownTimeouts(msgspec.Struct, frozen=True):
-    """In seconds."""
+    """Time limits of the shutdown steps, in seconds."""
 
     quorum: float
     transfer: float
     route: float
-    """Until the Services of the leader route to the successor."""
+    """Maximum time to wait until the Services of the leader route to the successor."""
     settle: float
-    """Time for which requests are forwarded. Always waited for in full."""
+    """Time for which requests are still forwarded in the last step. The shutdown always waits this long."""
 
 
 class Shutdown:
@@ -73,7 +73,7 @@ class Shutdown:
         self._task: asyncio.Task[None] | None = None
 
     def begin(self, reason: str) -> "asyncio.Task[None]":
-        """Start the shutdown unless it was started before. The task ends when all steps are done."""
+        """Start the shutdown unless it has already started. Return the task, which finishes after the last step."""
         if self._task is None:
             log.info("shutting down: %s", reason)
             self._task = asyncio.create_task(self._run_steps(), name="shutdown")
@@ -83,7 +83,7 @@ class Shutdown:
         return self._task is not None
 
     async def run(self, reason: str) -> None:
-        """Begin, and wait for the end. Cancelling the caller does not cancel the shutdown."""
+        """Start the shutdown and wait until it finishes. Cancelling the caller does not cancel the shutdown."""
         await asyncio.shield(self.begin(reason))
 
     async def cancel(self) -> None:
@@ -104,7 +104,7 @@ class Shutdown:
         if self._pods is not None:
             try:
                 await self._pods.release_routes()
-            except Exception:  # the next leader does it; requests must still be forwarded
+            except Exception:  # the next leader will remove the label, and this member must still forward requests
                 log.exception("could not remove the leader label")
             if successor is not None:
                 await self._wait_for_routes(self._pods, successor)
@@ -120,7 +120,7 @@ class Shutdown:
                     await self._sleep(_POLL_S)
 
     async def _transfer_leadership(self) -> MemberId | None:
-        """Returns the next leader, unless this node does not lead, or nobody took over in time."""
+        """Transfer leadership and return the new leader, or `None` if this node does not lead or no voter took over."""
         try:
             self._node.set_eligible(False)
             async with asyncio.timeout(self._timeouts.transfer):
@@ -157,9 +157,9 @@ class Shutdown:
 
 
 def is_needed_for_quorum(status: NodeStatus) -> bool:
-    """Whether the connected voters are a quorum with this one but not without it, and a missing voter could return.
+    """Return whether the connected voters have a quorum only with this member, and a missing voter could return.
 
-    Without a quorum the shutdown changes nothing, and if all voters are connected there is none to wait for.
+    If the quorum is already lost, the shutdown changes nothing. If all voters are connected, there is none to wait for.
     """
     others, voters = len(_connected_others(status)), len(status.voters)
     return status.member in status.voters and others + 1 == majority(voters) and others < voters - 1

@@ -1,9 +1,10 @@
-"""Clients whom the Services of the leader lead to a pod that no longer leads.
+"""Makes clients reconnect if the Services of the leader routed them to a pod that no longer leads.
 
-An open connection stays with its pod, whatever the endpoints say. So the HTTP API of a former leader has its clients
-connect again, for the seconds in which Services usually follow an election. While the Kubernetes API does not respond,
-Services go on leading to the former leader, also after its container was restarted. Clients that arrive then would stay
-for good, although each of their requests is forwarded. They are told to connect again when the Services lead elsewhere.
+An open connection stays with its pod even when the endpoints change. The HTTP API of a former leader therefore makes
+its clients reconnect, during the few seconds that Services usually need to follow an election. But while the Kubernetes
+API is unavailable, Services keep routing to the former leader, even after its container restarts. Clients that connect
+during that time would stay permanently, and each of their requests would have to be forwarded. This module makes them
+reconnect once the Services route elsewhere.
 """
 
 import asyncio
@@ -18,9 +19,13 @@ from raftq_k8s.node.errors import NotStarted
 from raftq_k8s.node.raftq import Raftq
 
 FIRST_DELAY_S, LAST_DELAY_S, REJECTED_DELAY_S = 1.0, 5.0, 60.0
-"""Between two looks at the Services: at first, at most, and at most without the right to look."""
+"""Delays between checks of the Services: the initial delay, the maximum, and the maximum if the Kubernetes API rejects
+the request, for example because a permission is missing.
+"""
 PROXY_DELAY_S = 60.0
-"""Time for which nodes may route as before an outage of the API: kube-proxy asks it again only after up to a minute."""
+"""Time for which nodes may keep their old routes after an outage of the Kubernetes API, because kube-proxy can take up
+to a minute to retry.
+"""
 
 log = logging.getLogger(__name__)
 
@@ -33,28 +38,35 @@ class StaleRoutes:
         reconnect_clients: Callable[[float], None],
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
     ) -> None:
-        """`is_routed_here`: whether a Service of the leader leads to this pod; raises `KubeError` if that cannot be
-        found out. `reconnect_clients` is called with the seconds for which clients may still come by the old route."""
+        """Create the controller.
+
+        `is_routed_here` returns whether a Service of the leader routes to this pod, and raises `KubeError` if that is
+        unknown. `reconnect_clients` is called with the number of seconds for which clients may still arrive by the old
+        route.
+        """
         self._node = node
         self._is_routed_here = is_routed_here
         self._reconnect_clients = reconnect_clients
         self._sleep = sleep
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Check the routes at startup and after each loss of leadership, until cancelled."""
         leadership = self._node.leadership()
         with contextlib.suppress(NotStarted):
             while True:
-                await self._follow_routes()  # also at the start: an earlier process of this pod may have led
+                await self._follow_routes()  # runs at startup too, because an earlier process in this pod may have led
                 while leadership.role != "leader":
                     leadership = await self._node.next_leadership(leadership)
                 while leadership.role == "leader":
                     leadership = await self._node.next_leadership(leadership)
-                await self._sleep(ROUTE_CHANGE_S)  # the HTTP API closes the connections of this time
+                await self._sleep(ROUTE_CHANGE_S)  # during this time, the HTTP API itself makes clients reconnect
         await asyncio.Event().wait()  # the node has stopped
 
     async def _follow_routes(self) -> None:
-        """Wait until no Service of the leader leads here, or this member leads again."""
+        """Wait until no Service of the leader routes to this pod, and make clients reconnect if any may have done so.
+
+        Return early if this member becomes the leader again.
+        """
         loop, settle_s = ControlLoop(log), 0.0
         while self._node.leadership().role != "leader":
             longest_s = LAST_DELAY_S

@@ -1,16 +1,17 @@
-"""Volume maintenance scheduled by the previous process, done before the volume is opened.
+"""Volume maintenance that the previous process scheduled, and that runs before the volume is opened.
 
-A member that learns that it was *removed* stops taking part, and records that on its volume. The next process
-archives the volume and joins again as a new incarnation. The same happens to a member that was *rolled back* to an
-old copy of its volume, but only once its cluster has a leader with a quorum that can accept it: until then the old
-copy may be all that is left.
+A member that learns that it was *removed* is fenced: it stops participating, and records that on its volume. The next
+process archives the volume and rejoins as a new incarnation. The same happens to a member that was *rolled back* to an
+old copy of its volume, but only once its cluster has a leader with a quorum that can accept it. Until then, the old
+copy may be the only data that is left.
 
-A process that learned this while it served stays as it is, for inspection. One that learned it at its start, before
-it took part in anything, restarts at once, so that a pod that returns with an old volume joins without help.
+A process that is fenced while it is serving keeps running, so that it can be inspected. A process that is fenced at
+startup, before it has participated in anything, restarts immediately, so that a pod that returns with an old volume
+rejoins automatically.
 
-Two more records are kept on the volume. One names the only cluster that may accept this member, as requested by
-`raftq recover --join`. The other names the cluster from which this member's was recovered, for the bootstrap record
-in the ConfigMap.
+The volume holds two more records. One is the only cluster that this member may join, as requested by `raftq recover
+--join`. The other is the cluster from which this member's cluster was recovered, which is needed for the bootstrap
+record in the ConfigMap.
 """
 
 import asyncio
@@ -43,27 +44,30 @@ log = logging.getLogger(__name__)
 FencedKind: TypeAlias = Literal["removed", "rolled-back"]
 
 FENCING_REJECTIONS: Mapping[str, FencedKind] = {"removed": "removed", "rolled-back": "rolled-back"}
-"""Kinds of handshake rejections after which a volume is of no more use."""
+"""Kinds of handshake rejection after which a volume can no longer be used."""
 
 
 class FencedVolume(msgspec.Struct, frozen=True):
-    """Reason why the previous process stopped taking part."""
+    """The record of why the previous process was fenced and stopped participating."""
 
     kind: FencedKind
     cluster: ClusterId
     incarnation: Incarnation
-    """Of the volume that was rejected."""
+    """Incarnation of the volume that was rejected."""
     others: tuple[str, ...]
     """HTTP addresses of the other members, `host:port`."""
 
 
 HasLeader: TypeAlias = Callable[[ClusterId, tuple[str, ...]], Awaitable[bool]]
-"""Whether one of these members leads that cluster with a quorum."""
+"""Returns whether the cluster has a leader with a quorum, by querying the given HTTP addresses."""
 
 
 async def run_startup_tasks(data: Path, has_leader: HasLeader) -> None:
-    """Raises `VolumeUnusable` if the volume is not accessible, or cannot be archived."""
-    check_access(data)  # first: a note that cannot be read is not a missing one
+    """Finish any interrupted archiving, and archive the volume if the previous process was fenced and that is safe.
+
+    Raise `VolumeUnusable` if the volume is not accessible or cannot be archived.
+    """
+    check_access(data)  # this comes first, so that an unreadable record is not mistaken for a missing one
     if (folder := finish_archiving(data)) is not None:
         log.warning("finished archiving the previous volume: it is in %s", folder)
     fenced = _read_fenced_volume(data)
@@ -84,8 +88,10 @@ async def run_startup_tasks(data: Path, has_leader: HasLeader) -> None:
 
 
 def _delete_earlier_archives(latest: Path) -> None:
-    """Keep the last volume of a removed member only: an autoscaler may remove it every day, and the others have its
-    data."""
+    """Delete all archived volumes of this removed member except `latest`.
+
+    An autoscaler may remove the member every day, and the other members have its data.
+    """
     for folder in latest.parent.glob("*-removed*"):
         if folder != latest:
             shutil.rmtree(folder, ignore_errors=True)
@@ -94,7 +100,10 @@ def _delete_earlier_archives(latest: Path) -> None:
 async def watch_fencing(
     node: Raftq, data: Path, has_leader: HasLeader, restart: Callable[[], object], poll_s: float = _POLL_S
 ) -> None:
-    """Record that this member was fenced, as soon as it is, and restart it if it has not taken part in anything."""
+    """Wait until this member is fenced, and record that on the volume.
+
+    If the member has not caught up since it started, call `restart` as soon as the volume may be archived.
+    """
     while (fenced := fenced_volume(node)) is None:  # noqa: ASYNC110 (no event to wait for)
         await asyncio.sleep(poll_s)
     try:
@@ -109,7 +118,7 @@ async def watch_fencing(
 
 
 def fenced_volume(node: Raftq) -> FencedVolume | None:
-    """`None` while this member takes part."""
+    """Return the record of why this member is fenced, or `None` unless it was removed or rolled back."""
     status = node.status()
     kind = FENCING_REJECTIONS.get(status.fenced or "")
     if kind is None or status.cluster is None or status.incarnation is None:
@@ -127,7 +136,7 @@ def write_fenced_volume(data: Path, fenced: FencedVolume) -> None:
 
 
 def _read_fenced_volume(data: Path) -> FencedVolume | None:
-    """`None` also if the record is damaged: peers reject the member again."""
+    """Return the stored record, or `None` if it is missing or damaged. Peers will then reject the member again."""
     try:
         return msgspec.json.decode((data / _FENCED_FILE).read_bytes(), type=FencedVolume)
     except (OSError, msgspec.DecodeError, UnicodeDecodeError):
@@ -144,10 +153,10 @@ class _Status(msgspec.Struct):
 
 
 async def has_leader(cluster: ClusterId, members: tuple[str, ...]) -> bool:
-    """Whether a member of the cluster reports over HTTP that it leads with a quorum.
+    """Return whether a member of the cluster reports over HTTP that it leads with a quorum.
 
-    Asks `members`, given as `host:port`, and the leader that they name: it may have been down when this member was
-    fenced, so that its address was unknown.
+    Query `members`, given as `host:port`, and also the leader that they report. That leader's address may be missing
+    from `members`, if it was down when this member was fenced.
     """
     async with ClientSession(timeout=ClientTimeout(_PROBE_TIMEOUT_S)) as session:
         statuses = await _statuses(session, cluster, members)
@@ -171,7 +180,7 @@ async def _status(session: ClientSession, member: str) -> _Status | None:
 
 
 def restrict_join(data: Path, cluster: ClusterId) -> None:
-    """Let no other cluster accept this member."""
+    """Record on the volume that this member may join only `cluster`."""
     replace_file(data / _JOIN_FILE, cluster.encode())
 
 
@@ -180,7 +189,7 @@ def allow_any_join(data: Path) -> None:
 
 
 def read_join_restriction(data: Path) -> ClusterId | None:
-    """The only cluster that may accept this member; `None` for any."""
+    """Return the only cluster that this member may join, or `None` if it may join any."""
     try:
         return ClusterId((data / _JOIN_FILE).read_text().strip())
     except OSError:
@@ -192,10 +201,10 @@ def write_recovery_record(data: Path, recovered: RecoveryRecord) -> None:
 
 
 def read_recovery_record(data: Path) -> RecoveryRecord | None:
-    """The last recovery that was started here, whether or not it was completed."""
+    """Return the last recovery that was started on this volume, even if it was not completed, or `None`."""
     try:
         found = msgspec.json.decode((data / _RECOVERED_FILE).read_bytes(), type=dict[str, ClusterId])
-        if "out_of" in found:  # written by 8fbebe1
+        if "out_of" in found:  # the name of this field in early 0.1.0 builds (storage format 1)
             found["recovered_from"] = found.pop("out_of")
         return msgspec.convert(found, RecoveryRecord)
     except (OSError, msgspec.DecodeError, UnicodeDecodeError):
