@@ -1,9 +1,9 @@
-"""One node: the class `Raftq`, its `RunningNode` from the start on, and the pure `Driver` that this runs.
+"""A single node: the public class `Raftq` starts a `RunningNode`, which runs the pure `Driver` on asyncio.
 
-The path of a client's `PUT /v1/data/{key}` on the leader:
+A client's `PUT /v1/data/{key}` takes this path on the leader:
 
 1. `api/data.py`, `api/transactions.py`: the handler awaits `Raftq.submit`.
-2. `node/running_node.py`: the command waits for the next turn of the event loop, with all that arrive until then.
+2. `node/running_node.py`: the command is batched with all others that arrive before the next turn of the event loop.
 3. `node/driver.py`, `node/proposals.py`: the batch is proposed. A follower would forward it to the leader.
 4. `raft/consensus.py`, `raft/replication.py`: the batch is appended to the log.
 5. `raft/state.py`: one output holds the messages to the followers and the write to the volume.

@@ -11,17 +11,17 @@ from raftq_k8s.raft.persistence import Receipt, Write
 from raftq_k8s.raft.types import Index, MemberId
 
 Token = NewType("Token", int)
-"""Identifies a call of this process: a command, a read, a membership change or a leadership transfer."""
+"""Identifier of a pending call in this process: a command, a read, a membership change or a leadership transfer."""
 
 ReadOutcome: TypeAlias = Index | ProposalRejected
-"""The state has applied the log up to this index and may answer the read; or no leader confirmed the read."""
+"""The applied index at which the read may be answered, or a rejection if no leader confirmed the read."""
 
 TransferOutcome: TypeAlias = MemberId | None
-"""The new leader. `None`: this node leads again, or no new leader was known in time."""
+"""The new leader, or `None` if this node is still or again the leader, or no new leader was known in time."""
 
 
 class BootstrapReceipt(msgspec.Struct, frozen=True, tag="bootstrap"):
-    """Receipt of the only write before bootstrap: the bootstrap record."""
+    """Receipt for writing the bootstrap record, which is the only write before bootstrap."""
 
 
 class SnapshotReceipt(msgspec.Struct, frozen=True, gc=False, tag="own-snapshot"):
@@ -44,16 +44,21 @@ class LoadStateChunk(msgspec.Struct, frozen=True, gc=False, tag="own-snapshot"):
 VolumeRead: TypeAlias = LoadEntries | LoadChunk | LoadStateChunk
 
 VolumeData: TypeAlias = tuple[Entry, ...] | bytes | None
-"""Entries for `LoadEntries`, otherwise bytes of the snapshot. `None` if the volume has another snapshot by now."""
+"""Result of a load: entries for `LoadEntries`, otherwise snapshot bytes, or `None` if that snapshot was replaced."""
 
 
 class Actions(msgspec.Struct):
-    """Carry these out in any order, except writes and loads: writes in their order, then the loads."""
+    """Work that the driver asks its caller to carry out.
+
+    Writes must be started in the given order, and before the loads. Everything else may be done in any order.
+    """
 
     writes: list[tuple[WriteReceipt, Write]] = msgspec.field(default_factory=list)
-    """Call `persisted` with the receipt once the write is on stable storage. A failed write is final: stop the node."""
+    """Writes to the volume. Call `Driver.persisted` with the receipt once a write is on stable storage. If a write
+    fails, stop the node.
+    """
     loads: list[VolumeRead] = msgspec.field(default_factory=list)
-    """Call `loaded` with the result. A failed load is final, too."""
+    """Reads from the volume. Call `Driver.loaded` with each result. If a load fails, stop the node."""
     hello_changed: bool = False
     messages: dict[MemberId, list[PeerMessage]] = msgspec.field(default_factory=dict)
     handshakes: tuple[PeerAccepted | PeerRejected, ...] = ()
@@ -61,15 +66,17 @@ class Actions(msgspec.Struct):
     reads: list[tuple[Token, ReadOutcome]] = msgspec.field(default_factory=list)
     transfers: list[tuple[Token, TransferOutcome]] = msgspec.field(default_factory=list)
     leadership: LeadershipState | None = None
-    """Set when it changed."""
+    """The new leadership state, or `None` if it has not changed."""
     log_messages: list[str] = msgspec.field(default_factory=list)
     unfinished: bool = False
-    """The driver stopped early, and has more to do."""
+    """Whether the driver stopped early and has more to do."""
 
     @property
     def call_again(self) -> bool:
-        """Whether to call `next_actions` again at once, because these actions may lead to others. Messages, outcomes
-        and writes of the core do not, until something else happens."""
+        """Whether to call `next_actions` again immediately, because these actions may lead to further ones.
+
+        Messages, outcomes and the core's writes lead to no further actions until the next event.
+        """
         return bool(
             self.unfinished
             or self.leadership

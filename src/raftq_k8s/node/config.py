@@ -1,5 +1,4 @@
-"""Configuration of a node: the options of the contract, and what follows from them for the core and for message
-sizes."""
+"""Configuration of a node: the public options, and the core configuration and size limits derived from them."""
 
 from typing import Protocol
 
@@ -14,45 +13,53 @@ from raftq_k8s.raft.types import BootId, ClusterId, Milliseconds
 from raftq_k8s.storage.persist_agent import RaftPersistentData
 
 _ENVELOPE_BYTES = 1024
-"""Largest part of a message besides its commands, for member names of up to 120 characters."""
+"""Maximum size of a message excluding its commands, for member names of up to 120 characters."""
 
 _MIN_MESSAGE_BYTES = 4096
 
 _PERSIST_AGENT_SNAPSHOT_BOUNDS = SnapshotBounds(after_bytes=1 << 16, after_entries=256)
 _PERSIST_AGENT_KEPT_ENTRIES = 64
-"""A persist agent gets the whole state with each write, so the log stays short."""
+"""Log entries kept behind a snapshot. The number is small because every `persist` call writes the whole state."""
 
 
 class PersistAgent(Protocol):
     """Storage provided by the application: it persists and restores the whole state of a node."""
 
     async def persist(self, node: RaftNode, data: RaftPersistentData) -> None:
-        """Write the state to stable storage, all of it or nothing; raise if that fails. Nothing that depends on it
-        leaves the node before this returns."""
+        """Write the state to stable storage atomically, and raise an exception if that fails.
+
+        The node sends nothing that depends on this state until the call returns.
+        """
 
     async def restore(self, node: RaftNode) -> RaftPersistentData | None:
-        """The state that was persisted last, unchanged. `None` only on the first start: raise if the state exists and
-        cannot be read."""
+        """Return the most recently persisted state, unchanged.
+
+        Return `None` only on the first start. If the state exists but cannot be read, raise an exception.
+        """
 
 
 class RaftqOptions(msgspec.Struct, frozen=True):
-    """Times in milliseconds."""
+    """Options of a `Raftq` node. All times are in milliseconds."""
 
     heartbeat: Milliseconds = 100
     minimum_election_time: Milliseconds = 200
     maximum_election_time: Milliseconds = 800
     persist_agent: PersistAgent | None = None
-    """Keeps this node's state instead of a volume. For documents of up to some hundred kilobytes."""
+    """Storage to use for this node's state instead of a volume. Suitable for documents of up to a few hundred
+    kilobytes.
+    """
     bootstrap: bool = False
-    """Create the cluster, with this node and those acknowledged before `serviceStarted`. Set it on exactly one node.
-    Ignored if the volume already belongs to a cluster."""
+    """Whether to create the cluster from this node and the nodes announced with `ackNode` before `serviceStarted`. Set
+    it on exactly one node. It is ignored if the volume already belongs to a cluster.
+    """
     max_voters: int = 5
-    """Further members are learners (non-voting). Use the same value on every node."""
+    """Maximum number of voters. Further members are learners (non-voting). Use the same value on every node."""
     replace_dead_after: Milliseconds | None = None
-    """Promote a learner when a voter has been silent for this long. `None`: never."""
+    """Time after which a learner is promoted to replace an unresponsive voter. `None` disables the replacement."""
     lease_reads: bool = False
-    """Answer `lease_read` by the leader lease. Then it takes an election timeout to replace a crashed leader. Effective
-    while a quorum of the voters has it."""
+    """Whether to answer `lease_read` under the leader lease, without contacting a quorum. Replacing a crashed leader
+    then takes an election timeout. The option has an effect only while a quorum of the voters has it enabled.
+    """
     max_message_bytes: int = 65536
     """Maximum encoded size of a message. A command that does not fit is rejected with `TooLarge`."""
 
@@ -62,7 +69,7 @@ class RaftqOptions(msgspec.Struct, frozen=True):
 
 
 class NodeConfig(msgspec.Struct, frozen=True):
-    """Everything that a driver is started with. A trace begins with it."""
+    """The complete configuration of a driver. It is recorded at the start of a trace."""
 
     restored: Restored
     boot: BootId
@@ -77,7 +84,7 @@ class NodeConfig(msgspec.Struct, frozen=True):
     """How often a leader reports the elapsed time to the log while there are client sessions."""
     snapshots: SnapshotBounds = DEFAULT_SNAPSHOT_BOUNDS
     volume: str = "the volume"
-    """Where the volume is, for log messages."""
+    """Location of the volume, for log messages."""
 
 
 class TransportLimits(msgspec.Struct, frozen=True):
@@ -88,15 +95,16 @@ class TransportLimits(msgspec.Struct, frozen=True):
 
 
 def stream_limits(options: RaftqOptions) -> TransportLimits:
-    """For a transport with binary frames in order: many appends in flight."""
+    """Return the limits for a transport that delivers binary frames in order, which allows many appends in flight."""
     return TransportLimits(_raft_config(options), options.max_message_bytes - _ENVELOPE_BYTES)
 
 
 def event_bus_limits(options: RaftqOptions) -> TransportLimits:
-    """For the event bus: one append in flight, because messages may overtake each other.
+    """Return the limits for the event bus, which allows only one append in flight because it may reorder messages.
 
-    Base64 makes commands longer by a third. In an append of many small commands most bytes are the JSON around them, so
-    it gets a quarter of a message. A snapshot chunk also carries the configuration, so it gets half.
+    Base64 makes commands longer by a third. An append of many small commands consists mainly of the JSON around them,
+    so its commands may fill only 25 percent of a message. A snapshot chunk is sent with the membership configuration,
+    so it may fill 50 percent.
     """
     available = options.max_message_bytes - _ENVELOPE_BYTES
     raft = msgspec.structs.replace(

@@ -4,10 +4,10 @@ It has no clock and does no I/O. Its caller (`Raftq` on asyncio, the simulator i
 method, and then carries out `next_actions` until it returns `None`. Nothing is answered before it is committed and
 applied on this node.
 
-Before bootstrap a node takes no part in Raft. It only performs handshakes, until a bootstrap record is decided or
-adopted, and on stable storage. From then on `consensus` is set.
+Before bootstrap, a node takes no part in Raft. It only performs handshakes until it has decided on or adopted a
+bootstrap record and written that record to stable storage. From then on `consensus` is set.
 
-`trace.py` records every call that changes the driver, so their arguments are passed by position.
+`trace.py` records every call that changes the driver, so the arguments of these calls must be passed by position.
 """
 
 from collections.abc import Callable, Sequence
@@ -57,15 +57,16 @@ from raftq_k8s.state.machine import StateMachine
 from raftq_k8s.storage.volume import DiskSpace
 
 MAX_MERGED_BYTES: Final = 4 << 20
-"""Bytes that patches may read and write before `next_actions` returns. A batch of large ones would delay heartbeats,
-although each is harmless."""
+"""Bytes that merge patches may read and write before `next_actions` returns. Without this limit, a batch of large
+patches could delay heartbeats even though each patch is within its own limit.
+"""
 
 
 class Driver:
     def __init__(
         self, config: NodeConfig, state: StateMachine, connected: Callable[[MemberId], bool], now: Instant
     ) -> None:
-        """`connected`: whether a message to that peer can be sent right now."""
+        """Create a driver. `connected` returns whether a message can currently be sent to the given peer."""
         restored = config.restored
         member, record = restored.member, restored.bootstrap_record
         cluster = record.cluster if record is not None else None
@@ -80,7 +81,7 @@ class Driver:
         self._state = state
         self._connected = connected
         self._reported_full = False
-        """Whether peers and people were told that the disk is full."""
+        """Whether the full disk was announced to the peers and logged."""
         self._resign_at: Instant = FOREVER
         """When to resign because the disk is full, if this node leads then."""
         self._proposals = PendingProposals(
@@ -116,7 +117,7 @@ class Driver:
 
     @property
     def consensus(self) -> Consensus | None:
-        """`None` before bootstrap."""
+        """The consensus core, or `None` before bootstrap."""
         return self._phase if isinstance(self._phase, Consensus) else None
 
     # ------------------------------------------------------------------------------------------------------------ peers
@@ -137,8 +138,11 @@ class Driver:
         return msgspec.structs.replace(hello, term=state.term, vote=state.vote, last_index=state.log.last_index)
 
     def handshake(self, hello: Hello, now: Instant) -> None:
-        """A peer sent its hello. The result is in later `Actions.handshakes`: mostly in the next, otherwise once what
-        it depends on is synced."""
+        """Handle a peer's hello.
+
+        The result usually appears in the next `Actions.handshakes`. If it depends on a write, it appears once that
+        write is on stable storage.
+        """
         peer = hello.identity.member
         lost_unnoticed = not self._connected(peer) and not self._peers.is_handshaking(peer)
         self._peers.handshake_started(hello)
@@ -188,7 +192,7 @@ class Driver:
 
     def _has_space_for(self, chunk: SnapshotChunk, consensus: Consensus) -> bool:
         incoming, metadata = consensus.state.incoming_snapshot, chunk.metadata
-        received_bytes = incoming.size if incoming is not None else 0  # deleted if the chunk belongs to another one
+        received_bytes = incoming.size if incoming is not None else 0  # freed if the chunk is of another snapshot
         return metadata.index <= consensus.state.commit or self._snapshots.accepts(metadata, received_bytes)
 
     def rejected_by(self, peer: Identity, rejection: Rejection, now: Instant) -> None:
@@ -196,14 +200,14 @@ class Driver:
             consensus.rejected_by(peer, rejection, now)
 
     def peer_lost(self, peer: MemberId, now: Instant) -> None:
-        """The connection to a peer broke."""
+        """Handle a broken connection to a peer."""
         self.failovers.connection_lost(peer, now)
         self._proposals.peer_lost(peer)
         pending = self._peers.peer_lost(peer)
         match self._phase:
             case Consensus() as consensus:
                 consensus.peer_lost(peer, now)
-                if peer not in consensus.state.configuration.incarnations:  # keep nothing about invented names
+                if peer not in consensus.state.configuration.incarnations:  # non-members must not fill the memory
                     self._peers.forget(peer)
                     self._proposals.peer_replaced(peer)
             case Bootstrap() as bootstrap:
@@ -212,35 +216,37 @@ class Driver:
             self.handshake(pending, now)
 
     def peer_crashed(self, process: Identity, now: Instant) -> None:
-        """The kernel says that a peer's process no longer runs."""
+        """Handle the kernel's report that a peer's process is no longer running."""
         if (consensus := self.consensus) is not None:
             consensus.peer_crashed(process, now)
 
     # ---------------------------------------------------------------------------------------------------------- callers
 
     def submit(self, proposals: Sequence[Proposal]) -> None:
-        """Each command ends in exactly one of `Actions.resolved`."""
+        """Queue commands for the leader. Each command gets exactly one outcome in `Actions.resolved`."""
         self._proposals.add(proposals)
 
     def read(self, token: Token, deadline: Instant) -> None:
-        """Start a linearizable read. It ends in exactly one of `Actions.reads`."""
+        """Start a linearizable read. It gets exactly one outcome in `Actions.reads`."""
         self._reads.add(token, deadline)
 
     def can_read_by_lease(self, now: Instant) -> bool:
-        """Whether the leader lease guarantees that the state, as it is, holds everything acknowledged anywhere."""
+        """Return whether the leader lease guarantees that the applied state contains every acknowledged write."""
         index = consensus.lease_read(now) if (consensus := self.consensus) is not None else None
         return index is not None and index <= self.applied_index
 
     def change(self, token: Token, change: ConfigurationChange, deadline: Instant, now: Instant) -> None:
-        """Change the membership. Ends in one of `Actions.resolved`. Raises the core's `NotLeader` or `ChangeRejected`;
-        then nothing was started."""
+        """Start a membership change, whose outcome appears in `Actions.resolved`.
+
+        Raises the core's `NotLeader` or `ChangeRejected` if the change was not started.
+        """
         if (consensus := self.consensus) is None:
             raise NotLeader(None)
         index = consensus.change(change, now)
         self._proposals.add_change(token, consensus.state.term, index, deadline)
 
     def remove_member(self, member: MemberId, now: Instant) -> None:
-        """That member, possibly this one, leaves the cluster for good."""
+        """Request the permanent removal of a member, which may be this node."""
         if (consensus := self.consensus) is not None:
             consensus.request_removal(member, now)
 
@@ -251,18 +257,21 @@ class Driver:
 
     @property
     def cluster_version(self) -> int:
-        """Version of commands and formats that every member supports. 0 before bootstrap."""
+        """Version of the commands and formats that every member supports, or 0 before bootstrap."""
         return 0 if (consensus := self.consensus) is None else consensus.state.cluster_version
 
     def transfer_leadership(self, token: Token, target: MemberId | None, deadline: Instant, now: Instant) -> None:
-        """Transfer leadership to `target`, or to the best connected voter. Commands wait meanwhile. Ends in one of
-        `Actions.transfers`. Raises the core's `NotLeader` or `InvalidTransferTarget`; then nothing was started."""
+        """Start transferring leadership to `target`, or to the best connected voter if `target` is `None`.
+
+        Commands wait during the transfer, and its outcome appears in `Actions.transfers`. Raises the core's `NotLeader`
+        or `InvalidTransferTarget` if the transfer was not started.
+        """
         if (consensus := self.consensus) is None:
             raise NotLeader(None)
         self._transfers.start(consensus, token, target, deadline, now)
 
     def resign(self, now: Instant) -> None:
-        """This node is about to stop: if it leads, transfer leadership to a connected voter."""
+        """Transfer leadership to a connected voter before this node stops. Does nothing unless this node leads."""
         consensus = self.consensus
         if consensus is not None and self._transfers.resign(consensus, consensus.state.configuration.voters, now):
             self.failovers.transfer_cause = TransferCause.SHUTDOWN
@@ -274,14 +283,14 @@ class Driver:
             consensus.set_eligible(eligible, now)
 
     def observe_term(self, term: Term, now: Instant) -> None:
-        """A higher term was seen outside of Raft, for example in a pod annotation."""
-        if term <= MAX_TERM_JUMP:  # the core accepts no higher one after bootstrap
+        """Handle a term that was seen outside of Raft, for example in a pod annotation."""
+        if term <= MAX_TERM_JUMP:  # a newly bootstrapped core would ignore a higher term
             self._observed_term = max(self._observed_term, term)
         if (consensus := self.consensus) is not None:
             consensus.observe_term(term, now)
 
     def observe_bootstrap(self, lookup: RecordLookup) -> None:
-        """What the bootstrap record outside of the volumes shows."""
+        """Handle the result of looking up the bootstrap record that is stored outside of the volumes."""
         if isinstance(self._phase, Bootstrap):
             self._phase.record_looked_up(lookup)
 
@@ -290,8 +299,7 @@ class Driver:
         self._ignored_messages[kind] = self._ignored_messages.get(kind, 0) + 1
 
     def stop(self, now: Instant) -> list[tuple[Token, ProposalOutcome]]:
-        """The node stops for good. Returns the outcomes of all pending commands. Reads and transfers end without
-        one."""
+        """Stop permanently, and return the outcomes of all pending commands. Reads and transfers get no outcome."""
         self.failovers.stop(now)
         self._proposals.stop()
         return self._proposals.take_resolved()
@@ -320,7 +328,7 @@ class Driver:
         self._snapshots.space_changed(space)
 
     def _report_full_disk(self, now: Instant) -> None:
-        """Tell peers and people when the disk has become full, or has space again."""
+        """Notify the peers and log a message when the disk has become full or has space again."""
         is_full = self._snapshots.is_disk_full
         if is_full != self._reported_full:
             self._reported_full = is_full
@@ -344,7 +352,7 @@ class Driver:
                 raise ValueError(f"receipt {receipt} was not issued in this phase")
 
     def loaded(self, load: VolumeRead, data: VolumeData, now: Instant) -> None:
-        """Result of one of `Actions.loads`."""
+        """Handle the result of a load from `Actions.loads`."""
         match self._phase, load, data:
             case Consensus() as consensus, LoadEntries(), tuple():
                 consensus.entries_loaded(load, data, now)
@@ -357,7 +365,7 @@ class Driver:
                 raise ValueError(f"{load} was not requested in this phase, or {type(data).__name__} is no result of it")
 
     def _start_consensus(self, bootstrap: Bootstrap, now: Instant) -> None:
-        """The bootstrap record is on stable storage."""
+        """Start the consensus core, now that the bootstrap record is on stable storage."""
         record = bootstrap.record
         assert record is not None  # it was written
         blank = self.identity
@@ -376,7 +384,7 @@ class Driver:
     # ---------------------------------------------------------------------------------------------------------- actions
 
     def next_actions(self, now: Instant) -> Actions | None:
-        """What to do now. Call it again until it returns `None`, or `Actions.call_again` is false."""
+        """Return the actions to carry out now. Call it again until it returns `None` or `call_again` is false."""
         self._apply()
         self._report_full_disk(now)
         self._proposals.expire(now)
@@ -472,18 +480,21 @@ class Driver:
         self._reads.applied(self.applied_index)
 
     def _resign_if_disk_full(self, consensus: Consensus, now: Instant) -> None:
-        """A leader with a full disk transfers leadership to a voter with free space. If there is none, it stays leader,
-        serves reads and accepts commands that free space: the volume's reserve is enough for that."""
+        """Transfer leadership to a voter with free space if this leader's disk is full.
+
+        If there is no such voter, this node stays leader. It serves reads and accepts commands that free space, for
+        which the volume's reserve is sufficient.
+        """
         if not self.leadership.established or now < self._resign_at:
             return
-        self._resign_at = now + self._config.raft.maximum_election_timeout  # if this attempt fails
+        self._resign_at = now + self._config.raft.maximum_election_timeout  # retry then if this attempt fails
         if self._state.paused is None:
             voters = consensus.state.configuration.voters
             if self._transfers.resign(consensus, [voter for voter in voters if not self._is_disk_full(voter)], now):
                 self.failovers.transfer_cause = TransferCause.DISK_FULL
 
     def _is_disk_full(self, member: MemberId) -> bool:
-        """As the member said itself. `False` if it is not connected."""
+        """Return whether the member has reported a full disk. Return `False` for a peer that is not connected."""
         is_me = member == self.identity.member
         return self._snapshots.is_disk_full if is_me else self._peers.is_disk_full(member)
 
@@ -495,7 +506,7 @@ class Driver:
     def _update_leadership(self, consensus: Consensus, actions: Actions, now: Instant) -> None:
         before, leadership = self.leadership, consensus.state.leadership
         if leadership.established and self._applied_term < leadership.term:
-            # Only once the first entry of this term is applied, the state has all that was committed before.
+            # The state may lack earlier committed entries until the first entry of this term is applied.
             leadership = msgspec.structs.replace(leadership, established=False)
         if leadership != before:
             if description := describe_leadership_change(self.identity.member, before, leadership):
@@ -537,7 +548,7 @@ class Driver:
                 return other_clusters.open_question(consensus.state)
 
     def members(self, now: Instant) -> tuple[MemberStatus, ...]:
-        """All members of the latest configuration. Empty before bootstrap."""
+        """Return all members of the latest configuration, or an empty tuple before bootstrap."""
         consensus = self.consensus
         return () if consensus is None else member_statuses(consensus, self._peers, self._connected, now)
 

@@ -1,4 +1,4 @@
-"""I/O of the driver: carries out its actions on the transport and the volume, and queues what they report."""
+"""I/O for the driver: carries out its actions on the transport and the volume, and queues the resulting events."""
 
 import asyncio
 from collections import deque
@@ -16,7 +16,7 @@ from raftq_k8s.raft.types import Instant, MemberId
 from raftq_k8s.storage.volume import Volume
 
 DriverEvent: TypeAlias = Callable[[Instant], None]
-"""A call of the driver, without the current time."""
+"""A queued call of a driver method, with all arguments bound except the current time."""
 
 
 class PeerIO:
@@ -47,7 +47,7 @@ class PeerIO:
             waiting = self._handshakes.pop(result.identity, ())
             for future in waiting:
                 set_result(future, rejection)
-            if rejection is not None and not waiting:  # it was accepted earlier
+            if rejection is not None and not waiting:  # the peer had been accepted earlier
                 self._transport.disconnect(result.identity, rejection)
 
     def stop(self) -> None:
@@ -90,8 +90,8 @@ def set_result(future: "asyncio.Future[Any]", result: object) -> None:
 class VolumeIO:
     """Starts writes and loads, and returns their results to the event loop's thread.
 
-    Results arrive on any thread. `wake` is called there, once for all results that arrive before the next
-    `process_results`, and must call that on the event loop's thread.
+    Results may arrive on any thread. `wake` is called on that thread, once for all results that arrive before the next
+    `process_results`. It must schedule `process_results` on the event loop's thread.
     """
 
     def __init__(
@@ -102,7 +102,7 @@ class VolumeIO:
         self._clock = clock
         self._wake = wake
         self._results: deque[DriverEvent | BaseException] = deque()
-        """In the order of completion. An exception is the error of a failed write or load."""
+        """Results in the order of completion. An exception stands for a failed write or load."""
         self._is_woken = False
 
     def watch_disk_space(self) -> None:
@@ -124,7 +124,7 @@ class VolumeIO:
 
     def process_results(self) -> None:
         """Report completed writes and loads to the driver. Raises the error of a failed one."""
-        self._is_woken = False  # first: a result that arrives from here on wakes again
+        self._is_woken = False  # reset first, so that a result that arrives from now on calls `wake` again
         while self._results:
             result = self._results.popleft()
             if isinstance(result, BaseException):

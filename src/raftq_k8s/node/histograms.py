@@ -11,7 +11,10 @@ _ELECTION_BUCKETS_S = (0.025, 0.05, 0.1, 0.2, 0.3, 0.5, 0.75, 1.0, 2.0, 4.0, 8.0
 
 
 class Histogram:
-    """Durations in seconds. `bounds`: upper bounds of the buckets, ascending. A last bucket without bound is added."""
+    """A histogram of durations in seconds.
+
+    `bounds` are the upper bounds of the buckets in ascending order. A final, unbounded bucket is added.
+    """
 
     __slots__ = ("_bounds", "_counts", "total")
 
@@ -30,7 +33,7 @@ class Histogram:
         return sum(self._counts)
 
     def cumulative(self) -> Iterator[tuple[float, int]]:
-        """Each upper bound with the number of durations up to it. The last bound is infinity."""
+        """Yield each upper bound with the number of durations that do not exceed it. The last bound is infinity."""
         count = 0
         for bound, more in zip((*self._bounds, float("inf")), self._counts, strict=True):
             count += more
@@ -38,12 +41,12 @@ class Histogram:
 
 
 class NodeHistograms:
-    """Since the start of the node."""
+    """The durations that a node has observed since it started."""
 
     def __init__(self) -> None:
         self.persist = Histogram(_WRITE_BUCKETS_S)
-        """Writes of the volume, from the event loop's thread and back to it."""
+        """Time from starting a write to the volume until its result is back on the event loop's thread."""
         self.commit = Histogram(_WRITE_BUCKETS_S)
-        """Commands submitted on this node, until they are committed and applied here."""
+        """Time from submitting a command on this node until its result is returned."""
         self.election = Histogram(_ELECTION_BUCKETS_S)
-        """Changes of leader: time without a known leader."""
+        """Time without a known leader, for each change of leader."""

@@ -1,7 +1,8 @@
 """Changes of leader as this node sees them: the transfers that callers wait for, and the history of failovers.
 
-Every node keeps its own history, and two may describe one failover differently: one lost the connection, another heard
-nothing. The duration counts from the last sign of the old leader to the first sign of the new one.
+Every node keeps its own history, so two nodes may describe the same failover differently: one lost its connection to
+the leader, while the other only stopped receiving messages. The duration of a failover runs from the last contact with
+the old leader to the first contact with the new one.
 """
 
 from collections import deque
@@ -35,8 +36,10 @@ class LeadershipTransfers:
     def start(
         self, consensus: Consensus, token: Token, target: MemberId | None, deadline: Instant, now: Instant
     ) -> None:
-        """Without a `target`, the connected voter with the smallest lag is chosen. Raises `NotLeader` or
-        `InvalidTransferTarget`."""
+        """Start a transfer to `target`, or to the connected voter with the smallest lag if `target` is `None`.
+
+        Raises `NotLeader` or `InvalidTransferTarget`.
+        """
         leadership = consensus.state.leadership
         if leadership.role != "leader":
             raise NotLeader(leadership.leader)
@@ -83,38 +86,38 @@ class FailoverHistory:
     """Current leadership, and the latest failovers."""
 
     def __init__(self, member: MemberId, now: Instant, durations: Histogram) -> None:
-        """`durations` records all failovers except the first, in seconds."""
+        """Create an empty history. `durations` records every failover except the first, in seconds."""
         self.leadership = NO_LEADERSHIP
         self.leaderless_since: Instant | None = now
         self.caught_up = False
-        """Whether this node, at some time since its start, had applied everything that a leader called committed."""
+        """Whether this node has, at least once since it started, applied all entries that a leader had committed."""
         self._member = member
         self._leader_commit: tuple[Term, Index] = (NO_TERM, NO_INDEX)
         self._last_leader: LeadershipState | None = None
         self._leader_seen_at: Instant = now
-        """Last sign of the latest leader."""
+        """Time of the last contact with the most recent leader."""
         self._reason = "first"
         self._transfer_term = NO_TERM
         """Term of the latest election that a leadership transfer started."""
         self.transferring = False
         """Whether this leader is transferring its leadership."""
         self.transfer_cause: TransferCause | None = None
-        """Why this leader has last started a transfer. It is only recorded, and influences no decision."""
+        """Why this leader started its most recent transfer. It is only recorded, and influences no decision."""
         self._durations = durations
         self._failovers: deque[Failover] = deque(maxlen=MAX_FAILOVERS)
-        """`at` is on the caller's clock here."""
+        """The recorded failovers. Their `at` is an `Instant`, which `recent` converts to wall-clock time."""
 
     def recent(self, now: Instant, time_s: float) -> tuple[Failover, ...]:
-        """The latest failovers, newest last. `time_s`: current time in seconds since the epoch."""
+        """Return the latest failovers, newest last. `time_s` is the current time in seconds since the epoch."""
         return tuple(
             msgspec.structs.replace(failover, at=time_s - (now - failover.at) / 1000.0) for failover in self._failovers
         )
 
     def message_received(self, message: Message, leadership: LeadershipState, now: Instant) -> None:
-        """`leadership`: as the core sees it after the message.
+        """Record what a message reveals about the leader. `leadership` is the core's state after the message.
 
-        The commit index of a new leader's first message counts at once, because those entries are applied before
-        `leadership_changed` is called.
+        The commit index in a new leader's first message is recorded immediately, because the entries up to it are
+        applied before `leadership_changed` is called.
         """
         match message:
             case AppendEntries(source, _, term) if (leadership.leader, leadership.term) == (source, term):
@@ -133,10 +136,10 @@ class FailoverHistory:
             self._leader_seen_at, self._reason = now, "connection-lost"
 
     def applied(self, index: Index, term: Term) -> None:
-        """The state has applied the entry at `index`, which has this term.
+        """Record that the entry with this index and term was applied.
 
-        This node has caught up once it applied the leader's commit index and an entry of the leader's own term. Before
-        that entry is committed, a new leader does not know itself how much is.
+        This node has caught up once it has applied both the leader's commit index and an entry of the leader's own
+        term. Until such an entry is committed, a new leader does not know how much of the log is committed.
         """
         leader_term, commit = self._leader_commit
         if self.leadership.established:
@@ -174,6 +177,6 @@ class FailoverHistory:
             self._durations.observe(duration_ms / 1000.0)
 
     def stop(self, now: Instant) -> None:
-        """The node stops, and no longer leads."""
+        """Record that the node is stopping and no longer leads."""
         self.leadership = LeadershipState("follower", self.leadership.term, None, established=False)
         self.leaderless_since = now

@@ -15,28 +15,32 @@ from raftq_k8s.renamed import keep_earlier_names
 
 class Members:
     def __init__(self, running: Callable[[], RunningNode | None]) -> None:
-        """`running` returns `None` until the node is started."""
+        """Create the view. `running` returns the running node, or `None` until the node is started."""
         self._running = running
 
     def statuses(self) -> tuple[MemberStatus, ...]:
-        """All members of the latest configuration, committed or not, sorted by name. Empty before bootstrap."""
+        """Return the members of the latest configuration, committed or not, sorted by name.
+
+        The result is empty before bootstrap.
+        """
         running = self._running()
         return running.driver.members(running.clock()) if running else ()
 
     async def change(self, change: ConfigurationChange, timeout_s: float) -> None:
-        """Change the members, and wait until that is committed. Voters that `ReplaceVoters` replaces still count for a
-        moment afterwards.
+        """Change the membership, and wait until the change is committed.
 
-        Raises `NotLeader` or `ChangeRejected`: nothing was done. Raises `OutcomeUnknown` if it is not committed in
-        time.
+        Voters that `ReplaceVoters` replaces still count towards the quorum for a moment afterwards.
+
+        Raises `NotLeader` or `ChangeRejected` if nothing was done, and `OutcomeUnknown` if the change is not committed
+        within `timeout_s` seconds.
         """
         running = self._running() or errors.raise_not_started()
         errors.result_of(await running.request(running.driver.change, change, timeout_s, ProposalUnknown()))
 
     async def raise_version(self, version: int, timeout_s: float) -> bool:
-        """Have the leader raise the cluster version, and wait for that. Returns whether the cluster has that version.
+        """Raise the cluster version, and return whether the cluster reached it within `timeout_s` seconds.
 
-        Call it on the leader. Afterwards no member can run a release that does not support the version.
+        Call this on the leader. Afterwards, no member can run a raftq release that does not support the version.
         """
         running = self._running() or errors.raise_not_started()
         running.enqueue(partial(running.driver.request_version, version))
@@ -48,13 +52,12 @@ class Members:
 
     @property
     def version(self) -> int:
-        """Cluster version, which decides what the log may hold."""
+        """The cluster version, which determines what the log may contain. It is 0 before bootstrap."""
         running = self._running()
         return running.driver.cluster_version if running else 0
 
     def leave(self) -> None:
-        """This node leaves the cluster for good: the leader removes it as soon as the others have a quorum without
-        it."""
+        """Leave the cluster permanently. The leader removes this node once the others have a quorum without it."""
         running = self._running() or errors.raise_not_started()
         running.enqueue(partial(running.driver.remove_member, running.driver.identity.member))
 

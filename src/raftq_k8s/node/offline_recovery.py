@@ -1,12 +1,13 @@
 """Backup files, and recovery of a volume while no agent uses it.
 
-A backup file is the whole state of a cluster: `GET /v1/snapshot` sends it, and a new cluster can start with it. It has
-one line of metadata, then the bytes of a snapshot, which end with a checksum: a truncated file is detected.
+A backup file contains the whole state of a cluster. `GET /v1/snapshot` returns one, and a new cluster can start from
+it. The file has one line of metadata, followed by a snapshot. The checksum at the end of the snapshot reveals a
+truncated file.
 
 Recovery writes a state to a volume as the first snapshot of a new cluster with a single member. `raft/bootstrap.py`
-says which term and index that begins with, and why. The new cluster is not paused, and does not know who runs the
-application. Only the last write changes what the volume is: before it, the
-volume holds what it held, afterwards the new cluster.
+explains the term and index at which that cluster starts. The new cluster is not paused, and does not know which member
+runs the application. Recovery is atomic: the volume keeps its previous contents until the last write, which switches it
+to the new cluster.
 """
 
 import re
@@ -42,7 +43,10 @@ class BackupHeader(msgspec.Struct, frozen=True):
     term: Term
 
     def encode(self) -> bytes:
-        """The first line of a backup. It also names the release, for those that cannot read the format."""
+        """Return the first line of a backup.
+
+        The line includes the raftq release, so that a release that cannot read the format can report which one to use.
+        """
         fields = msgspec.structs.asdict(self) | {"release": release()}
         return b"raftq-snapshot %d %s\n" % (_FORMAT, msgspec.json.encode(fields))
 
@@ -85,13 +89,13 @@ class RecoveredCluster(msgspec.Struct, frozen=True):
     cluster: ClusterId
     term: Term
     index: Index
-    """Higher than every index that was written before."""
+    """First index of the new cluster, which is higher than every index that was written before."""
 
 
 def recover(volume: Volume, old: ClusterId, new: ClusterId) -> RecoveredCluster:
-    """Continue a member of cluster `old`, which has lost its majority, alone as cluster `new`. Blocks.
+    """Make a member of cluster `old`, which has lost its majority, the only member of cluster `new`.
 
-    Raises `VolumeNotRecoverable`, `VolumeUnusable` or `WriteFailed`; then the volume is unchanged.
+    The call blocks. If it raises `VolumeNotRecoverable`, `VolumeUnusable` or `WriteFailed`, the volume is unchanged.
     """
     with closing(volume):
         restored = volume.open()
@@ -118,8 +122,10 @@ def start_from_backup(
 
 
 def read_state(volume: Volume, restored: Restored) -> StateMachine:
-    """The state of an open volume with all entries of its log, committed or not: one volume cannot tell which are.
-    Raises `VolumeNotRecoverable`."""
+    """Rebuild the state from the snapshot and the whole log of an open volume. Raises `VolumeNotRecoverable`.
+
+    Uncommitted entries are applied too, because a single volume does not show which entries are committed.
+    """
     state = StateMachine()
     try:
         _restore_snapshot(volume, restored, state)

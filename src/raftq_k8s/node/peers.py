@@ -1,6 +1,6 @@
 """What this node remembers of the processes that completed or tried a handshake with it.
 
-Names that are no members' are bounded in number, so that invented names fill neither memory nor log.
+The number of remembered non-members is limited, so that peers with made-up names cannot fill the memory or the log.
 """
 
 from collections.abc import Callable
@@ -16,7 +16,7 @@ MAX_UNKNOWN_PEERS = 256
 
 class KnownPeers:
     def __init__(self, member: MemberId, http_address: str) -> None:
-        """`member` and `http_address` are this node's own."""
+        """Start with no known peers. `member` and `http_address` are this node's own name and address."""
         self.hellos: dict[MemberId, Hello] = {}
         """Latest hello of each connected peer."""
         self._pending: dict[MemberId, Hello] = {}
@@ -25,15 +25,15 @@ class KnownPeers:
         self._boots: dict[MemberId, BootId] = {}
         """Latest accepted process of each member."""
         self._rejections: dict[MemberId, str] = {}
-        """Kind of the latest rejection that was logged. Empty after an acceptance."""
+        """Kind of the latest logged rejection of each peer, or an empty string if the peer was accepted since."""
 
     @property
     def can_add(self) -> bool:
-        """Whether to remember another peer that is no member."""
+        """Whether there is room to remember another peer that is not a member."""
         return len(self.hellos) < MAX_UNKNOWN_PEERS
 
     def add_hello(self, hello: Hello) -> None:
-        """The latest hello under a name replaces earlier ones, except a later process' on the same volume."""
+        """Remember a peer's hello, unless the known hello comes from a later process on the same volume."""
         process = hello.identity
         known = self.hellos.get(process.member)
         if (
@@ -50,7 +50,7 @@ class KnownPeers:
         return peer in self._pending
 
     def handshake_finished(self, result: PeerAccepted | PeerRejected) -> str | None:
-        """Returns a log message if the result differs from that of the peer's previous handshake."""
+        """Record the result of a handshake. Return a log message if it differs from the peer's previous result."""
         member = result.identity.member
         pending = self._pending.get(member)
         if pending is not None and pending.identity == result.identity:
@@ -64,7 +64,7 @@ class KnownPeers:
         return f"accepted {member} again"
 
     def accepted(self, identity: Identity) -> bool:
-        """A process of a member was accepted. Returns whether it replaces another process."""
+        """Record that a member's process was accepted. Return whether it replaces another process of that member."""
         replaced = self._boots.setdefault(identity.member, identity.boot) != identity.boot
         self._boots[identity.member] = identity.boot
         hello = self.hellos.get(identity.member)
@@ -73,13 +73,16 @@ class KnownPeers:
         return replaced
 
     def peer_lost(self, peer: MemberId) -> Hello | None:
-        """The connection to the peer broke. Returns its hello if a handshake has no result yet: that one came over a
-        newer connection, and is still valid."""
+        """Forget the hello of a peer whose connection broke.
+
+        If a handshake with the peer is still pending, return its hello. That hello arrived over a newer connection and
+        is still valid.
+        """
         self.hellos.pop(peer, None)
         return self._pending.get(peer)
 
     def forget(self, peer: MemberId) -> None:
-        """The peer is no member."""
+        """Forget the process and the HTTP address of a peer that is not a member."""
         self._boots.pop(peer, None)
         self._http_addresses.pop(peer, None)
 
@@ -88,18 +91,18 @@ class KnownPeers:
         return hello is not None and hello.identity.is_same_process(process)
 
     def is_disk_full(self, member: MemberId) -> bool:
-        """Whether the latest hello of the member said so."""
+        """Return whether the member's latest hello reported a full disk."""
         return member in self.hellos and self.hellos[member].disk_full
 
     def http_address(self, member: MemberId | None) -> str | None:
-        """`host:port`, if known."""
+        """Return the member's HTTP address as `host:port`, or `None` if it is unknown."""
         return (self._http_addresses.get(member) if member is not None else None) or None
 
 
 def member_statuses(
     consensus: Consensus, peers: KnownPeers, connected: Callable[[MemberId], bool], now: Instant
 ) -> tuple[MemberStatus, ...]:
-    """All members of the latest configuration, committed or not, sorted by name."""
+    """Return the status of each member of the latest configuration, committed or not, sorted by name."""
     state, followers = consensus.state, consensus.followers
     membership, last_index = state.configuration.membership, state.log.last_index
 

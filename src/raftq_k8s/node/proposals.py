@@ -1,12 +1,12 @@
 """Commands that callers wait for, from their arrival to their outcome.
 
 A command is *waiting* while no leader is known, *proposed* once it is in this node's log as leader, and *forwarded*
-while another leader has it. A proposal is identified by index and term. Only the entry that is committed at its index
-decides: one of its own term is the command itself, one of another term proves that the command is lost. Neither a lost
-leadership nor an expired timeout proves anything.
+while another leader has it. A proposal is identified by index and term. Only the entry that is committed at that index
+decides the outcome: an entry of the same term is the command itself, and an entry of another term proves that the
+command was lost. Neither a loss of leadership nor an expired timeout proves anything.
 
-Two more rules about what a leader proposes are here: which commands a full disk still takes, and when a leader tells
-the log how much time has passed (`SessionClock`).
+This module also decides which commands are accepted while a disk is full, and when a leader records the elapsed time in
+the log (`SessionClock`).
 """
 
 from collections import deque
@@ -24,13 +24,13 @@ from raftq_k8s.raft.types import FOREVER, Index, Instant, MemberId, Milliseconds
 from raftq_k8s.state import commands
 
 MAX_PENDING = 8192
-"""Commands that are waiting, forwarded or not committed yet. Further ones are rejected as overloaded."""
+"""Maximum number of commands that are waiting, forwarded or uncommitted. Further ones are rejected as overloaded."""
 
 MAX_PENDING_BYTES = 64 << 20
-"""Total size of the commands of this node's own callers: they stay in memory while there is no leader."""
+"""Maximum total size of the pending commands submitted on this node, which stay in memory while there is no leader."""
 
 _MAX_KNOWN_FORWARDS = 4096
-"""Forwarded commands that are remembered, so that one delivered twice takes effect once."""
+"""Number of forwarded commands that are remembered, so that a duplicate delivery has no effect."""
 
 _NO_REQUEST_ID = -1
 
@@ -42,11 +42,11 @@ class Proposal(msgspec.Struct, frozen=True, gc=False):
     command: bytes
     deadline: Instant
     only_in: Term | None = None
-    """The command may enter the log only in this term, by this node as its leader."""
+    """If set, the command may enter the log only in this term, and only with this node as the leader."""
 
 
 class ForwardOrigin(msgspec.Struct, frozen=True, gc=False):
-    """A peer forwarded the command, and gets a response with its own request id."""
+    """The peer that forwarded a command, and the request id to return in the response."""
 
     peer: MemberId
     request_id: int
@@ -77,8 +77,12 @@ class PendingProposals:
         retry_interval: Milliseconds,
         now: Instant,
     ) -> None:
-        """`first_request_id` must differ between processes of this member. Otherwise a late response to an earlier
-        process is taken for one of ours. Rejected commands are proposed or forwarded again after `retry_interval`."""
+        """Start with no pending commands.
+
+        `first_request_id` must differ between processes of this member. Otherwise a late response to an earlier process
+        could be mistaken for a response to this one. A command that must be retried is proposed or forwarded again
+        after `retry_interval` milliseconds.
+        """
         self._member = member
         self._max_command_bytes = max_command_bytes
         self._last_request_id = first_request_id
@@ -90,16 +94,18 @@ class PendingProposals:
         self._pending: dict[Token, Proposal] = {}
         self._pending_bytes = 0
         self._deadlines: list[tuple[Instant, Token]] = []
-        """Heap. Contains resolved proposals until their deadline."""
+        """Heap of deadlines. A resolved proposal stays in it until it reaches the top."""
         self._waiting: dict[Token, Proposal] = {}
         self._bound_to_term: dict[Token, Term] = {}
-        """Commands that may enter the log only in one term, until they are resolved."""
+        """The required term of each unresolved command that has `only_in` set."""
         self._waiting_forwards: deque[tuple[ForwardOrigin, bytes]] = deque()
         self._known_forwards: dict[ForwardOrigin, None] = {}
         self._forgotten_request_ids: dict[MemberId, int] = {}
         """For each peer, the highest request id that was dropped from `_known_forwards`."""
         self._proposed: dict[Index, tuple[_Proposed, ...]] = {}
-        """Several per index: entries of a deposed leader may lie beyond the end of every log."""
+        """Proposals by log index. An index can have several, because an entry that this node proposed in an earlier
+        term stays undecided, even after it is truncated, until that index is committed.
+        """
         self._index_of: dict[ProposalOrigin, Index] = {}
         self._forwarded: dict[int, _Forwarded] = {}
         self._request_id_of: dict[Token, int] = {}
@@ -107,7 +113,7 @@ class PendingProposals:
         self._resolved: list[tuple[Token, ProposalOutcome]] = []
         self._responses: list[ForwardResponse] = []
         self.counts = {"applied": 0, "rejected": 0, "unknown": 0}
-        """Commands of this node's own callers by outcome."""
+        """Number of commands submitted on this node, by outcome."""
 
     # --------------------------------------------------------------------------------------------------------- arrivals
 
@@ -125,7 +131,7 @@ class PendingProposals:
                 heappush(self._deadlines, (proposal.deadline, proposal.token))
 
     def add_change(self, token: Token, term: Term, index: Index, deadline: Instant) -> None:
-        """A membership change requested on this node is in its log."""
+        """Track a membership change that was requested on this node and has been appended to its log."""
         self._pending[token] = Proposal(token, b"", deadline)
         heappush(self._deadlines, (deadline, token))
         self.proposed([(token, b"")], term, index)
@@ -149,8 +155,10 @@ class PendingProposals:
             self._waiting_forwards.append((origin, request.command))
 
     def _rejection_of(self, command: bytes) -> ProposalRejected | None:
-        """Why a command does not enter the log. Also this node's own are checked: one that cannot be read would stop
-        every member."""
+        """Return why a command must not enter the log, or `None` if it may.
+
+        This node's own commands are checked too, because an unreadable command in the log would stop every member.
+        """
         if len(command) > self._max_command_bytes:
             return ProposalRejected("too-large")
         if self._pending_bytes + len(command) > MAX_PENDING_BYTES:
@@ -163,8 +171,7 @@ class PendingProposals:
     # ---------------------------------------------------------------------------------------------------------- routing
 
     def route(self, consensus: Consensus, actions: Actions, now: Instant) -> None:
-        """Propose the waiting commands if this node leads. Otherwise forward them to the leader, once that is known and
-        connected."""
+        """Propose the waiting commands if this node leads, or forward them once a leader is known and connected."""
         if not self._waiting and not self._waiting_forwards:
             return
         leader = consensus.state.leader
@@ -180,7 +187,7 @@ class PendingProposals:
             self._waiting.clear()
 
     def _reject_outside_of_term(self, term: Term | None) -> None:
-        """`term`: in which this node leads."""
+        """Reject waiting commands that require a term other than `term`, which is `None` unless this node leads."""
         for token, only_in in list(self._bound_to_term.items()):
             if only_in != term and self._waiting.pop(token, None) is not None:
                 self.resolve(token, ProposalRejected("not-leader"))
@@ -208,9 +215,9 @@ class PendingProposals:
             self.proposed(batch, term, first)
 
     def _lacks_disk_space(self, configuration: Configuration) -> bool:
-        """Whether a command would be stored by this node's reserve, or by that of a voter that is needed for a quorum.
+        """Return whether a command would use the disk reserve of this node, or of a voter that the quorum needs.
 
-        A reserve that is used up ends its member. So a cluster with a quorum keeps it, and rejects writes.
+        A member stops when its reserve is exhausted. The cluster therefore rejects writes rather than lose its quorum.
         """
         full = [voter for voter in configuration.all_voters if self._is_disk_full(voter)]
         if not full or self._member in full:
@@ -219,8 +226,10 @@ class PendingProposals:
         return is_quorum(others, configuration) and not is_quorum(set(others).difference(full), configuration)
 
     def _return_to_waiting(self, batch: _Batch) -> None:
-        """This node does not lead: its own commands wait, those of peers are rejected, because there is only one
-        hop."""
+        """Requeue this node's commands from a batch that could not be proposed.
+
+        Commands from peers are rejected instead, because a command is forwarded over one hop only.
+        """
         for origin, _ in batch:
             if isinstance(origin, ForwardOrigin):
                 self.resolve(origin, ProposalRejected("not-leader"))
@@ -234,11 +243,11 @@ class PendingProposals:
         return ForwardRequest(self._member, leader, self._last_request_id, proposal.command)
 
     def leadership_changed(self, now: Instant) -> None:
-        """Route waiting commands at once."""
+        """Cancel the retry delay, so that waiting commands are routed immediately."""
         self._retry_at = now
 
     def wake_at(self, leader: MemberId | None) -> Instant:
-        """When to call `expire` and `route` again. `leader`: the leader that this node knows."""
+        """Return when to call `expire` and `route` again. `leader` is the leader that this node knows."""
         expire_at = self._deadlines[0][0] if self._deadlines else FOREVER
         if leader is None or not (self._waiting or self._waiting_forwards):
             return expire_at
@@ -254,13 +263,13 @@ class PendingProposals:
     # --------------------------------------------------------------------------------------------------------- outcomes
 
     def committed(self, index: Index, term: Term, result: ProposalOutcome | None) -> None:
-        """The entry at `index` is committed and applied. `result` is `None` if it was no command."""
+        """Resolve the proposals at `index`, whose entry was committed and applied. `result` is `None` for a no-op."""
         for proposed in self._take_decided(index):
             outcome = result if result is not None and proposed.term == term else ProposalRejected("not-leader")
             self.resolve(proposed.origin, outcome)
 
     def covered_by_snapshot(self, index: Index) -> None:
-        """A leader's snapshot replaces the log up to `index`. It does not tell which proposals took effect."""
+        """Resolve the proposals up to `index` as unknown: a leader's snapshot does not show which ones took effect."""
         for covered in [each for each in self._proposed if each <= index]:
             for proposed in self._take_decided(covered):
                 self.resolve(proposed.origin, ProposalUnknown())
@@ -272,7 +281,7 @@ class PendingProposals:
         return decided
 
     def _drop_proposed(self, origin: ProposalOrigin) -> None:
-        """Stop to wait for the commit, if the command was proposed here."""
+        """Stop waiting for the commit of a command, if it was proposed on this node."""
         index = self._index_of.pop(origin, None)
         if index is None:
             return
@@ -283,7 +292,7 @@ class PendingProposals:
             del self._proposed[index]
 
     def response_received(self, response: ForwardResponse, now: Instant) -> None:
-        """The leader answered a forwarded command. If it no longer leads, the command waits again."""
+        """Handle the response to a forwarded command. If the peer no longer leads, requeue the command."""
         forwarded = self._forwarded.get(response.request_id)
         if forwarded is None or forwarded.leader != response.source:
             return
@@ -295,15 +304,19 @@ class PendingProposals:
             self.resolve(proposal.token, response.outcome)
 
     def peer_replaced(self, peer: MemberId) -> None:
-        """Another process of the peer is connected. It does not know what the previous one was asked, and its request
-        ids start elsewhere."""
+        """Forget all requests to and from a peer's previous process.
+
+        A new process does not know about those requests, and its own request ids start at a different number.
+        """
         self.peer_lost(peer)
         self._known_forwards = {each: None for each in self._known_forwards if each.peer != peer}
         self._forgotten_request_ids.pop(peer, None)
 
     def peer_lost(self, peer: MemberId) -> None:
-        """Commands forwarded to the peer may have arrived or not. The peer assumes the same of what it forwarded to
-        this node."""
+        """Resolve the commands that were forwarded to the peer as unknown, because they may or may not have arrived.
+
+        The peer does the same for the commands that it forwarded to this node, so those need no response.
+        """
         for origin in [each for each in self._index_of if isinstance(each, ForwardOrigin) and each.peer == peer]:
             self._drop_proposed(origin)
         for request_id in [each for each, forwarded in self._forwarded.items() if forwarded.leader == peer]:
@@ -322,7 +335,7 @@ class PendingProposals:
                 self._give_up(token)
 
     def _give_up(self, token: Token) -> None:
-        """A command that never left this node had no effect. Any other may still take effect."""
+        """Stop waiting for a command. Reject it if it was still queued, and otherwise report an unknown outcome."""
         request_id = self._request_id_of.get(token)
         if request_id is not None:
             self._take_forwarded(request_id)
@@ -394,11 +407,11 @@ def _needs_disk_space(command: bytes) -> bool:
 class SessionClock:
     """The clock by which client sessions expire: the leader proposes how much time has passed.
 
-    Only while there are sessions, and one `AdvanceTime` at a time: a cluster without sessions writes nothing, and a
-    slow disk gets no backlog. Each command covers the time on this leader's clock since the previous one. The time
-    between two leaders is not counted, nor is time that a leader could not report for more than two intervals, because
-    clients could not use their sessions then. So a session may live longer than its timeout, and ends at most two
-    intervals early.
+    The leader proposes `AdvanceTime` only while there are sessions, so a cluster without sessions writes nothing. Only
+    one such command is pending at a time, so a slow disk builds up no backlog. Each command covers the time on this
+    leader's clock since the previous one. The time between two leaders is not counted, nor is time that a leader could
+    not report for more than two intervals, because clients could not use their sessions then. So a session may live
+    longer than its timeout, and expires at most two intervals early.
     """
 
     def __init__(self, interval: Milliseconds) -> None:
@@ -409,7 +422,10 @@ class SessionClock:
         self._pending: Index | None = None
 
     def set_term(self, term: Term | None, now: Instant) -> None:
-        """`term`: in which this node is the established leader of a cluster with sessions, otherwise `None`."""
+        """Restart the clock if the term has changed.
+
+        `term` is `None` unless this node is the established leader of a cluster that has sessions.
+        """
         if term != self._term:
             self._term = term
             self._reported_until, self._next_at = now, now + self._interval

@@ -1,4 +1,4 @@
-"""`Raftq`: one node, as its application sees it. It starts and stops a `RunningNode`."""
+"""`Raftq`, the application's interface to one node. It starts and stops a `RunningNode`."""
 
 import asyncio
 import contextlib
@@ -48,14 +48,14 @@ _log = logging.getLogger(__name__)
 
 
 class _Stage(Enum):
-    """What the application has done with a node. Whether a started one has failed, its `RunningNode` knows."""
+    """Whether the application has started or stopped the node. A later failure is tracked by `RunningNode`."""
 
     UNSTARTED = auto()
-    """It can be started, also after a start that could not open the volume."""
+    """The node can be started, even if an earlier start failed to open the volume."""
     STARTED = auto()
     """A start is in progress, has completed, or has failed after it had opened the volume."""
     STOPPED = auto()
-    """It cannot be started again. A start in progress closes what it opens."""
+    """The node cannot be started again. A start that is still in progress closes whatever it opens."""
 
 
 class Raftq:
@@ -73,10 +73,13 @@ class Raftq:
         snapshots: SnapshotBounds | None = None,
         clock: Callable[[], Instant] = boottime,
     ) -> None:
-        """Without a `transport`, messages to other nodes are events that the application carries.
+        """Create a node without starting it.
 
-        `bootstrap_rule` replaces `options.bootstrap`. `http_address` (`host:port`) is told to the other members.
-        `trace`: record everything that goes into the node, commands included, to this file, for a replay.
+        Pass either `volume` or `options.persist_agent`. Passing both or neither raises `ValueError`. Without a
+        `transport`, messages to other nodes are emitted as events, which the application must deliver.
+
+        `bootstrap_rule` overrides `options.bootstrap`. `http_address` (`host:port`) is advertised to the other members.
+        If `trace` is set, all inputs of the node, including commands, are recorded in that file for replay.
         """
         if volume is None and options.persist_agent is None:
             raise ValueError(
@@ -87,11 +90,11 @@ class Raftq:
         if volume is not None and options.persist_agent is not None:
             raise ValueError("pass either a volume or a persist agent, not both")
         self.state = StateMachine()
-        """The applied state: document, client sessions and cluster flags. Read it only."""
+        """The applied state: document, client sessions and cluster flags. Treat it as read-only."""
         self.members = Members(lambda: self._running)
         self.histograms = NodeHistograms()
         self.options = options
-        """As given. Do not change them."""
+        """The options that were passed to the constructor. Do not change them."""
         self._volume = volume
         self._bootstrap_rule = bootstrap_rule
         self._http_address = http_address
@@ -112,46 +115,50 @@ class Raftq:
         self._failure: asyncio.Future[None] | None = None
         self._stage = _Stage.UNSTARTED
         self._running: RunningNode | None = None
-        """Set at the end of the start, and kept after a stop."""
+        """The running node. It is set when the start completes, and kept after a stop."""
         self._opened = contextlib.AsyncExitStack()
-        """Stops what was started, and closes connections and volume. Writes that were passed to the volume are
-        completed."""
+        """Cleanup callbacks that stop the node and close its connections and volume. Writes that were already passed to
+        the volume are completed first.
+        """
         self._start_or_close = asyncio.Lock()
 
     # --------------------------------------------------------------------------------------------------------- contract
 
     def get_leader(self) -> MemberId | None:
+        """Return the name of the leader, or `None` if this node knows no leader."""
         return self.leadership().leader
 
     def get_role(self) -> RaftRole:
+        """Return this node's current role. Pre-candidates and learners report `FOLLOWER`."""
         return role_of(self.leadership())
 
     def get_node(self) -> RaftNode:
+        """Return the node that was passed with `serviceStarted`. Raises `NotStarted` before that event."""
         if self._node is None:
             raise errors.NotStarted("this node has no name before serviceStarted is dispatched")
         return self._node
 
     def get_followers(self) -> list[RaftNode]:
-        """The other nodes that are known to be present."""
+        """Return the other nodes that `ackNode` has reported as present, whatever their role."""
         return [node for node in self._known_nodes.values() if node.time]
 
     def get_data(self) -> Any:
-        """The committed document, decoded."""
+        """Return the decoded document, as far as this node has applied the committed log."""
         return msgspec.json.decode(self.state.document.whole()[0])
 
     def subscribe(self, event: RaftEvent | str, listener: bus.Listener) -> bus.Unsubscribe:
         """Call `listener` with the message of every such event, until the returned function is called.
 
-        An ordinary function must not block. A coroutine function may take its time, and then misses events.
+        A synchronous listener must not block. A coroutine listener may be slow, but misses events if it falls behind.
         """
         return self._event_bus.subscribe(bus.event_named(event), listener)
 
     async def dispatch(self, event: RaftEvent | str, message: Any = None) -> None:
-        """Tell the node what happened, and await every listener of that event.
+        """Pass an event to the node, and await every listener of that event.
 
-        Raises `BadMessage` or `UnknownEvent` for mistakes of the application. Mistakes of other nodes are counted and
-        ignored. `serviceStarted` also raises `VolumeUnusable`, and `replicateData` `NotLeader` and the errors of
-        `submit`.
+        Raises `BadMessage` or `UnknownEvent` if the application passes an invalid message or event name. Invalid
+        messages from other nodes are counted and ignored. `serviceStarted` can also raise `VolumeUnusable`.
+        `replicateData` can also raise `NotLeader` and the errors of `submit`.
         """
         known = bus.event_named(event)
         match known:
@@ -176,7 +183,7 @@ class Raftq:
         await self._event_bus.dispatch(known, message)
 
     async def destroy(self) -> None:
-        """Stop for good: close connections and volume, and deliver no more events."""
+        """Stop the node permanently: close its connections and volume, and stop delivering events."""
         await self._close()
         self._event_bus.close()
 
@@ -256,16 +263,19 @@ class Raftq:
     async def submit(
         self, command: commands.Command, timeout_s: float, *, only_in: Term | None = None
     ) -> errors.SubmitResult:
-        """Have the leader commit a command, and return its result. JSON values must have passed `state.json_text`.
+        """Have the leader commit a command, and return its result.
 
-        Raises `NoLeader`, `Overloaded`, `TooLarge`, `VolumeFull` or `OutcomeUnknown`. Only after the last one the
-        command may have had an effect; a `SessionCommand` may then be submitted again, on any node: it takes effect
-        once. With `only_in`, the command enters the log in that term and by this node, or not at all.
+        JSON values in the command must have been validated by `state.json_text`. With `only_in`, the command enters the
+        log only if this node is the leader of that term.
 
-        Raises `TooManySessions`, `SessionExpired`, `ReplyForgotten` or `SequenceReused` for client sessions. Their
-        descriptions say what is known of an earlier attempt.
+        Raises `NoLeader`, `Overloaded`, `TooLarge` or `VolumeFull` if the command had no effect. Raises
+        `OutcomeUnknown` if it may have had one, for example because `timeout_s` seconds have passed. A `SessionCommand`
+        can then be submitted again on any node, and takes effect only once.
+
+        Commands for client sessions can also raise `TooManySessions`, `SessionExpired`, `ReplyForgotten` or
+        `SequenceReused`. See those classes for what is known about an earlier attempt.
         """
-        encoded = commands.encode(command)  # first: it raises for text that is not Unicode
+        encoded = commands.encode(command)  # before registering the call, because invalid Unicode raises here
         running = self._running or errors.raise_not_started()
         token, deadline, outcome = running.new_call(timeout_s, ProposalUnknown())
         running.submit(Proposal(token, encoded, deadline, only_in))
@@ -274,16 +284,20 @@ class Raftq:
         return result
 
     async def read(self, timeout_s: float) -> None:
-        """Wait until `state` holds everything that was acknowledged on any node before this call. Raises `NoLeader` or
-        `Overloaded`."""
+        """Wait until `state` contains every write that was acknowledged on any node before this call.
+
+        Raises `Overloaded`, or `NoLeader` if the read is not complete within `timeout_s` seconds.
+        """
         running = self._running or errors.raise_not_started()
         token, deadline, outcome = running.new_call(timeout_s, ProposalRejected("no-leader"))
         running.enqueue(lambda _: running.driver.read(token, deadline))
         errors.result_of(await outcome)
 
     async def lease_read(self, timeout_s: float) -> None:
-        """Like `read`, but a leader answers at once by its lease. That relies on clocks that run at nearly the same
-        rate."""
+        """Wait like `read`, but return immediately if this node holds the leader lease.
+
+        This is safe only if the members' clocks run at nearly the same rate.
+        """
         running = self._running
         if running is None or running.is_stopped or not running.driver.can_read_by_lease(self._clock()):
             await self.read(timeout_s)
@@ -298,9 +312,11 @@ class Raftq:
     # -------------------------------------------------------------------------------------------- status and leadership
 
     def status(self) -> NodeStatus:
+        """Return this node's current status. It is available before the start, too."""
         return self._running.driver.status(self._clock()) if self._running else self._unstarted_status
 
     def leadership(self) -> LeadershipState:
+        """Return this node's role, its term and the leader that it knows."""
         return self._running.driver.leadership if self._running else NO_LEADERSHIP
 
     async def next_leadership(self, seen: LeadershipState) -> LeadershipState:
@@ -311,18 +327,19 @@ class Raftq:
         return running.driver.leadership
 
     def failovers(self) -> tuple[Failover, ...]:
-        """The last 50 changes of leader since the start of this process, newest last."""
+        """Return the last 50 changes of leader since this process started, newest last."""
         return self._running.driver.failovers.recent(self._clock(), time.time()) if self._running else ()
 
     async def transfer_leadership(
         self, target: MemberId | None, timeout_s: float, *, cause: TransferCause = TransferCause.REQUESTED
     ) -> MemberId:
-        """Transfer leadership to a voter, or to the best connected one, and return the new leader.
+        """Transfer leadership to `target`, or to the best connected voter if it is `None`, and return the new leader.
 
         `cause` is recorded in this node's history of failovers.
 
-        Raises `NotLeader` or `InvalidTransferTarget`: nothing was started. Raises `TransferFailed`: this node still
-        leads, at the latest after a maximum election timeout.
+        Raises `NotLeader` or `InvalidTransferTarget` if the transfer was not started. Raises `TransferFailed` if this
+        node remains the leader, or if no new leader is known within `timeout_s` seconds. The leader abandons a transfer
+        after at most one maximum election timeout.
         """
         running = self._running or errors.raise_not_started()
 
@@ -336,13 +353,15 @@ class Raftq:
         return leader
 
     def set_eligible(self, eligible: bool) -> None:
-        """Allow or forbid this node to start elections. Allowed at first. A leader stays leader."""
+        """Allow or forbid this node to start elections. They are allowed by default. A current leader stays leader."""
         running = self._running or errors.raise_not_started()
         running.enqueue(partial(running.driver.set_eligible, eligible))
 
     def observe_term(self, term: Term) -> None:
-        """A higher term was seen outside of Raft, for example in a pod annotation. This node leads only in a higher
-        one."""
+        """Report a term that was seen outside of Raft, for example in a pod annotation.
+
+        If it is higher than the current term, this node adopts it and can then lead only in a later term.
+        """
         running = self._running or errors.raise_not_started()
         running.enqueue(partial(running.driver.observe_term, term))
 
@@ -355,11 +374,11 @@ class Raftq:
 
     @property
     def bootstrap_proposal(self) -> BootstrapRecord | None:
-        """Record of the cluster that this node would create now, where a record outside of the volumes decides."""
+        """Record of the cluster that this node would create now, if a record outside of the volumes decides that."""
         return self._running.driver.bootstrap_proposal if self._running else None
 
     def observe_bootstrap(self, lookup: RecordLookup) -> None:
-        """What the record outside of the volumes shows now."""
+        """Report the result of looking up the bootstrap record that is stored outside of the volumes."""
         running = self._running or errors.raise_not_started()
         running.enqueue(lambda _: running.driver.observe_bootstrap(lookup))
 
@@ -367,7 +386,7 @@ class Raftq:
 
     @property
     def failure(self) -> "asyncio.Future[None]":
-        """Ends with an exception when this node cannot continue: the process should exit."""
+        """A future that fails with an exception when this node cannot continue. The process should then exit."""
         if self._failure is None:
             self._failure = asyncio.get_running_loop().create_future()
             self._failure.add_done_callback(_retrieve_exception)
@@ -382,7 +401,7 @@ class Raftq:
         self._node = node
         async with self._start_or_close:
             await self._open(node)
-            if self._stage is _Stage.STOPPED:  # meanwhile
+            if self._stage is _Stage.STOPPED:  # stopped while it was opening
                 await self._opened.aclose()
 
     async def _open(self, node: RaftNode) -> None:
@@ -451,7 +470,7 @@ class Raftq:
         return RecordingDriver(config, self.state, self._transport.connected, self._clock(), self._trace)
 
     async def _close(self) -> None:
-        """Return once everything is closed, also if a start or another close is in progress."""
+        """Stop the node, and return once everything is closed, even if a start or another close is in progress."""
         self._stage = _Stage.STOPPED
         async with self._start_or_close:
             await self._opened.aclose()
@@ -472,7 +491,7 @@ def _close_unused(volume: Volume, opening: "asyncio.Task[Restored]") -> None:
 
 
 def _retrieve_exception(failure: "asyncio.Future[None]") -> None:
-    """The failure was logged. Without this, asyncio complains about an exception that was never retrieved."""
+    """Mark the exception as retrieved, so that asyncio does not warn about it. It has already been logged."""
     if not failure.cancelled():
         failure.exception()
 

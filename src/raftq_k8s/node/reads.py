@@ -14,7 +14,7 @@ from raftq_k8s.raft.output import Output, ReadContext, ReadFailure
 from raftq_k8s.raft.types import FOREVER, Index, Instant, Milliseconds
 
 MAX_PENDING_READS = 1 << 15
-"""Further reads are rejected as overloaded."""
+"""Maximum number of pending reads. Further reads are rejected as overloaded."""
 
 
 class PendingReads:
@@ -23,11 +23,11 @@ class PendingReads:
         self._pending: dict[Token, Instant] = {}
         """Deadline of every read."""
         self._deadlines: list[tuple[Instant, Token]] = []
-        """Heap. Contains answered reads until their deadline."""
+        """Heap of deadlines. An answered read stays in it until it reaches the top."""
         self._waiting: dict[Token, None] = {}
         self._retry_at: Instant = -FOREVER
         self._confirmed: list[tuple[Index, Token]] = []
-        """Heap by read index."""
+        """Heap of confirmed reads, ordered by read index."""
         self._resolved: list[tuple[Token, ReadOutcome]] = []
 
     def add(self, token: Token, deadline: Instant) -> None:
@@ -60,7 +60,7 @@ class PendingReads:
                 self._retry_at = now + self._retry_interval
 
     def applied(self, index: Index) -> None:
-        """The state has applied the log up to `index`."""
+        """Resolve the confirmed reads whose read index is at most `index`, the last applied entry."""
         while self._confirmed and self._confirmed[0][0] <= index:
             self._resolve(heappop(self._confirmed)[1], index)
 
@@ -69,7 +69,7 @@ class PendingReads:
             self._resolve(heappop(self._deadlines)[1], ProposalRejected("no-leader"))
 
     def wake_at(self, leader_known: bool) -> Instant:
-        """When to call `expire` and `send` again."""
+        """Return when to call `expire` and `send` again."""
         expire_at = self._deadlines[0][0] if self._deadlines else FOREVER
         return min(expire_at, self._retry_at) if self._waiting and leader_known else expire_at
 

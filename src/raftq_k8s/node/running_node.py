@@ -1,9 +1,10 @@
-"""`RunningNode`: the part of a node that exists from its start on. It runs the pure `Driver` on asyncio, with a clock,
-a volume and a transport.
+"""`RunningNode`, the part of a node that is created when the node starts. It runs the pure `Driver` on asyncio, with a
+clock, a volume and a transport.
 
 **Turns.** Everything that happens is queued and processed once per turn of the event loop: results of the volume,
-messages of peers, submitted commands, the timer. So batches grow by themselves while the loop or the disk is busy: one
-proposal, one write and one frame per peer for all of a turn, and no task for any of it.
+messages of peers, submitted commands, the timer. Batches therefore grow automatically while the loop or the disk is
+busy. All commands of a turn share one proposal, one write and one frame per peer, and none of this needs an asyncio
+task.
 
 **Failure.** A failed write or load, or an unexpected exception in the driver or the transport, is final: the node takes
 no further part, and the process should exit.
@@ -31,8 +32,9 @@ from raftq_k8s.raft.types import Instant, Milliseconds
 from raftq_k8s.storage.volume import Volume
 
 MAX_TURN_MS: Milliseconds = 10.0
-"""A turn ends after this time, and the next one continues. So a long log that is applied after a start delays no
-heartbeat."""
+"""Time after which a turn leaves its remaining work to the next turn, so that applying a long log after a start does
+not delay heartbeats.
+"""
 
 _T = TypeVar("_T")
 
@@ -47,7 +49,10 @@ class _Call(NamedTuple):
 
 
 class RunningNode:
-    """Takes turns until it is stopped. Read `driver` at any time, also afterwards; change it only through `enqueue`."""
+    """Runs the driver, one turn at a time, until it is stopped.
+
+    `driver` may be read at any time, even after the stop. Change it only through `enqueue`.
+    """
 
     def __init__(
         self,
@@ -58,15 +63,15 @@ class RunningNode:
         event_bus: EventBus,
         failed: Callable[[BaseException], None],
     ) -> None:
-        """`volume` is open. `failed` is told why the node cannot continue, after it has stopped."""
+        """Prepare to run a driver on an open `volume`. After a fatal error, the node stops and calls `failed`."""
         self.driver = driver
         self.clock = clock
         self.is_stopped = False
-        """The application stopped this node, or it has failed."""
+        """Whether the application has stopped this node or the node has failed."""
         self.applied_waiters: set[asyncio.Future[None]] = set()
-        """Woken when entries were applied."""
+        """Futures that are resolved when entries have been applied."""
         self.leadership_waiters: set[asyncio.Future[None]] = set()
-        """Woken when the leadership state has changed."""
+        """Futures that are resolved when the leadership state has changed."""
         self._transport = transport
         self._event_bus = event_bus
         self._failed = failed
@@ -83,13 +88,13 @@ class RunningNode:
         self._timer_at: Instant = math.inf
 
     async def start(self) -> None:
-        """Start the transport, and take the first turn."""
+        """Start the transport, and schedule the first turn."""
         await self._transport.start(self._peer_io)
         self._volume_io.watch_disk_space()
         self._schedule_turn()
 
     def stop(self) -> None:
-        """Take no further part, and answer all callers. Transport and volume stay open."""
+        """Stop taking part in the cluster, and resolve all pending calls. The transport and the volume stay open."""
         if self.is_stopped:
             return
         self.is_stopped = True
@@ -115,7 +120,10 @@ class RunningNode:
     # ---------------------------------------------------------------------------------------------------------- callers
 
     def new_call(self, timeout_s: float, outcome_if_stopped: object) -> tuple[Token, Instant, "asyncio.Future[Any]"]:
-        """Token, deadline and future outcome of a call. Raises `NotStarted` after a stop."""
+        """Register a call, and return its token, its deadline and the future of its outcome.
+
+        Raises `NotStarted` if the node has stopped.
+        """
         if self.is_stopped:
             raise errors.NotStarted("this node was stopped")
         token, future = Token(next(self._tokens)), self._loop.create_future()
@@ -156,8 +164,10 @@ class RunningNode:
             future.set_exception(error)
 
     async def wait(self, waiters: set["asyncio.Future[None]"]) -> None:
-        """Wait until `applied_waiters` or `leadership_waiters` are woken, which a stop does too. Raises `NotStarted`
-        after a stop."""
+        """Wait in `applied_waiters` or `leadership_waiters` until that set is woken or the node stops.
+
+        Raises `NotStarted` if the node has already stopped.
+        """
         if self.is_stopped:
             raise errors.NotStarted("this node was stopped")
         waiter: asyncio.Future[None] = self._loop.create_future()
@@ -165,7 +175,7 @@ class RunningNode:
         try:
             await waiter
         finally:
-            waiters.discard(waiter)  # after a cancellation: the others may wait for days
+            waiters.discard(waiter)  # a cancelled waiter could otherwise stay in the set for days
 
     # ------------------------------------------------------------------------------------------------------------ turns
 
@@ -188,7 +198,7 @@ class RunningNode:
         try:
             self._process_events()
             self._process_actions()
-        except Exception as error:  # the state is not known any more
+        except Exception as error:  # the driver's state may now be inconsistent
             self._fail(error)
         if self.driver.applied_index != applied_index:
             _wake_all(self.applied_waiters)
@@ -196,8 +206,11 @@ class RunningNode:
             self._set_timer()
 
     def _process_events(self) -> None:
-        """Peer messages come before the time: after this process was stalled, a heartbeat that has already arrived must
-        prevent an election."""
+        """Pass the queued events and commands to the driver, then tick if that is due.
+
+        Peer messages come before the tick: after this process has stalled, a heartbeat that has already arrived must
+        prevent an election.
+        """
         self._volume_io.process_results()
         events, self._events = self._events, []
         for event in events:
@@ -206,7 +219,7 @@ class RunningNode:
             submitted, self._submitted = self._submitted, []
             self.driver.submit(submitted)
         now = self.clock()
-        # The timer never fires later than the driver wants, so there is nothing to ask while it runs.
+        # The timer is never set later than `wake_at`, so `wake_at` need not be computed until the timer is due.
         if (now >= self._timer_at or self._timer is None) and now >= self.driver.wake_at:
             self.driver.tick(now)
 
@@ -221,8 +234,11 @@ class RunningNode:
                 break
 
     def _execute(self, actions: Actions) -> None:
-        """The volume comes last, after everything that does not depend on it has left. Its thread needs the
-        interpreter, which this one keeps until then: to wake it earlier would wake it twice."""
+        """Carry out the actions, and start the volume's I/O last, after the messages and outcomes have gone out.
+
+        The volume's thread needs the GIL, which this thread holds until then. If it were woken earlier, it would block
+        on the GIL and have to be woken a second time.
+        """
         self._peer_io.execute(actions)
         for token, outcome in chain(actions.resolved, actions.reads, actions.transfers):
             self._resolve(token, outcome)
@@ -235,7 +251,7 @@ class RunningNode:
 
     def _start_volume_io(self, actions: Actions) -> None:
         if self.is_stopped:
-            return  # nothing that depends on it was sent
+            return  # safe to skip: nothing that depends on these writes was sent
         try:
             self._volume_io.execute(actions)
         except Exception as error:
@@ -249,7 +265,7 @@ class RunningNode:
             self._event_bus.emit(RaftEvent.ROLE_CHANGED, role)
 
     def _set_timer(self) -> None:
-        """Set the timer to an earlier time if the driver wants that. A timer that fires too early sets the next one."""
+        """Move the timer earlier if the driver needs that. If it fires too early, that turn sets it again."""
         wake_at = self.driver.wake_at
         if wake_at < self._timer_at:
             if self._timer is not None:

@@ -1,7 +1,7 @@
-"""Whether this member leads for sure, and whether it also serves clients as the leader.
+"""Determines whether this member is certain to be the leader, and whether it also serves clients as the leader.
 
-A deposed leader may not know yet that another member was elected. A member leads for sure while no other can have been
-elected (`quorum_left_ms`), and an entry of its term is committed.
+A deposed leader may not know yet that another member was elected. A member's leadership is certain while no other
+member can have been elected (`quorum_left_ms`) and an entry of its term is committed.
 """
 
 import asyncio
@@ -27,15 +27,15 @@ class Leading(msgspec.Struct, frozen=True):
 
 
 class NotLeading(msgspec.Struct, frozen=True):
-    """This node does not lead, or not yet or no longer for certain."""
+    """This node does not lead, or its leadership is not yet or no longer certain."""
 
 
 class ReportedQuorum(Protocol):
-    """Part of the status of a member, of this one or of another."""
+    """The fields of a member's status that `leads_for_sure` needs. The member may be this one or a peer."""
 
     @property
     def established(self) -> bool:
-        """Whether it leads, and an entry of its term is committed."""
+        """Whether the member leads and an entry of its term is committed."""
 
     @property
     def quorum_left_ms(self) -> Milliseconds:
@@ -47,18 +47,21 @@ def leads_for_sure(status: ReportedQuorum) -> bool:
 
 
 class PromotedApplication(Protocol):
-    """An application beside this node. The pod is labelled only while it serves as the leader."""
+    """An application in this node's pod. The pod is labelled only while the application serves as the leader."""
 
     def promoted_in(self) -> Term | None:
-        """Term in which the application serves as the leader."""
+        """Return the term in which the application serves as the leader, or `None` if it does not."""
 
     async def next_promoted(self, seen: Term | None) -> None:
         """Wait until `promoted_in` differs from `seen`."""
 
 
 def serving_role(node: Raftq, application: PromotedApplication | None) -> Leading | NotLeading:
-    """Role in which this member serves clients. It leads if it has a quorum, an entry of its term is committed, and the
-    application beside it, if there is one, is promoted in this term."""
+    """Return the role in which this member serves clients.
+
+    The role is `Leading` if the member leads with a quorum, an entry of its term is committed, and its application, if
+    there is one, is promoted in this term.
+    """
     leadership, status = node.leadership(), node.status()
     serves = application is None or application.promoted_in() == leadership.term
     if leads_for_sure(status) and serves and status.cluster is not None:
@@ -70,8 +73,10 @@ def serving_role(node: Raftq, application: PromotedApplication | None) -> Leadin
 async def watch_serving_role(
     node: Raftq, application: PromotedApplication | None, on_change: Callable[[], None]
 ) -> None:
-    """Call `on_change` at once, and whenever `serving_role` may have changed or another member leads. Runs until
-    cancelled, even if the node stops."""
+    """Call `on_change` immediately, and again whenever `serving_role` or the leader may have changed.
+
+    If the node stops, call `on_change` once more. Without an `application`, return then; otherwise run until cancelled.
+    """
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(_watch_leadership(node, on_change))
         if application is not None:
@@ -81,7 +86,8 @@ async def watch_serving_role(
 async def _watch_leadership(node: Raftq, on_change: Callable[[], None]) -> None:
     leadership = node.leadership()
     on_change()
-    with contextlib.suppress(NotStarted):  # the node has stopped, and the process may go on: label and address must go
+    # The process may outlive the node, so a last `on_change` is needed to withdraw the label and the address.
+    with contextlib.suppress(NotStarted):
         while True:
             leadership = await node.next_leadership(leadership)
             on_change()

@@ -2,20 +2,21 @@
 
 **Taking.** Without snapshots the log fills the volume, and a restart applies all of it. So once enough was applied
 since the last snapshot, the state is frozen and written in chunks, each after the previous one is on stable storage.
-Writes of the log pass in between, and nothing stalls. "Enough" is a number of bytes or entries, and at least the size
-of the last snapshot, so that a large state is not written again and again for a short log. If the log grows fast,
-several chunks are written at once, so that the snapshot is complete before the log is much longer.
+Log writes are interleaved with the chunks, so the node does not stall. "Enough" is a number of bytes or entries, and at
+least the size of the last snapshot, so that a large state is not written again and again for a short log. If the log
+grows fast, several chunks are written in one step, so that the snapshot is complete before the log is much longer.
 
 The volume assembles one snapshot at a time. If a leader sends its own snapshot, the one in progress is cancelled,
 unless its finalizing write was already passed to the volume.
 
-**Disk space.** A snapshot needs as much space as the state, beside the last one and the log. None is started, and none
-accepted from a leader, that does not fit beside the volume's reserve. If something else takes the space meanwhile, the
-snapshot is given up, and the longer log stays.
+**Disk space.** A snapshot needs as much space as the state, in addition to the previous snapshot and the log. A
+snapshot is neither started nor accepted from a leader unless it fits into the volume's free space. If something else
+uses that space in the meantime, the snapshot is abandoned and the log is kept.
 
-Without the next snapshot nothing on the volume becomes obsolete. So clients may not use up the space for it: before
-that the disk counts as full, and the leader rejects their writes. Deleting keys ends this, because the next snapshot is
-then smaller. A snapshot is also due as soon as it frees much space, and less is enough while space is scarce.
+Only a new snapshot makes data on the volume obsolete, so clients must not use up the space that it needs. Before they
+do, the disk counts as full and the leader rejects their writes. Deleting keys resolves this, because it makes the next
+snapshot smaller. A snapshot is also due as soon as it would free enough space, and that threshold is lower while space
+is scarce.
 
 **Restoring.** At a start, and after a leader's snapshot was installed, the state is read from the volume in chunks and
 replaces the old one in one step. Committed entries and reads wait meanwhile.
@@ -37,19 +38,20 @@ from raftq_k8s.state.machine import SnapshotRestore, StateMachine
 from raftq_k8s.storage.volume import DiskSpace
 
 OVERDUE_FACTOR = 4
-"""While the last snapshot is being sent to a peer, the next one waits until the log has grown to this multiple of its
-bound: a new snapshot would make the peer start again."""
+"""Multiple of its bound to which the log may grow while the last snapshot is being sent to a peer. The next snapshot is
+postponed until then, because it would restart the transfer.
+"""
 
 
 PACE = 2
 """Bytes of a snapshot that are written for each byte by which the log grows meanwhile."""
 
 MAX_STEP_BYTES = 1 << 22
-"""Maximum size of the chunks that are written at once."""
+"""Maximum total size of the chunks that are written in one step."""
 
 
 class SnapshotBounds(msgspec.Struct, frozen=True):
-    """How much to apply between two snapshots: whichever of the first two bounds is reached first."""
+    """Size and number of applied entries after which a snapshot is due, whichever is reached first, and chunk size."""
 
     after_bytes: int = 16 << 20
     after_entries: int = 1 << 18
@@ -78,7 +80,7 @@ class _SnapshotWriter:
         self._checksum = 0
         self._expected_bytes = expected_bytes
         self.metadata: SnapshotMetadata | None = None
-        """Set once the finalizing write was returned."""
+        """Metadata of the snapshot, set once the finalizing write has been returned."""
 
     @property
     def bytes_left(self) -> int:
@@ -124,14 +126,15 @@ class SnapshotManager:
         self._restore: _StateRestore | None = None
         self.disk_space = DiskSpace()
         self._refused_bytes = 0
-        """Rest of a leader's snapshot that did not fit. 0 if none is waiting."""
+        """Remaining size of a leader's snapshot that did not fit on the disk, or 0 if there is none."""
         self._frees_enough = False
-        """Whether the next snapshot frees enough space to be worth its writes, for example because keys were
-        deleted."""
+        """Whether a new snapshot would free enough space to be worth writing, for example after keys were deleted."""
         self._frees_scarce_space = False
-        """The same, while space is scarce."""
+        """Whether `_frees_enough` holds and disk space is scarce."""
         self._has_earlier_tags = False
-        """Whether the last snapshot is one of 8fbebe1. It is replaced soon, so that 530d61d can open the volume."""
+        """Whether the last snapshot uses the tags of volume format 1. Such a snapshot is replaced soon, because the
+        0.1.0 release with volume format 2 cannot read it after a rollback.
+        """
         self.is_disk_full = False
         """Whether there is no space for the writes of clients."""
 
@@ -147,11 +150,11 @@ class SnapshotManager:
 
     @property
     def log_bytes(self) -> int:
-        """Size of the log entries that were applied since then."""
+        """Size of the log entries that were applied since the latest complete snapshot."""
         return self._bytes_since
 
     def applied(self, entries: tuple[Entry, ...]) -> None:
-        self._refused_bytes = 0  # the leader goes on with entries
+        self._refused_bytes = 0  # the leader is sending entries again, not a snapshot
         self._entries_since += len(entries)
         self._bytes_since += encoded_size(entries)
         self._assess_space()
@@ -159,7 +162,7 @@ class SnapshotManager:
     def update(self, consensus: Consensus, index: Index, term: Term, actions: Actions, now: Instant) -> str | None:
         """Start or continue a snapshot or a restore. The state has applied the log up to `index`, an entry of `term`.
 
-        Returns a log message if the snapshot was given up.
+        Returns a log message if the snapshot was abandoned for lack of space.
         """
         if self.is_due() and self._is_allowed(consensus, index, now):
             self.start(index, term, consensus.state.membership_at(index))
@@ -172,7 +175,11 @@ class SnapshotManager:
         return f"snapshot given up: it does not fit into {self.disk_space.free_bytes:,} free bytes; keeping the log"
 
     def _is_allowed(self, consensus: Consensus, index: Index, now: Instant) -> bool:
-        """Not while a snapshot of a leader is arriving or about to replace this state, nor while one is being sent."""
+        """Return whether a snapshot may start now.
+
+        It may not while a leader's snapshot is arriving or is about to replace this state. While the last snapshot is
+        being sent to a peer, a new one may start only if it is overdue.
+        """
         last = consensus.state.snapshot
         if consensus.is_receiving_snapshot or (last is not None and last.index >= index):
             return False
@@ -187,7 +194,7 @@ class SnapshotManager:
         )
 
     def is_overdue(self) -> bool:
-        """Due even while a peer receives the last one."""
+        """Return whether a snapshot is urgent enough to start even while a peer is receiving the last one."""
         return self._has_reached(OVERDUE_FACTOR) or self._frees_scarce_space
 
     def _has_reached(self, times: int) -> bool:
@@ -204,7 +211,10 @@ class SnapshotManager:
         self._paced_bytes = self._bytes_since
 
     def next_writes(self) -> list[tuple[SnapshotReceipt, Write]]:
-        """The next writes, once the previous ones are on stable storage. Only the receipt of the last one counts."""
+        """Return the next writes of the snapshot, or none until the previous ones are on stable storage.
+
+        `persisted` acts only on the receipt of the last write.
+        """
         writer = self._writer
         if writer is None or self._is_writing:
             return []
@@ -222,9 +232,9 @@ class SnapshotManager:
         return self._last_receipt
 
     def persisted(self, receipt: SnapshotReceipt) -> SnapshotMetadata | None:
-        """Returns the snapshot once all of it is on stable storage."""
+        """Record a completed write. Return the snapshot's metadata once the whole snapshot is on stable storage."""
         if receipt != self._last_receipt:
-            return None  # of a cancelled snapshot
+            return None  # not the last write of a step, or part of a cancelled snapshot
         self._is_writing = False
         if self._writer is None or self._writer.metadata is None:
             return None
@@ -235,7 +245,7 @@ class SnapshotManager:
         return self._last
 
     def cancel(self) -> None:
-        """The volume started to assemble another snapshot."""
+        """Cancel the snapshot in progress, unless it is being finalized, because a leader's snapshot is arriving."""
         if self._writer is not None and self._writer.metadata is None:
             self._writer = None
             self._is_writing = False
@@ -243,7 +253,7 @@ class SnapshotManager:
     # ------------------------------------------------------------------------------------------------------- disk space
 
     def give_up_without_space(self) -> tuple[SnapshotReceipt, Write] | None:
-        """If the rest of the snapshot in progress does not fit any more, cancel it, and delete its chunks."""
+        """Cancel the snapshot in progress if the rest no longer fits, and return a write that deletes its chunks."""
         if self._writer is None or self._writer.bytes_left <= self.disk_space.free_bytes:
             return None
         self._writer = None
@@ -251,7 +261,7 @@ class SnapshotManager:
         return self._next_receipt(), Write(received_chunk=ReceivedChunk(self.index, 0, b""))
 
     def accepts(self, metadata: SnapshotMetadata, received_bytes: int) -> bool:
-        """Whether the rest of a leader's snapshot fits. If not, the disk counts as full."""
+        """Return whether the rest of a leader's snapshot fits on the disk. If it does not, the disk counts as full."""
         fits = metadata.size - received_bytes <= self.disk_space.free_bytes
         self._refused_bytes = 0 if fits else metadata.size - received_bytes
         self._assess_space()
@@ -262,21 +272,24 @@ class SnapshotManager:
         self._assess_space()
 
     def _assess_space(self) -> None:
-        """Called after each change of the state, of the last snapshot, and of the disk space."""
+        """Recompute whether the disk counts as full, and whether a snapshot would free enough space.
+
+        Call this after every change to the state, the last snapshot or the disk space.
+        """
         size, after_bytes, space = self._state.snapshot_bytes, self._bounds.after_bytes, self.disk_space
-        obsolete = self._bytes_since + self.size_bytes  # after the next snapshot
-        left = space.limit_bytes - obsolete - size  # beside the next snapshot
+        obsolete = self._bytes_since + self.size_bytes  # bytes that the next snapshot makes obsolete
+        left = space.limit_bytes - obsolete - size  # bytes left while both snapshots and the log exist
         is_scarce = space.is_full or left < size // 2 + after_bytes // 4
         least_freed = max(size // 4, after_bytes // 256) if is_scarce else max(size, after_bytes)
         self._frees_enough = obsolete - size >= least_freed
         self._frees_scarce_space = is_scarce and self._frees_enough
-        spare = size * 3 // 8 if self.is_disk_full else size // 4  # not the same, or each write could change it
+        spare = size * 3 // 8 if self.is_disk_full else size // 4  # hysteresis, so that it does not flap
         self.is_disk_full = space.is_full or left < spare or self._refused_bytes > space.free_bytes
 
     # -------------------------------------------------------------------------------------------------------- restoring
 
     def restore(self, metadata: SnapshotMetadata) -> None:
-        """Replace the state by the volume's snapshot, which has this metadata."""
+        """Start replacing the state with the volume's snapshot, which `metadata` describes."""
         self._last = metadata
         self._entries_since = self._bytes_since = 0
         self._restore = _StateRestore(metadata, self._state.start_restore())
@@ -289,7 +302,7 @@ class SnapshotManager:
         return LoadStateChunk(restore.metadata.index, restore.size, self._bounds.chunk_bytes)
 
     def loaded(self, load: LoadStateChunk, data: VolumeData) -> SnapshotMetadata | None:
-        """Returns the metadata once the state was replaced. Raises `SnapshotDamaged`."""
+        """Process a loaded chunk, and return the metadata once the state is replaced. Raises `SnapshotDamaged`."""
         restore = self._restore
         if restore is None or (load.index, load.offset) != (restore.metadata.index, restore.size):
             return None

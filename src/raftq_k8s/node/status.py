@@ -1,4 +1,4 @@
-"""What a node reports about itself: its status for probes, metrics and the label, and sentences for its log."""
+"""What a node reports about itself: its status for probes, metrics and the leader label, and its log messages."""
 
 from collections.abc import Mapping, Sequence
 from enum import IntEnum, StrEnum
@@ -26,7 +26,7 @@ from raftq_k8s.storage.volume import DiskSpace
 
 
 class RaftRole(IntEnum):
-    """The contract's roles. Pre-candidates and learners report `FOLLOWER`."""
+    """The role of a node in the public API. Pre-candidates and learners report `FOLLOWER`."""
 
     CANDIDATE = 1
     FOLLOWER = 2
@@ -46,102 +46,108 @@ def role_of(leadership: LeadershipState) -> RaftRole:
 
 
 NO_LEADERSHIP = LeadershipState("follower", NO_TERM, None, established=False)
-"""Leadership state of a node that takes no part yet."""
+"""Leadership state of a node that does not take part in a cluster yet."""
 
 
 class NodeStatus(msgspec.Struct, frozen=True):
-    """A consistent reading of one node."""
+    """The status of one node at a single point in time."""
 
     member: MemberId
     cluster: ClusterId | None = None
-    """Id of its cluster. `None` before bootstrap."""
+    """Id of the node's cluster. `None` before bootstrap."""
     waiting_for: str | None = None
-    """Why this node takes no part in a cluster, as a sentence. `None` while it does."""
+    """Human-readable reason why this node does not take part in a cluster. `None` while it takes part."""
     role: RaftRole = RaftRole.FOLLOWER
-    """1 candidate, 2 follower, 3 leader."""
+    """Raft role of this node: 1 for candidate, 2 for follower, 3 for leader."""
     term: Term = NO_TERM
     leader: MemberId | None = None
-    """As far as this node knows."""
+    """Name of the leader. `None` if this node knows no leader."""
     established: bool = False
-    """This node leads, and an entry of its own term is committed."""
+    """Whether this node leads and an entry of its own term is committed."""
     transferring: bool = False
-    """This leader is transferring its leadership."""
+    """Whether this node is the leader and is transferring its leadership."""
     leader_http: str | None = None
     """HTTP address of the leader, `host:port`. `None` if it is unknown."""
     caught_up: bool = False
-    """Whether this node, at some time since its start, had applied everything that a leader called committed."""
+    """Whether this node has, at least once since it started, applied all entries that a leader had committed."""
     leaderless_ms: Milliseconds = 0.0
-    """Time since a leader was known. 0 while one is."""
+    """Time for which this node has known no leader. 0 while it knows one."""
     quorum_left_ms: Milliseconds = 0.0
-    """Time until this leader steps down unless it hears a quorum again. 0 if it does not lead."""
+    """Time until this leader steps down unless it hears from a quorum again. 0 if this node does not lead."""
     lease_left_ms: Milliseconds = 0.0
-    """Rest of the leader lease."""
+    """Time until the leader lease expires. 0 if this node holds no leader lease."""
     commit_index: Index = NO_INDEX
     applied_index: Index = NO_INDEX
     last_index: Index = NO_INDEX
-    """Last log entry, committed or not."""
+    """Index of the last log entry, committed or not."""
     voters: tuple[MemberId, ...] = ()
     learners: tuple[MemberId, ...] = ()
     """Non-voting members."""
     connected: tuple[MemberId, ...] = ()
-    """Voters with an open connection."""
+    """Voters to which this node has an open connection."""
     elections: dict[str, int] = msgspec.field(default_factory=dict)
-    """This node's election campaigns by outcome: `won`, `lost`, `pre-vote-lost`."""
+    """Number of this node's election campaigns by outcome: `won`, `lost` or `pre-vote-lost`."""
     leader_changes: int = 0
-    """Changes of leader that this node saw."""
+    """Number of leader changes that this node has seen."""
     ignored_messages: dict[str, int] = msgspec.field(default_factory=dict)
-    """Messages and handshakes that a rule rejected, by kind. Some are normal: `late-vote` after each election."""
+    """Number of ignored messages and rejected handshakes, by kind. Some are normal, such as `late-vote` after an
+    election.
+    """
     proposals: dict[str, int] = msgspec.field(default_factory=dict)
-    """Commands of this node's own callers by outcome: `applied`, `rejected` (not done), `unknown`."""
+    """Number of commands submitted on this node, by outcome: `applied`, `rejected` (had no effect) or `unknown`."""
     base_index: Index = NO_INDEX
-    """The log starts after this index."""
+    """Index after which this node's log starts."""
     snapshot_index: Index = NO_INDEX
-    """Last entry that this node's snapshot covers."""
+    """Index of the last entry that this node's latest snapshot covers."""
     snapshot_bytes: int = 0
-    """Size of that snapshot."""
+    """Size of the latest snapshot."""
     snapshot_age_ms: Milliseconds | None = None
-    """Time since it was written. `None` if this process has not written it."""
+    """Time since this process last saved a snapshot of its own state. `None` if it has not saved one."""
     log_bytes: int = 0
-    """Size of the log entries that were applied since then."""
+    """Size of the log entries that were applied since the latest snapshot."""
     incarnation: Incarnation | None = None
-    """Of this node's volume."""
+    """Incarnation of this node's volume."""
     fenced: str | None = None
-    """Why this process no longer takes part: `removed`, `rolled-back`, `stale-process` or `version`. `None` while it
-    does."""
+    """Why this process no longer takes part in the cluster: `removed`, `rolled-back`, `stale-process` or `version`.
+    `None` while it takes part.
+    """
     other_clusters: dict[MemberId, ClusterId] = msgspec.field(default_factory=dict)
-    """Peers that belong to another cluster, and which. Two clusters on one set of peers serve different data."""
+    """Peers that belong to another cluster, each with the id of that cluster. The clusters serve different data."""
     volume_full: bool = False
-    """The disk is full: the volume runs on its reserve, or has no space for the next snapshot."""
+    """Whether the disk is full: the volume is using its reserve, or has no space for the next snapshot."""
     slow_sync_ms: Milliseconds = 0.0
-    """Duration of the volume's last write that was slow enough to delay elections. 0 if there was none within a
-    minute."""
+    """Duration of the last slow write while the disk is slow enough to delay elections, otherwise 0. It returns to 0
+    after a minute without a slow write.
+    """
 
 
 UNSTARTED = NodeStatus(MemberId(""), waiting_for="waiting for serviceStarted to be dispatched")
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
-    """One member, as this node sees it. What only a leader knows is `None` on other nodes, and for the leader
-    itself."""
+    """One member, as this node sees it.
+
+    `match_index`, `lag`, `rtt_ms` and `last_seen_ms` are `None` unless this node leads, and in the leader's own entry.
+    """
 
     name: MemberId
     incarnation: Incarnation
     kind: str
-    """`voter` or `learner`."""
+    """Kind of member: `voter` or `learner`."""
     connected: bool
-    """Whether a connection is open. Always true for this node."""
+    """Whether this node has an open connection to the member. Always true for this node itself."""
     match_index: Index | None
-    """The member has the leader's log up to here on stable storage."""
+    """Index up to which the member has the leader's log on stable storage."""
     lag: int | None
     """Number of entries of the leader's log that the member lacks."""
     rtt_ms: Milliseconds | None
     """Round-trip time of the latest acknowledged heartbeat."""
     last_seen_ms: Milliseconds | None
-    """Time since the last response. Before the first one: since the leader started to track the member."""
+    """Time since the member's last response or, before its first response, since the leader started tracking it."""
     http_address: str | None
-    """`host:port`, if known."""
+    """HTTP address of the member, `host:port`. `None` if it is unknown."""
     volume_full: bool = False
-    """The member said that its disk is full."""
+    """Whether the member has reported that its disk is full."""
 
 
 MAX_FAILOVERS: Final = 50
@@ -177,28 +183,33 @@ class Failover(msgspec.Struct, frozen=True, rename={"from_": "from"}):
     """A change of leader."""
 
     at: float
-    """When the new leader was known: seconds since the epoch."""
+    """Time at which this node learned of the new leader, in seconds since the epoch."""
     from_: MemberId | None
     """Previous leader. `None` if this process has not seen one."""
     to: MemberId
     term: Term
     reason: str
-    """`first`: there was no leader before. `transfer`: leadership was transferred. `connection-lost` or `silent`: how
-    the previous leader failed. `quorum-lost` or `deposed`: the previous leader was this node, and it heard no quorum,
-    or a higher term."""
+    """Why the leader changed. `first`: this process knew no earlier leader. `transfer`: leadership was transferred.
+    `connection-lost`: the connection to the previous leader broke. `silent`: the previous leader stopped sending
+    messages. `quorum-lost`: this node was the leader and lost contact with a quorum. `deposed`: this node was the
+    leader and saw a higher term.
+    """
     duration_ms: Milliseconds
-    """Time without a known leader. For the first leader: since the start of this process."""
+    """Time from the last contact with the previous leader until the new leader was known. For the first leader, it
+    counts from the start of this node.
+    """
     cause: str | None = None
     """Why leadership was transferred: `requested`, `shutdown`, `pod-not-ready`, `application-unhealthy`, `preference`
-    or `disk-full`. Only the previous leader records it, so it is `None` if that member was not asked."""
+    or `disk-full`. Only the previous leader records it, so it is `None` unless that member's history is included.
+    """
 
 
 def merge_failovers(histories: Mapping[MemberId, Sequence[Failover]]) -> tuple[Failover, ...]:
-    """The latest failovers that any member remembers, oldest first. `histories`: by the member that saw them.
+    """Merge the members' histories, and return the latest failovers, oldest first.
 
-    A term has one leader, but two members may describe its election differently. Those that started later do not know
-    the previous leader. Of the others, the new leader itself knows best, and then who has known it for longest. Only
-    the previous leader knows the cause of a transfer.
+    A term has one leader, but two members may describe its election differently. Records that include the previous
+    leader are preferred, because members that started later do not know it. Among those, the new leader's own record is
+    preferred, and then the earliest one. The cause of a transfer comes from the previous leader, which alone knows it.
     """
     causes = {failover.term: failover.cause for each in histories.values() for failover in each if failover.cause}
     best: dict[Term, tuple[tuple[bool, bool, float], Failover]] = {}
@@ -212,7 +223,9 @@ def merge_failovers(histories: Mapping[MemberId, Sequence[Failover]]) -> tuple[F
 
 
 MAX_TIME_LEFT: Milliseconds = 3_600_000.0
-"""Reported for a period without end (a single voter needs no other to keep leading), because JSON has no infinity."""
+"""Value that is reported for an unlimited time, because JSON has no infinity. A single voter, for example, can lead
+indefinitely without hearing from another member.
+"""
 
 
 def time_left(until: Instant | None, now: Instant) -> Milliseconds:
@@ -220,7 +233,7 @@ def time_left(until: Instant | None, now: Instant) -> Milliseconds:
 
 
 def describe_leadership_change(member: MemberId, before: LeadershipState, after: LeadershipState) -> str:
-    """Empty if the change is not worth a log line."""
+    """Return a log message for a change of the leadership state, or an empty string if it is not worth logging."""
     if after.role == "leader":
         if before.role != "leader":
             return f"{member} is elected leader in term {after.term}"
@@ -236,7 +249,7 @@ def describe_leadership_change(member: MemberId, before: LeadershipState, after:
 
 
 def describe_membership(entry: Entry) -> str:
-    """`entry`: a committed configuration."""
+    """Return a log message for a committed configuration entry."""
     membership = decode_membership(entry.command)
     if membership is None:
         return f"entry {entry.index} holds a configuration that this release cannot read"
@@ -263,7 +276,7 @@ class SlowDisk:
 
     _HANGING_MS: Milliseconds = 1_000.0
     _QUIET_MS: Milliseconds = 60_000.0
-    """The disk is fast again after this time without a slow write."""
+    """Time without a slow write after which the disk counts as fast again."""
 
     def __init__(self, volume: str, minimum_election_timeout: Milliseconds) -> None:
         self.sync_time: Milliseconds = 0.0
@@ -274,15 +287,17 @@ class SlowDisk:
         self._is_reported = False
 
     def written(self, duration: Milliseconds, now: Instant) -> None:
-        """A write was synced."""
+        """Record that a write reached stable storage after `duration` milliseconds."""
         if duration >= self._limit:
             if self.sync_time or self._limit <= now - self._slow_at < self._QUIET_MS:
                 self.sync_time = duration
             self._slow_at = now
 
     def update(self, write_age: Milliseconds, now: Instant) -> str | None:
-        """`write_age`: age of the oldest write that is not synced. Returns a log message if the disk has become slow or
-        fast."""
+        """Return a log message if the disk has become slow or fast again.
+
+        `write_age` is the age in milliseconds of the oldest write that is not on stable storage yet.
+        """
         if write_age >= self._HANGING_MS:
             self.sync_time, self._slow_at = write_age, now
         elif now - self._slow_at >= self._QUIET_MS:

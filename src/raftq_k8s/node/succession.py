@@ -1,17 +1,18 @@
-"""Who should lead next, when this member gives up the leadership on purpose: at its end, because another one is
-preferred, or because the application beside it does not work.
+"""Chooses the next leader when this member hands over its leadership.
 
-Raft itself only needs a voter that is connected and has nearly all entries. Among these, the first difference counts:
+A leader hands over when it shuts down, when another member is preferred, or when its application is unhealthy. Raft
+itself only needs a voter that is connected and has nearly all entries. Such voters are compared by the following
+criteria, and the first difference decides:
 
- 1. A full volume: it could not take writes.
- 2. A pod that is about to end.
- 3. A pod that is not Ready: Services would not route to it.
- 4. How long ago the member was last tried, so that one where the application works is found soon.
- 5. A pod that a rollout will still replace: leadership would move twice.
- 6. The preference of the settings: priority, then zone.
- 7. The lowest ordinal, which a rollout or a smaller number of replicas reaches last.
+ 1. Avoid a member with a full volume, because it could not accept writes.
+ 2. Avoid a pod that is terminating.
+ 3. Avoid a pod that is not Ready, because Services would not route to it.
+ 4. Prefer the member that was tried least recently, so that one with a healthy application is found quickly.
+ 5. Avoid a pod that a rollout has yet to replace, because leadership would move twice.
+ 6. Follow the configured preference: first priority, then zone.
+ 7. Prefer the lowest ordinal, which a rollout or a scale-down reaches last.
 
-Each caller knows some of these facts; members do not differ in the others.
+Each caller knows only some of these facts. The others keep their defaults, and so do not affect the choice.
 """
 
 from collections.abc import Iterable, Sequence
@@ -23,7 +24,7 @@ from raftq_k8s.node.status import MemberStatus
 from raftq_k8s.raft.types import MemberId
 
 MAX_SUCCESSOR_LAG: Final = 1000
-"""Entries that a successor may lack. They are replicated to it while writes wait."""
+"""Maximum number of entries that a successor may lack. Writes wait while those entries are replicated to it."""
 
 
 class Candidate(msgspec.Struct, frozen=True):
@@ -34,15 +35,15 @@ class Candidate(msgspec.Struct, frozen=True):
     terminating: bool = False
     unready: bool = False
     last_tried: float = 0.0
-    """When it was last to take over because the application did not work elsewhere: a time or a term."""
+    """When the member was last tried as the leader, as a time or a term. A lower value means longer ago."""
     outdated: bool = False
     """Whether a rollout will replace its pod."""
     preference: tuple[int, bool] = (0, False)
-    """Priority, and whether it runs in the preferred zone."""
+    """The member's priority, and whether it runs in the preferred zone."""
 
 
 def successor_candidates(me: MemberId, members: Sequence[MemberStatus]) -> list[MemberStatus]:
-    """Other voters that are connected and have nearly caught up."""
+    """Return the other voters that are connected and have nearly caught up."""
     others = (member for member in members if member.name != me and member.kind == "voter" and member.connected)
     return [member for member in others if (member.lag or 0) <= MAX_SUCCESSOR_LAG]
 
@@ -53,7 +54,7 @@ def best_successor(candidates: Iterable[Candidate]) -> MemberId | None:
 
 
 def _rank(member: Candidate) -> tuple[object, ...]:
-    """The lowest is the best."""
+    """Return the sort key of a candidate. The lowest key is the best."""
     priority, in_zone = member.preference
     ordinal = int(member.name.rpartition("-")[2])
     health = member.volume_full, member.terminating, member.unready

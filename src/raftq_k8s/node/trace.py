@@ -1,12 +1,14 @@
-"""Records a node: everything that goes into its driver, so that `python -m simulator --replay FILE` can repeat it.
+"""Records all inputs of a node's driver, so that `python -m simulator --replay FILE` can replay them.
 
 A trace begins with the arguments of the driver. One frame follows for each call of a method that changes the driver:
 the method, its arguments, the answers that `connected` gave meanwhile, and a digest of all outputs so far. The driver
-is deterministic: given the same calls, it returns the same outputs, or the first digest that differs names the call.
+is deterministic: given the same calls, it returns the same outputs. If a replay diverges, the first digest that differs
+identifies the call.
 
-A frame is its length, a CRC-32 and msgpack. Frames are flushed after each turn; a process that is killed leaves a torn
-frame at the end. The file has a maximum size, and ends there. It contains the commands as they were given, so only its
-owner may read it. An existing file, perhaps the trace of the process that has just crashed, is kept as `FILE.1`.
+A frame consists of a length, a CRC-32 and a MessagePack payload. Frames are flushed after each turn; a process that is
+killed leaves a torn frame at the end. Recording stops when the file reaches its maximum size. The file contains the
+commands verbatim, so only its owner may read it. An existing file, perhaps the trace of the process that has just
+crashed, is kept as `FILE.1`.
 """
 
 import logging
@@ -28,7 +30,7 @@ from raftq_k8s.release import release
 from raftq_k8s.state.machine import StateMachine
 
 MAGIC = b"raftq-trace 1\n"
-"""Begins every trace, and names the version of the format."""
+"""The first bytes of every trace, which include the format version."""
 FRAME_HEADER = struct.Struct(">II")
 """Length and CRC-32 of the payload."""
 MAX_TRACE_BYTES = 256 << 20
@@ -70,7 +72,7 @@ class TraceNotWritable(Exception):
 
 
 class TraceStart(msgspec.Struct, frozen=True, array_like=True, tag="started"):
-    """Release and arguments of the driver."""
+    """The first frame of a trace: the raftq release and the arguments of the driver."""
 
     release: str
     config: NodeConfig
@@ -86,7 +88,7 @@ class TracedCall(msgspec.Struct, frozen=True, array_like=True, tag="call"):
     connected: tuple[tuple[MemberId, bool], ...]
     """Peers that the driver asked about during the call, and whether they were connected."""
     digest: int
-    """CRC-32 of all outputs up to the one of this call."""
+    """CRC-32 of all outputs up to and including the output of this call."""
 
 
 class TraceEnding(StrEnum):
@@ -106,10 +108,10 @@ TraceFrame: TypeAlias = TraceStart | TracedCall | TraceEnd
 
 
 class TraceWriter:
-    """Writes a trace file. When a write fails the trace ends, and the node continues."""
+    """Writes a trace file. If a write fails, recording stops and the node continues."""
 
     def __init__(self, path: Path, start: TraceStart, max_bytes: int = MAX_TRACE_BYTES) -> None:
-        """Raises `TraceNotWritable`."""
+        """Create the file, and rename an existing one to `FILE.1`. Raises `TraceNotWritable`."""
         try:
             if path.exists():
                 path.replace(path.with_name(path.name + ".1"))
@@ -130,7 +132,7 @@ class TraceWriter:
             self._write(encoded)
 
     def flush(self) -> None:
-        """Hand all frames to the kernel, where they survive the end of the process."""
+        """Pass all buffered frames to the kernel, so that they survive a crash of the process."""
         if self._file is not None:
             try:
                 self._file.flush()
@@ -186,10 +188,10 @@ class RecordingDriver(Driver):
         file: Path,
         max_bytes: int = MAX_TRACE_BYTES,
     ) -> None:
-        """Raises `TraceNotWritable`."""
+        """Create a driver that records to `file`. Raises `TraceNotWritable`."""
         bounds = state.document.limit_bytes, state.sessions.limit, state.sessions.timeout_ms
         start = TraceStart(release(), config, *bounds, now)
-        # The driver gets what the replay will read: for example floats where integers were given.
+        # Encode and decode, so that the driver gets the same values as the replay, such as floats instead of integers.
         start = msgspec.msgpack.decode(_encode(start), type=TraceStart)
         self._trace = TraceWriter(file, start, max_bytes)
         self._outputs = OutputDigest()

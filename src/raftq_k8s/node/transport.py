@@ -1,8 +1,7 @@
-"""Interface between a node and the transport that carries its messages, and the messages that the core does not know:
-forwarded commands.
+"""The interface between a node and its transport, and the messages for forwarded commands, which bypass the core.
 
-A follower forwards its clients' commands to the leader, one hop and once. If the connection is lost before the response
-arrives, the outcome is unknown, and the client is told so.
+A follower forwards its clients' commands to the leader over a single hop. If the connection is lost before the response
+arrives, the command is not sent again, and the client is told that the outcome is unknown.
 """
 
 import asyncio
@@ -20,8 +19,8 @@ from raftq_k8s.state.commands import CommandResult
 class ProposalRejected(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="rejected"):
     """The command had no effect and never will.
 
-    `kind`: `not-leader`, `overloaded`, `too-large`, `malformed`, `full`, or `no-leader`. The last one never travels: no
-    leader was found within the caller's timeout.
+    `kind` is `not-leader`, `overloaded`, `too-large`, `malformed`, `full`, or `no-leader`. `no-leader` is never sent to
+    a peer: it means that no leader was found within the caller's timeout.
     """
 
     kind: str
@@ -40,7 +39,7 @@ class ForwardRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, tag
     source: MemberId
     destination: MemberId
     request_id: int
-    """Chosen by the source; the response returns it."""
+    """Identifier that the source chooses and the response repeats."""
     command: bytes
 
 
@@ -52,33 +51,35 @@ class ForwardResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, ta
 
 
 PeerMessage: TypeAlias = Message | ForwardRequest | ForwardResponse
-"""What two nodes exchange after the handshake."""
+"""Any message that two nodes exchange after the handshake."""
 
 
 class Receiver(Protocol):
-    """The node, as the transport sees it. Call it on the event loop's thread; every method returns at once."""
+    """The node, as the transport sees it. Call it on the event loop's thread; every method returns immediately."""
 
     def hello(self) -> Hello:
-        """The node's current hello."""
+        """Return the node's current hello."""
 
     def handshake(self, hello: Hello) -> "asyncio.Future[Rejection | None]":
-        """A peer sent its hello. The result is `None` if it is accepted, and what must be remembered of it is
-        synced."""
+        """Handle a peer's hello, and return a future of the rejection, or of `None` if the peer is accepted.
+
+        A peer is accepted only once everything that the node must remember about it is on stable storage.
+        """
 
     def receive(self, sender: Identity, messages: Sequence[PeerMessage]) -> None:
-        """Messages in the order in which they were sent, by the process whose handshake named it `sender`."""
+        """Handle messages, in the order in which they were sent. `sender` is the identity from the handshake."""
 
     def peer_lost(self, peer: MemberId) -> None:
-        """The connection to a peer broke: a hint that it failed, never a proof."""
+        """Handle a broken connection to a peer. This suggests that the peer has failed, but does not prove it."""
 
     def peer_crashed(self, process: Identity) -> None:
-        """The kernel says that this process, whose connection broke before, no longer runs."""
+        """Handle the kernel's report that a process, whose connection broke earlier, is no longer running."""
 
     def rejected_by(self, peer: Identity, rejection: Rejection) -> None:
-        """A peer rejected this node's hello."""
+        """Handle a peer's rejection of this node's hello."""
 
     def failed(self, error: BaseException) -> None:
-        """The transport cannot continue, so the node cannot either. Not for errors that a peer caused."""
+        """Stop the node because the transport cannot continue. Do not call this for errors that a peer caused."""
 
 
 class Transport(Protocol):
@@ -91,7 +92,7 @@ class Transport(Protocol):
         """Queue one turn's messages for one peer. Never blocks; drops messages when the queue is full."""
 
     def connected(self, peer: MemberId) -> bool:
-        """Whether a connection to the peer is open and its handshake completed."""
+        """Return whether a connection to the peer is open and its handshake has completed."""
 
     def disconnect(self, process: Identity, rejection: Rejection) -> None:
         """Close the connections of a process that was accepted earlier, and tell it why."""
