@@ -24,26 +24,37 @@ from raftq_k8s.renamed import keep_earlier_names
 from raftq_k8s.state.json_text import encode_value
 
 Consistency: TypeAlias = Literal["linearizable", "lease", "local"]
-"""Linearizable: sees every write acknowledged before the read. Lease: the same, if clocks run at the same speed. Local:
-what the server that responds has applied, possibly old."""
+"""Consistency of a read.
+
+- `linearizable` sees every write that was acknowledged before the read.
+- `lease` gives the same guarantee as long as the members' clocks run at nearly the same rate.
+- `local` sees what the responding server has applied, which may be stale.
+"""
 
 _MAX_REQUEST_BYTES = 2 << 20
-"""No server accepts a longer body."""
+"""Size of the largest request body that any server accepts."""
 
 RECONNECT_TIMEOUT_S = 60.0
 _STALE_LEADER_DELAY_S = 0.05
 
 
 class SnapshotStream(NamedTuple):
+    """A snapshot that is being downloaded from one server. `Client.snapshot` yields it."""
+
     server: str
     headers: Mapping[str, str]
-    """By lower-case name: `x-raftq-applied-index`, `x-raftq-term`, `x-raftq-cluster`."""
+    """Response headers by lower-case name, including `x-raftq-applied-index`, `x-raftq-term` and `x-raftq-cluster`."""
     chunks: AsyncIterator[bytes]
-    """Raises `Unreachable` if the connection breaks: the snapshot is then incomplete and useless."""
+    """The bytes of the snapshot. If the connection breaks, the `async with` block raises `Unreachable`, and the partial
+    snapshot must be discarded.
+    """
 
 
 class Client(WriteMethods):
-    """Async context manager. Every call ends within `timeout_s` and raises `ClientError` if it fails."""
+    """Client of a raftq cluster. Use it as an async context manager.
+
+    Each request, including its retries, finishes within `timeout_s` seconds, and raises `ClientError` if it fails.
+    """
 
     def __init__(
         self,
@@ -53,7 +64,9 @@ class Client(WriteMethods):
         timeout_s: float = 10.0,
         resolver: AbstractResolver | None = None,
     ) -> None:
-        """Connects to `servers`, `http://HOST:PORT` of any members or of their Service, in this order.
+        """Create a client for `servers`, which are tried in the given order.
+
+        Each server is the `http://HOST:PORT` address of a member or of the members' Service.
 
         `token` is the bearer token, or the `Path` of a file that contains it. `resolver` finds the addresses of the
         servers, by default from DNS. Raises `ValueError` for an invalid address or token.
@@ -75,7 +88,7 @@ class Client(WriteMethods):
             self._opened = None
 
     async def get(self, key: str, *, consistency: Consistency = "linearizable") -> Value | None:
-        """Returns `None` if the key does not exist."""
+        """Return the value of a key with its revision, or `None` if the key does not exist."""
         try:
             response = await self._read(key_path(key), consistency=consistency)
         except RequestRejected as error:
@@ -85,27 +98,30 @@ class Client(WriteMethods):
         return Value(response.body, revision_of(response))
 
     async def document(self, *, consistency: Consistency = "linearizable") -> Value:
-        """The whole document, with the revision of its last change."""
+        """Return the whole document, with the revision of its last change."""
         response = await self._read(http.DATA_PATH, consistency=consistency)
         return Value(response.body, revision_of(response))
 
     async def keys(self, prefix: str = "", *, consistency: Consistency = "linearizable") -> models.KeyValues:
-        """All keys with this prefix. Raises `NotAnObject` if the document has no keys."""
+        """Return all keys with this prefix and their values. Raises `NotAnObject` if the document is not an object."""
         found = decode((await self._read(http.DATA_PATH, prefix=prefix, consistency=consistency)).body, _Listing)
         return models.KeyValues(
             found.revision, {key: Value(bytes(at.value), at.revision) for key, at in found.keys.items()}
         )
 
     async def send(self, request: HttpRequest, server: str | None = None) -> HttpResponse:
-        """Any request, to this server, or to one that responds. A write is sent again only if it certainly was not
-        executed."""
+        """Send an arbitrary request to `server`, or by default to any server that responds.
+
+        A write is retried only if it is certain that the previous attempt was not executed.
+        """
         safety = RetrySafety.READ_ONLY if request.method == "GET" else RetrySafety.NOT_IDEMPOTENT
         return await (self._call(request, safety) if server is None else self._call_one(server, request, safety))
 
     async def replace(self, document: Any, *, if_revision: int | None = None) -> int:
         """Replace the whole document, whatever its size. Returns the new revision.
 
-        A document that is too large for one request is uploaded in pieces. Readers see the old one or the new one.
+        A document that is too large for one request is uploaded in pieces. Readers see either the old or the new
+        document, never a mixture.
         """
         text = encode_value(document)
         if len(text) <= _MAX_REQUEST_BYTES or not text.startswith(b"{"):
@@ -118,16 +134,16 @@ class Client(WriteMethods):
             return await upload(session, text, if_revision)
 
     def session(self) -> WriteSession:
-        """Session for writes that are repeated until a server responds, and take effect exactly once."""
+        """Create a session, in which writes are retried until a server responds and take effect exactly once."""
         return WriteSession(self._transport)
 
     async def watch(
         self, after: int | None = None, *, prefix: str = "", reconnect_timeout_s: float = RECONNECT_TIMEOUT_S
     ) -> AsyncGenerator[models.ChangeSet, None]:
-        """Every change after this revision (`None`: from now on), in order, resumed at another server if one fails.
+        """Yield every change after revision `after` in order, or every future change if `after` is `None`.
 
-        Raises `Compacted` if those changes are no longer kept, and the last error if no server is available for
-        `reconnect_timeout_s`.
+        If a server fails, the watch resumes on another one. Raises `Compacted` if the requested changes are no longer
+        kept, and the most recent error if no server is available for `reconnect_timeout_s` seconds.
         """
         query = ({} if after is None else {"after": str(after)}) | ({"prefix": prefix} if prefix else {})
         events = resuming_events(self._transport, HttpRequest("GET", "/v1/events", query), reconnect_timeout_s)
@@ -137,7 +153,7 @@ class Client(WriteMethods):
                     yield _change_set(event.data)
 
     async def leader(self) -> models.LeaderInfo:
-        """The current leader. Its term is the fencing token, and never lower than in an earlier response.
+        """Return the current leader. Its term is the fencing token, and is never lower than in an earlier response.
 
         Raises `Unavailable` while there is no leader.
         """
@@ -157,7 +173,10 @@ class Client(WriteMethods):
     async def watch_leader(
         self, *, reconnect_timeout_s: float = RECONNECT_TIMEOUT_S
     ) -> AsyncGenerator[models.LeaderInfo | None, None]:
-        """The current leader and each later one; `None` while no leader is known. Raises the same errors as `watch`."""
+        """Yield the current leader and each later one, or `None` while no leader is known.
+
+        Raises the same errors as `watch`.
+        """
         previous: tuple[object, ...] = ()
         events = resuming_events(self._transport, HttpRequest("GET", "/v1/leader/events"), reconnect_timeout_s)
         async with aclosing(events):
@@ -174,25 +193,28 @@ class Client(WriteMethods):
         return term == self._highest_term
 
     async def status(self, server: str | None = None) -> models.AgentStatus:
-        """Status of this server, or of the one that responds, with its view of the cluster."""
+        """Return the status and cluster view of `server`, or by default of any server that responds."""
         if server is None:
             return decode((await self._read("/v1/status")).body, models.AgentStatus)
         request = HttpRequest("GET", "/v1/status")
         return decode((await self._call_one(server, request, RetrySafety.READ_ONLY)).body, models.AgentStatus)
 
     async def members(self) -> tuple[models.MemberInfo, ...]:
-        """The members as the leader sees them, or as another server does if the leader cannot be reached."""
+        """Return the members as the leader sees them, or as another server does if the leader is unreachable."""
         return decode_field(await self._ask_leader("/v1/members"), "members", tuple[models.MemberInfo, ...])
 
     async def _ask_leader(self, path: str) -> bytes:
-        """What the leader tells, or another server if the leader cannot be reached."""
+        """Send a GET request to the leader, or to another server if the leader is unreachable, and return the body."""
         leader = (await self.status()).leader_http
         if leader is not None and self._endpoints.first.startswith("http:"):
             self._endpoints.leader = f"http://{leader}"
         return (await self._call(HttpRequest("GET", path), RetrySafety.READ_ONLY, only_leader=True)).body
 
     async def remove_member(self, member: str, *, incarnation: str | None = None) -> None:
-        """Remove a member for good (under this incarnation). Returns when the removal is committed."""
+        """Remove a member permanently, and return once the removal is committed.
+
+        If `incarnation` is given, the member is removed only if it has that incarnation.
+        """
         query = {} if incarnation is None else {"incarnation": incarnation}
         request = HttpRequest("DELETE", f"/v1/members/{http.path_segment(member)}", query)
         await self._call(request, RetrySafety.NOT_IDEMPOTENT, only_leader=True)
@@ -209,28 +231,31 @@ class Client(WriteMethods):
         return decode_field((await self._call(request, safety, only_leader=True)).body, "leader", str)
 
     async def services(self) -> ServiceList:
-        """Leader Services as the leader sees them: it alone knows what keeps it from writing their routes."""
+        """Return the leader Services as the leader sees them. Only the leader knows why a route cannot be written."""
         return decode(await self._ask_leader("/v1/services"), ServiceList)
 
     async def move_service(self, name: str, to: str | None = None, *, namespace: str | None = None) -> str:
-        """Lead a leader Service to another pod, by default to the best spare. Returns that pod."""
+        """Route a leader Service to another pod, by default to the best standby. Returns the name of that pod."""
         return await self._move(f"/v1/services/{http.path_segment(name)}/move", to, namespace, "leader")
 
     async def leases(self) -> LeaseList:
-        """Leases that the agents release when their holder has crashed, as the leader sees them: it releases them."""
+        """Return the Kubernetes Leases that raftq releases when their holder crashes, as the leader sees them."""
         return decode(await self._ask_leader("/v1/leases"), LeaseList)
 
     async def elections(self) -> ElectionList:
-        """Where programs that run once do, and who waits."""
+        """Return the singleton elections, each with its current holder and its waiting candidates."""
         return decode(await self._ask_leader("/v1/elections"), ElectionList)
 
     async def move_election(self, name: str, to: str | None = None, *, namespace: str | None = None) -> str:
-        """Have the program of an election stop, and start at another candidate. Returns where it runs then."""
+        """Stop the singleton of an election, and start it on another candidate. Returns the new holder."""
         return await self._move(f"/v1/elections/{http.path_segment(name)}/move", to, namespace, "holder")
 
     async def release_election(self, name: str, *, namespace: str | None = None) -> str:
-        """Let the next program of an election start, because the last one, which goes on without agents, has ended for
-        sure. Returns where that ran."""
+        """Confirm that a singleton has exited, so that the next candidate may start. Returns the previous holder.
+
+        This is for a singleton that keeps running without the agents (`--on-outage keep`). Call it only if you are
+        certain that the singleton has exited; otherwise two instances may run at the same time.
+        """
         path = f"/v1/elections/{http.path_segment(name)}/release"
         request = HttpRequest("POST", path, body=msgspec.json.encode({"namespace": namespace}))
         response = await self._call(request, RetrySafety.NOT_IDEMPOTENT, only_leader=True)
@@ -242,7 +267,7 @@ class Client(WriteMethods):
         return decode_field((await self._call(request, safety, only_leader=True)).body, result, str)
 
     async def failover_history(self, server: str | None = None) -> tuple[Failover, ...]:
-        """Recent changes of leader, oldest first, as this server saw them, or the one that responds."""
+        """Return the recent changes of leader, oldest first, as seen by `server` or by any server that responds."""
         request = HttpRequest("GET", "/v1/history")
         if server is None:
             response = await self._call(request, RetrySafety.READ_ONLY)
@@ -256,11 +281,12 @@ class Client(WriteMethods):
         await self._call(HttpRequest("POST", "/v1/pause", body=body), RetrySafety.IDEMPOTENT)
 
     async def resume(self) -> None:
+        """Resume the automatic transfers, promotions and removals that `pause` stopped."""
         await self._call(HttpRequest("DELETE", "/v1/pause"), RetrySafety.IDEMPOTENT)
 
     @asynccontextmanager
     async def snapshot(self) -> AsyncIterator[SnapshotStream]:
-        """Snapshot of everything that one server has applied."""
+        """Download a snapshot of everything that one server has applied. Use this as an async context manager."""
         server = (await self._read("/v1/status")).server
         stream = self._transport.http.stream(server, HttpRequest("GET", "/v1/snapshot"), retries.STREAM_IDLE_TIMEOUT_S)
         try:
@@ -284,16 +310,16 @@ class Client(WriteMethods):
         await self._call_one(self._endpoints.first, HttpRequest("POST", "/v1/drain"), RetrySafety.IDEMPOTENT)
 
     async def recover(self, cluster: str) -> str:
-        """Make the first server continue alone although its cluster lost its quorum. Returns the id of the new cluster.
+        """Make the first server the only member of a new cluster after a loss of quorum. Returns the new cluster's id.
 
-        `cluster` must be the id of the server's present cluster.
+        `cluster` must be the id of the server's current cluster.
         """
         request = HttpRequest("POST", "/v1/recover", body=msgspec.json.encode({"cluster": cluster}))
         response = await self._call_one(self._endpoints.first, request, RetrySafety.NOT_IDEMPOTENT)
         return decode_field(response.body, "cluster", str)
 
     async def join(self, cluster: str) -> None:
-        """Make the first server archive its volume and join this cluster with an empty one."""
+        """Make the first server archive its volume and join `cluster` with an empty volume."""
         request = HttpRequest("POST", "/v1/recover", body=msgspec.json.encode({"join": cluster}))
         await self._call_one(self._endpoints.first, request, RetrySafety.NOT_IDEMPOTENT)
 

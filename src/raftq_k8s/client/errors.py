@@ -1,6 +1,6 @@
-"""Errors of the client. Each class says whether the request was carried out.
+"""Errors of the client. The class shows whether the request was carried out.
 
-- Not carried out, and the time of the call is over: `Unreachable`, `Unavailable`.
+- Not carried out, and the call has timed out: `Unreachable`, `Unavailable`.
 - Not carried out, and the same request would be rejected again: `RequestRejected` and its subclasses.
 - Possibly carried out: `RequestOutcomeUnknown`.
 - Carried out, with an unreadable response: `InvalidResponse`.
@@ -26,12 +26,12 @@ class ProblemDetails(msgspec.Struct, frozen=True):
 
     @property
     def kind(self) -> str:
-        """Problem type for programs, such as `no-leader`; empty if the response does not come from raftq."""
+        """Machine-readable problem type, such as `no-leader`. It is empty if the response does not come from raftq."""
         return self.type.removeprefix(PROBLEM_TYPE_PREFIX) if self.type.startswith(PROBLEM_TYPE_PREFIX) else ""
 
 
 class ClientError(Exception):
-    """Base class: the request was not carried out, or may not have been."""
+    """Base class of the client's errors. The subclass shows whether the request was carried out."""
 
 
 class Unreachable(ClientError):
@@ -40,7 +40,7 @@ class Unreachable(ClientError):
     def __init__(self, *args: object, response_timed_out: bool = False) -> None:
         super().__init__(*args)
         self.response_timed_out = response_timed_out
-        """Whether the time ran out while waiting for a response, as opposed to a failed or broken connection."""
+        """Whether the wait for a response timed out, as opposed to a failed or broken connection."""
 
 
 class TokenUnreadable(ClientError):
@@ -50,7 +50,7 @@ class TokenUnreadable(ClientError):
 class RequestOutcomeUnknown(ClientError):
     """The request was sent, but its result is unknown: it may have taken effect, may do so later, or never.
 
-    Read before you repeat it. Writes in a session are repeated for you.
+    Read the state before you retry the request. Writes in a session are retried automatically until the timeout.
     """
 
 
@@ -65,7 +65,7 @@ class _ProblemError(ClientError):
 
 
 class Unavailable(_ProblemError):
-    """Servers respond but cannot serve the request now: no leader, or overloaded. Nothing was done."""
+    """The servers respond, but have no leader or are overloaded, and cannot serve the request. Nothing was done."""
 
 
 class RequestRejected(_ProblemError):
@@ -73,7 +73,7 @@ class RequestRejected(_ProblemError):
 
 
 class Unauthorized(RequestRejected):
-    """The token is missing or wrong, or the request is allowed from the same machine only."""
+    """The API token is missing or wrong, or the request is allowed only from the server's own machine."""
 
 
 class PreconditionFailed(RequestRejected):
@@ -81,7 +81,7 @@ class PreconditionFailed(RequestRejected):
 
     @property
     def found(self) -> int | None:
-        """Actual revision of the key: 0 if the key does not exist, `None` if the server did not say."""
+        """Actual revision of the key: 0 if the key does not exist, `None` if the server did not report it."""
         return self.problem.found
 
     @property
@@ -91,7 +91,7 @@ class PreconditionFailed(RequestRejected):
 
 
 class NotAnObject(RequestRejected):
-    """The document is a JSON value without keys. Replace it as a whole first."""
+    """The document is not a JSON object, so it has no keys. Replace the whole document with an object first."""
 
 
 class StorageFull(RequestRejected):
@@ -99,9 +99,9 @@ class StorageFull(RequestRejected):
 
 
 class Compacted(RequestRejected):
-    """The changes after that revision are no longer kept. Read the document and watch from its revision."""
+    """The changes after the requested revision are no longer kept. Read the document and watch from its revision."""
 
     @property
     def oldest(self) -> int | None:
-        """Oldest revision from which a watch can begin, if the server said so."""
+        """Oldest revision from which a watch can begin, or `None` if the server did not report it."""
         return self.problem.oldest

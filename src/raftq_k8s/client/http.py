@@ -1,8 +1,8 @@
-"""One HTTP request to one server, sent at most once, and what is known if no response comes.
+"""Sends one HTTP request to one server at most once, and reports whether a failed request may have been executed.
 
-aiohttp silently repeats a PUT or DELETE when a kept-alive connection breaks. The first one may have taken effect, and
-another client may have written since, so only the caller can decide to repeat (`retries.py`). A middleware therefore
-turns broken connections into exceptions that aiohttp does not know.
+aiohttp silently retries a PUT or DELETE when a kept-alive connection breaks. The first attempt may have taken effect,
+and another client may have written since, so only the caller can decide whether to retry (`retries.py`). A middleware
+therefore turns broken connections into exceptions that aiohttp does not recognize.
 """
 
 import asyncio
@@ -29,12 +29,14 @@ DATA_PATH = "/v1/data"
 _DEFAULT_PORT = 7480
 _CONNECT_TIMEOUT_S = 2.0
 _KEEP_ALIVE_S = 30.0
-"""Shorter than the servers' idle timeout, so that few requests meet a connection that is being closed."""
+"""How long an idle connection is kept. It is below the servers' idle timeout, so that requests rarely use a connection
+that the server is closing.
+"""
 _MAX_LINE_BYTES = 4 << 20
 
 
 class RequestNotSent(Exception):
-    """No connection: the request did not leave."""
+    """No connection could be established, so the request was not sent."""
 
 
 class NoResponse(Exception):
@@ -42,7 +44,7 @@ class NoResponse(Exception):
 
     @property
     def timed_out(self) -> bool:
-        """Whether the time ran out while waiting for the response, as opposed to a failed or broken connection."""
+        """Whether the wait for the response timed out, as opposed to a failed or broken connection."""
         cause = self.__cause__
         return isinstance(cause, TimeoutError) and not isinstance(cause, aiohttp.ConnectionTimeoutError)
 
@@ -50,7 +52,7 @@ class NoResponse(Exception):
 class HttpRequest(NamedTuple):
     method: str
     path: str
-    """Percent-encoded."""
+    """The percent-encoded path."""
     query: Mapping[str, str] = {}
     headers: Mapping[str, str] = {}
     body: bytes | None = None
@@ -60,22 +62,22 @@ class HttpResponse(NamedTuple):
     server: str
     status: int
     headers: Mapping[str, str]
-    """By lower-case name."""
+    """Response headers by lower-case name."""
     body: bytes
 
 
 class BearerToken:
-    """A token, or the first word of a file, which is loaded again when it changes."""
+    """An API token, given directly or as the first word of a file. The file is reloaded when it changes."""
 
     def __init__(self, source: str | Path | None) -> None:
-        """Raises `ValueError` if a string is not a valid token."""
+        """Take the token from a string or a file. Raises `ValueError` if a string is not a valid token."""
         self._token = trim(source) if isinstance(source, str) else None
         if self._token is not None and not _is_token(self._token):
             raise ValueError("invalid token: it must consist of visible ASCII characters, without spaces")
         self._file = ReloadingFile("token", [source], lambda: _read_token(source)) if isinstance(source, Path) else None
 
     def headers(self) -> dict[str, str]:
-        """Raises `TokenUnreadable`."""
+        """Return the `Authorization` header, or no header if there is no token. Raises `TokenUnreadable`."""
         try:
             token = self._token if self._file is None else self._file.get()
         except UnusableFile as error:
@@ -98,7 +100,7 @@ class HttpTransport:
     """Connections to any number of servers. Must be created in the event loop that uses it."""
 
     def __init__(self, token: BearerToken | None = None, resolver: AbstractResolver | None = None) -> None:
-        """`resolver`: finds the addresses of servers, by default from DNS."""
+        """Create the connection pool. `resolver` finds the addresses of servers, by default from DNS."""
         self._token = token or BearerToken(None)
         self._http = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(
@@ -119,9 +121,9 @@ class HttpTransport:
         await self._http.close()
 
     async def send(self, server: str, request: HttpRequest, timeout_s: float) -> HttpResponse:
-        """Raises `RequestNotSent` or `NoResponse`."""
+        """Send a request once and read the whole response. Raises `RequestNotSent` or `NoResponse`."""
         try:
-            # Not aiohttp's own total timeout: it swallows a cancellation that comes in the same turn of the event loop.
+            # Avoid aiohttp's total timeout, which swallows a cancellation in the same turn of the event loop.
             async with asyncio.timeout(timeout_s), self._response(server, request) as response:
                 body = await response.read()
                 return HttpResponse(server, response.status, _lower_case_names(response.headers), body)
@@ -131,7 +133,7 @@ class HttpTransport:
     async def stream(
         self, server: str, request: HttpRequest, idle_timeout_s: float
     ) -> AsyncGenerator[bytes | HttpResponse, None]:
-        """Yields the head of the response (with an empty body if it is 200), then the body in chunks.
+        """Yield the response's status and headers (with an empty body if the status is 200), then the body in chunks.
 
         Raises `RequestNotSent`, or `NoResponse` if the stream breaks off or is silent for `idle_timeout_s`.
         """
@@ -145,7 +147,7 @@ class HttpTransport:
     async def _response(
         self, server: str, request: HttpRequest, idle_timeout_s: float | None = None
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """Response whose headers have arrived. Errors while its body is read become `NoResponse`."""
+        """Send a request, and yield the response once its headers arrive. Errors in its body become `NoResponse`."""
         url = URL(server + request.path, encoded=True)
         content_type = {} if request.body is None else {"Content-Type": "application/json"}
         sending = self._http.request(
@@ -216,7 +218,7 @@ class EventStreamDecoder:
         self._data: list[bytes] = []
         self._id = ""
         self.last_event_id = ""
-        """Latest complete `id`, to resume after it. An `id` before an event counts only when the event is complete."""
+        """The `id` after which to resume the stream. An event's `id` counts only once the event is complete."""
 
     def feed(self, chunk: bytes) -> list[ServerSentEvent]:
         *lines, rest = chunk.split(b"\n")
@@ -251,12 +253,12 @@ class EventStreamDecoder:
 class Endpoints:
     """Chooses the server for the next request.
 
-    A server that responded is used again; one that failed makes way for the next in turn. The leader's own address is
+    The same server is used until it fails, and then the next one in round-robin order. The leader's own address is
     learned from redirects. It is preferred for requests that only the leader can serve, until it fails.
     """
 
     def __init__(self, servers: str | Sequence[str]) -> None:
-        """Raises `ValueError` for an invalid address."""
+        """Normalize and deduplicate the addresses. Raises `ValueError` if there is none or one is invalid."""
         servers = (servers,) if isinstance(servers, str) else servers
         if not servers:
             raise ValueError("at least one server address is required")
@@ -287,7 +289,10 @@ class Endpoints:
 
 
 def normalize_endpoint(server: str) -> str:
-    """Complete URL of a server: `host:port` means http, and `host` alone the agent's port. Raises `ValueError`."""
+    """Return the full URL of a server. Raises `ValueError` for an invalid address.
+
+    An address without a scheme uses `http`, and also the agent's default port if it has no port.
+    """
     scheme, separator, rest = trim(server).partition("://")
     if not separator:
         has_port = ":" in scheme.rpartition("]")[2]  # the colons of an IPv6 address are in square brackets
@@ -308,7 +313,7 @@ def _has_host(address: str) -> bool:
 
 
 def key_path(key: str) -> str:
-    """Path of a key, percent-encoded. Raises `ValueError` for an invalid key."""
+    """Return the percent-encoded URL path of a key. Raises `ValueError` for an invalid key."""
     if not key:
         raise ValueError("a key must have at least one character")
     try:
@@ -318,5 +323,5 @@ def key_path(key: str) -> str:
 
 
 def path_segment(text: str) -> str:
-    """Percent-encodes one segment. `.` and `..` are encoded, too: servers would resolve them."""
+    """Percent-encode one path segment. `.` and `..` are encoded too, because servers would otherwise resolve them."""
     return quote(text, safe="").replace(".", "%2E") if text in (".", "..") else quote(text, safe="")

@@ -15,11 +15,12 @@ class Value(msgspec.Struct, frozen=True):
     """JSON value with the revision of its last change."""
 
     text: bytes
-    """JSON as it was written; numbers keep all their digits."""
+    """The JSON text as it was written, so numbers keep all their digits."""
     revision: int
 
     @property
     def value(self) -> Any:
+        """The decoded JSON value."""
         return msgspec.json.decode(self.text)
 
 
@@ -27,7 +28,7 @@ class KeyValues(msgspec.Struct, frozen=True):
     """Several keys at one revision."""
 
     revision: int
-    """Revision of the whole document: a watch from here misses nothing."""
+    """Revision of the whole document. A watch that starts after this revision misses no change."""
     keys: dict[str, Value]
 
 
@@ -51,7 +52,7 @@ class Change(msgspec.Struct, frozen=True):
     """Change of one key, or of the whole document."""
 
     key: str | None
-    """`None` if the whole document was replaced."""
+    """The changed key, or `None` if the whole document was replaced."""
     text: bytes | None
     """New value as JSON, `None` if the key was deleted."""
 
@@ -80,7 +81,9 @@ class LeaderInfo(msgspec.Struct, frozen=True):
     """Whether the server that responded is the leader."""
     established: bool = False
     lease_left_ms: float = 0.0
-    """Time for which no other member can have been elected, counted from the response. 0 if a follower responded."""
+    """Remaining time of the leader lease when the server responded. No other member can be elected during this time. It
+    is 0 if a follower responded or the setting `lease_reads` is off.
+    """
 
 
 class LabelStatus(msgspec.Struct, frozen=True):
@@ -91,7 +94,7 @@ class LabelStatus(msgspec.Struct, frozen=True):
     labelled_leaders: int | None
     """Number of pods with the leader label, `None` before the first response of the Kubernetes API."""
     leaders: tuple[str, ...] | None = None
-    """Names of these pods; `None` from a server of an earlier release."""
+    """Names of the pods with the leader label. Servers of earlier releases do not report them (`None`)."""
 
 
 class HealthStatus(msgspec.Struct, frozen=True):
@@ -112,17 +115,17 @@ class AgentStatus(NodeStatus, frozen=True):
 
     version: str | None = None
     commit: str | None = None
-    """Short hash of the commit that its program was built from, if that is known."""
+    """Short hash of the commit that the agent was built from, if it is known."""
     node: str | None = None
-    """Kubernetes node of its pod."""
+    """Name of the Kubernetes node on which the agent's pod runs."""
     address: str | None = None
-    """Host under which other members reach it: the address of its pod."""
+    """Address of the agent's pod, at which the other members reach it."""
     paused: str | None = None
-    """Reason of a pause, `None` if the cluster is not paused."""
+    """Reason for which the cluster is paused. `None` if it is not paused."""
     label: LabelStatus | None = None
-    """`None` if the agent does not label its pod."""
+    """State of the leader label. `None` if the agent does not label its pod."""
     health: HealthStatus = HealthStatus()
-    """Readiness of its pod and health of its application. Servers of earlier releases report neither."""
+    """Readiness of the agent's pod and health of its application. Servers of earlier releases report neither."""
 
 
 class MemberInfo(msgspec.Struct, frozen=True):
@@ -130,20 +133,21 @@ class MemberInfo(msgspec.Struct, frozen=True):
 
     name: str
     kind: str
-    """`voter` or `learner`."""
+    """Kind of member: `voter` or `learner`."""
     connected: bool
     incarnation: str | None = None
     match_index: int | None = None
     lag: int | None = None
-    """Log entries that the member has not acknowledged. Like the next two fields, known to the leader only."""
+    """Number of log entries that the member has not acknowledged. Only the leader reports it."""
     rtt_ms: float | None = None
+    """Round-trip time of the latest acknowledged heartbeat. Only the leader reports it."""
     last_seen_ms: float | None = None
-    """Time since its last response."""
+    """Time since the member's last response. Only the leader reports it."""
     http_address: str | None = None
 
 
 def decode(text: bytes | msgspec.Raw, kind: type[_T]) -> _T:
-    """Raises `InvalidResponse`."""
+    """Decode a JSON response as `kind`. Raises `InvalidResponse` if it does not match."""
     try:
         return msgspec.json.decode(text, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -151,7 +155,7 @@ def decode(text: bytes | msgspec.Raw, kind: type[_T]) -> _T:
 
 
 def decode_field(text: bytes, name: str, kind: type[_T]) -> _T:
-    """Value of one field of an object. Raises `InvalidResponse`, also if the field is missing."""
+    """Decode one field of a JSON object as `kind`. Raises `InvalidResponse` if the field is invalid or missing."""
     return decode(decode(text, dict[str, msgspec.Raw]).get(name, msgspec.Raw(b"null")), kind)
 
 

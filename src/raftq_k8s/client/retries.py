@@ -1,13 +1,13 @@
-"""Which requests are sent again, to which server and when.
+"""Decides which requests are retried, on which server and when.
 
-An attempt was executed, was not executed (no connection, or the server says so), or its result is unknown. One that was
-not executed can be repeated whatever the request is. One with an unknown result is repeated only if a second execution
-does no harm: a read, or a write that its session makes idempotent. A 5xx response without raftq's problem type comes
-from a proxy that may have forwarded the request, so its result is unknown.
+An attempt was either executed, not executed (there was no connection, or the server reports it), or has an unknown
+result. Any request can be retried after an attempt that was not executed. After an unknown result, a request is retried
+only if executing it twice is safe, as for a read or a write in a session. A 5xx response without raftq's problem type
+comes from a proxy that may have forwarded the request, so its result is unknown.
 
-The timeout of the call bounds all of this. A request that may be repeated gets only a part of the time for each
-attempt, so that one frozen server does not use it up. Between two rounds through the servers the client backs off
-exponentially, with jitter: otherwise all clients of a failed leader would return at the same moment.
+The timeout of the call covers all attempts. A request that is safe to retry gets only part of that time for each
+attempt, so that one frozen server cannot use it all. After trying every server, the client backs off exponentially with
+jitter; otherwise all clients of a failed leader would retry at the same moment.
 """
 
 import asyncio
@@ -26,26 +26,30 @@ from raftq_k8s.control_loop import backoff
 from raftq_k8s.run.agent_address import describe_other_server
 
 STREAM_IDLE_TIMEOUT_S = 45.0
-"""Servers send something, if only a comment, far more often."""
+"""Time without data after which a stream counts as broken. Servers send at least a comment far more often."""
 
 _RECONNECT_DELAY_S = 0.05
-"""Before reconnecting a stream that had delivered something, in case the server closes all of them."""
+"""Delay before reconnecting a stream that had delivered data. It prevents a busy loop if servers close every stream."""
 
 _MIN_BACKOFF_S = 0.1
 _MAX_BACKOFF_S = 1.0
 _MIN_ATTEMPT_S = 0.5
 _MAX_ATTEMPT_SHARE = 0.6
-"""Part of the call's timeout for one attempt with a single server: a Service may lead to another pod next time."""
+"""Largest share of the call's timeout for one attempt. Even with a single address a retry is useful, because a Service
+may route it to another pod.
+"""
 _MIN_REMAINING_SHARE = 0.1
-"""A write is not sent with less than this part of the timeout left: its response could hardly come in time."""
+"""Share of the timeout that must remain to send a non-idempotent write, so that its response can arrive in time."""
 _MAX_REDIRECTS = 3
-"""In a row, before backing off: during an election two members may name each other as the leader."""
+"""Number of consecutive redirects before backing off. During an election, two members may redirect to each other."""
 _DECIDED_BY_LOG = frozenset(
     {"precondition-failed", "not-an-object", "document-full", "patch-too-expensive", "no-such-key", "sequence-reused"}
     | {"upload-incomplete"}
-    | {"not-as-expected", "too-much-to-merge"}  # from servers of 8fbebe1
+    | {"not-as-expected", "too-much-to-merge"}  # earlier names, sent by 0.1.0 servers with volume format 1
 )
-"""Rejections of the state machine: they are the same for every attempt. Any other says nothing of earlier attempts."""
+"""Rejections by the state machine, which are the same for every attempt. Any other rejection leaves open whether an
+earlier attempt took effect.
+"""
 
 
 class RetrySafety(Enum):
@@ -53,7 +57,7 @@ class RetrySafety(Enum):
 
     READ_ONLY = auto()
     IDEMPOTENT = auto()
-    """Write in a session, or one that asks for a state."""
+    """A write in a session, or a request that sets a desired state, such as a pause."""
     NOT_IDEMPOTENT = auto()
     """A second execution could undo what another client wrote after the first."""
 
@@ -63,11 +67,11 @@ class Succeeded(msgspec.Struct, frozen=True):
 
 
 class Redirected(msgspec.Struct, frozen=True):
-    """The server names the leader, which is to be asked instead."""
+    """The server redirected the request to the leader."""
 
     server: str
     path: str
-    """Only a redirect to the same path comes from a member; a login page has another."""
+    """Path of the redirect. A member redirects to the request's own path; another path may be a proxy's login page."""
 
 
 class NotExecuted(msgspec.Struct, frozen=True):
@@ -110,7 +114,7 @@ def classify(response: HttpResponse) -> AttemptOutcome:
     if problem.outcome == "unknown" or (response.status >= 500 and not problem.kind):
         return PossiblyExecuted(message)
     if response.status in (408, 429, 503) and problem.kind:
-        # Only an overloaded server knows how long it takes: an election ends sooner than 503 says.
+        # Honour Retry-After only for 429. An election usually finishes sooner than the Retry-After of a 503.
         retry_after = response.headers.get("retry-after", "") if response.status == 429 else ""
         return NotExecuted(Unavailable(message, problem), float(retry_after) if retry_after.isdecimal() else 0.0)
     kind = _ERRORS_BY_TYPE.get(problem.kind) or _ERRORS_BY_STATUS.get(response.status, RequestRejected)
@@ -154,7 +158,7 @@ class RetryBudget:
         self._failed = self._cut_short = False
 
     def attempt_timeout_s(self, now: float) -> float:
-        """Timeout of the next attempt. Raises the last error if no time is left."""
+        """Return the timeout of the next attempt in seconds. Raises the last error if too little time is left."""
         remaining_s = self._deadline - now
         if remaining_s < self._min_remaining_s:
             raise self._last_error
@@ -162,7 +166,7 @@ class RetryBudget:
         return remaining_s if self._safety is RetrySafety.NOT_IDEMPOTENT else min(remaining_s, self._attempt_s)
 
     def record_failure(self, outcome: NotExecuted | PossiblyExecuted) -> None:
-        """Raises `RequestOutcomeUnknown` if the request must not be repeated."""
+        """Record a failed attempt. Raises `RequestOutcomeUnknown` if the request must not be retried."""
         match outcome, self._safety:
             case NotExecuted(error), _:
                 if not self.possibly_executed:
@@ -173,7 +177,7 @@ class RetryBudget:
                 self.possibly_executed = True
                 self._last_error = RequestOutcomeUnknown(reason)
             case PossiblyExecuted(reason, timed_out), RetrySafety.READ_ONLY:
-                # `Unavailable` says more, and so does any failure before an attempt that had hardly any time.
+                # Keep a more informative earlier error: `Unavailable`, or any error if this attempt was cut short.
                 if not isinstance(self._last_error, Unavailable) and not (self._failed and self._cut_short):
                     self._last_error = Unreachable(reason, response_timed_out=timed_out)
         self._failed = True
@@ -181,9 +185,10 @@ class RetryBudget:
     def backoff_s(
         self, outcome: NotExecuted | PossiblyExecuted, *, round_over: bool, took_s: float, now: float
     ) -> float:
-        """Delay before the next attempt. Raises the last error if no time is left for another one.
+        """Return the seconds to wait before the next attempt. Raises the last error if no time is left for one.
 
-        A write needs as much time as its previous attempt took; otherwise it would end with an unknown outcome.
+        A non-idempotent write is retried only if at least as much time remains as its previous attempt took. Otherwise
+        it would probably time out with an unknown outcome.
         """
         delay_s = 0.0
         if round_over:
@@ -199,7 +204,7 @@ class RetryBudget:
 
 
 class RetryingTransport:
-    """Sends each request to one server after the other until one responds or the timeout of the call ends."""
+    """Sends each request to one server after another until one responds or the call times out."""
 
     def __init__(self, transport: HttpTransport, endpoints: http.Endpoints, timeout_s: float) -> None:
         self.http = transport
@@ -207,7 +212,7 @@ class RetryingTransport:
         self.timeout_s = timeout_s
 
     async def call(self, request: HttpRequest, safety: RetrySafety, *, only_leader: bool = False) -> HttpResponse:
-        """Raises `ClientError`, within the timeout."""
+        """Send a request, retrying as `safety` allows. Raises `ClientError` unless it succeeds within the timeout."""
         now = asyncio.get_running_loop().time
         budget = RetryBudget(safety, self.timeout_s, len(self.endpoints), now())
         failures = redirects = 0
@@ -253,10 +258,10 @@ class RetryingTransport:
 async def resuming_events(
     transport: RetryingTransport, request: HttpRequest, reconnect_timeout_s: float
 ) -> AsyncGenerator[http.ServerSentEvent, None]:
-    """Events of an endless stream. If a server fails, the next one continues after the last event.
+    """Yield the events of an endless stream. If a server fails, resume on the next one after the last event.
 
-    Raises `ClientError` if the request is rejected or no server delivers anything for `reconnect_timeout_s` (at the
-    start: for the timeout of a call, if that is shorter).
+    Raises `ClientError` if the request is rejected, or if no server delivers anything for `reconnect_timeout_s`
+    seconds. For the first connection, the transport's timeout applies instead if it is shorter.
     """
     now = asyncio.get_running_loop().time
     endpoints = transport.endpoints
@@ -299,7 +304,7 @@ class _StreamUnavailable(Exception):
 async def _read_events(
     transport: HttpTransport, server: str, request: HttpRequest
 ) -> AsyncGenerator[tuple[list[http.ServerSentEvent], str], None]:
-    """Events of one connection as they arrive, with the last event id. The list is empty after a keep-alive comment."""
+    """Yield batches of events from one connection, each with the last event id. A keep-alive gives an empty batch."""
     decoder = http.EventStreamDecoder()
     async with aclosing(transport.stream(server, request, STREAM_IDLE_TIMEOUT_S)) as stream:
         async for part in stream:

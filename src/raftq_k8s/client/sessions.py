@@ -1,10 +1,11 @@
-"""Writes, and sessions in which each write takes effect exactly once although it is repeated until a server responds.
+"""Writes, and sessions in which each write takes effect exactly once even if it is retried.
 
-A session is registered with the cluster, and each write carries its number and a sequence. Servers keep the replies to
-the latest 32 sequences and answer a repeated write with its first reply. A write therefore waits while one that is 32
-older is still in progress. A session expires after ten idle minutes. If that is the first thing a write hears, nothing
-was done and it is sent in a new session; if an earlier attempt may have been executed, the write ends with
-`RequestOutcomeUnknown`.
+A session is registered with the cluster, and each write carries the session's id and a sequence number. Servers keep
+the replies for the latest 32 sequence numbers, and answer a retried write with its original reply. A write therefore
+waits while another one whose sequence number is at least 32 lower is still in progress.
+
+A session expires after 10 idle minutes. If a write finds its session expired and no earlier attempt can have been
+executed, it is sent again in a new session. Otherwise it raises `RequestOutcomeUnknown`.
 """
 
 import asyncio
@@ -27,27 +28,27 @@ from raftq_k8s.state.json_text import encode_value
 REPLY_WINDOW = 32
 _EXPIRED = "no-such-session"
 _ETAG = re.compile(r'(?:W/)?"([0-9]{1,19})(?:-[a-z]+)?"')
-"""Weak, or with an end such as `-gzip`, if a proxy has changed the encoding."""
+"""An ETag that holds a revision. A proxy that changes the encoding may make it weak or add a suffix such as `-gzip`."""
 
 
 class Presence(Enum):
     """Condition for a write: whether the key exists."""
 
     ABSENT = "absent"
-    """Only if the key does not exist."""
+    """Write only if the key does not exist."""
     PRESENT = "present"
-    """Only if the key exists, at any revision."""
+    """Write only if the key exists, at any revision."""
 
 
 ExpectedRevision: TypeAlias = int | Presence | None
-"""Condition for a write: the revision of the key (0 if it must not exist), its presence, or none."""
+"""Condition for a write: the key's revision (0 if it must not exist), a `Presence`, or `None` for no condition."""
 
 
 class Condition(msgspec.Struct, frozen=True):
     """Condition of a transaction."""
 
     key: str | None
-    """`None` for the whole document."""
+    """The key to check, or `None` to check the whole document."""
     expected: int | Presence
 
 
@@ -81,24 +82,25 @@ Operation: TypeAlias = Put | Delete | Patch | Replace
 
 
 class WriteMethods(ABC):
-    """Writes of a client and of a session.
+    """The write methods that `Client` and `WriteSession` share.
 
-    A value is anything that JSON can represent; `msgspec.Raw(text)` is JSON already and sent unchanged. All methods
-    raise `ValueError` for NaN and infinity, which JSON does not have, `ClientError`, and `PreconditionFailed` if
-    `if_revision` does not hold when the write is applied.
+    A value is anything that JSON can represent. `msgspec.Raw(text)` is treated as JSON and sent unchanged. All methods
+    raise `ClientError` if the request fails, in particular `PreconditionFailed` if a condition does not hold when the
+    write is applied. NaN and infinity raise `ValueError`, because JSON cannot represent them.
     """
 
     @abstractmethod
     async def send(self, request: HttpRequest) -> HttpResponse: ...
 
     async def put(self, key: str, value: Any, *, if_revision: ExpectedRevision = None) -> WriteResult:
+        """Set a key to a JSON value. Returns the new revision and whether the key existed before."""
         headers = _key_condition_headers(if_revision)
         return _write_result(
             await self.send(HttpRequest("PUT", key_path(key), headers=headers, body=encode_value(value)))
         )
 
     async def delete(self, key: str, *, if_revision: ExpectedRevision = None) -> bool:
-        """Returns whether the key existed."""
+        """Delete a key. Returns whether the key existed."""
         try:
             await self.send(HttpRequest("DELETE", key_path(key), headers=_key_condition_headers(if_revision)))
         except RequestRejected as error:
@@ -123,12 +125,12 @@ class WriteMethods(ABC):
     async def transact(
         self, operations: Sequence[Operation], conditions: Sequence[Condition] = ()
     ) -> TransactionResult:
-        """Check all conditions, then apply all operations at one revision, or none."""
+        """Apply all operations atomically at one revision if all conditions hold, and otherwise apply none."""
         body = {"if": list(map(_encode_condition, conditions)), "do": operations}
         return await self.transact_json(encode_value(body))
 
     async def transact_json(self, text: bytes) -> TransactionResult:
-        """Transaction in the JSON form of `POST /v1/transactions`."""
+        """Run a transaction that is given in the JSON format of `POST /v1/transactions`."""
         response = await self.send(HttpRequest("POST", "/v1/transactions", body=text))
         return decode(response.body, TransactionResult)
 
@@ -138,7 +140,7 @@ def _write_result(response: HttpResponse) -> WriteResult:
 
 
 def revision_of(response: HttpResponse) -> int:
-    """Revision of a value that was read. Raises `InvalidResponse`."""
+    """Return the revision in a response's ETag. Raises `InvalidResponse` if there is none."""
     etag = _ETAG.fullmatch(response.headers.get("etag", ""))
     if etag is None:
         raise InvalidResponse(f"{response.server}: the response has no revision")
@@ -167,7 +169,7 @@ def _encode_condition(condition: Condition) -> dict[str, Any]:
 
 
 class WriteSession(WriteMethods):
-    """Session made by `Client.session`, to be used as a context manager."""
+    """A session in which retried writes take effect exactly once. Use it as `async with client.session()`."""
 
     def __init__(self, transport: RetryingTransport) -> None:
         self._transport = transport
@@ -178,12 +180,12 @@ class WriteSession(WriteMethods):
         self._write_ended = asyncio.Event()
 
     async def __aenter__(self) -> "WriteSession":
-        """Raises `ClientError` if no session can be opened."""
+        """Open the session. Raises `ClientError` if that fails."""
         await self._open()
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """Close the session. If that fails it expires by itself; what was written in it remains."""
+        """Close the session. If that fails, the session expires later. Its writes are kept in either case."""
         if self._id is not None:
             with contextlib.suppress(ClientError):
                 await self._call(HttpRequest("DELETE", f"/v1/sessions/{self._id}"))

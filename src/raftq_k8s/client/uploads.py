@@ -1,4 +1,4 @@
-"""Upload of a document that is larger than a request may be, in pieces that no server has to wait for."""
+"""Uploads a document that is too large for one request, in pieces that are small enough not to stall a server."""
 
 from collections.abc import Iterator
 
@@ -10,12 +10,15 @@ from raftq_k8s.client.sessions import WriteSession, document_condition_headers
 
 UPLOAD_PATH = "/v1/upload"
 PIECE_BYTES = 256 << 10
-"""A piece ends before it has this size. A larger value is sent alone."""
+"""Approximate maximum size of a piece. A larger value is sent in a piece of its own."""
 
 
 async def upload(session: WriteSession, document: bytes, if_revision: int | None) -> int:
-    """Replace the document by this JSON object. Returns the new revision. Raises `ClientError`; then nothing changed,
-    unless the outcome is unknown."""
+    """Replace the document with this JSON object, and return the new revision.
+
+    Raises `ClientError` on failure. The document is then unchanged, unless the error is `RequestOutcomeUnknown` or
+    `InvalidResponse`.
+    """
     members = msgspec.json.decode(document, type=dict[str, msgspec.Raw])
     for piece in _pieces(members):
         await session.send(HttpRequest("POST", UPLOAD_PATH, body=piece))
