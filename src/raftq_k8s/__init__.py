@@ -1,4 +1,4 @@
-"""Leader election and leader routing on Kubernetes, by Raft in the pod.
+"""Leader election and leader routing on Kubernetes, with Raft running in the pods.
 
 The names in `__all__`, here and in `raftq_k8s.client`, are public. Everything else is internal: see `docs/library.md`.
 """
@@ -79,10 +79,10 @@ __all__ = [  # noqa: F405
     "encode_command",
 ]
 
-if not TYPE_CHECKING:  # for a type checker, a module with this function has every name
+if not TYPE_CHECKING:  # a type checker would accept any name in a module that defines `__getattr__`
 
     def __getattr__(name: str) -> object:
-        """Load the public names at their first use: `raftq run --server` needs none of them, and has to start fast."""
+        """Import a public name on first use, because `raftq run --server` needs none of them and must start fast."""
         if name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         return getattr(import_module("raftq_k8s.library"), name)

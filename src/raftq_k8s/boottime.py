@@ -1,6 +1,6 @@
-"""The clock of leases and timeouts: it goes on while the machine sleeps, and is never adjusted.
+"""The clock for leases and timeouts. It keeps running while the machine is suspended, and is never set.
 
-All processes of one machine have the same, so they can tell each other times.
+All processes on a machine share this clock, so they can exchange its timestamps.
 """
 
 import sys
@@ -8,11 +8,11 @@ import time
 
 
 def boottime() -> float:
-    """Milliseconds since the machine started."""
+    """Return the milliseconds since the machine started."""
     if sys.platform == "win32":
         return time.monotonic() * 1000.0
     return time.clock_gettime(_CLOCK) * 1000.0
 
 
 _CLOCK: int = getattr(time, "CLOCK_BOOTTIME", None) or getattr(time, "CLOCK_MONOTONIC", 0)
-"""The second one goes on during sleep on macOS, which lacks the first."""
+"""The clock to read. macOS lacks `CLOCK_BOOTTIME`, but its `CLOCK_MONOTONIC` keeps running during sleep."""

@@ -1,7 +1,7 @@
-"""What all controllers share: waking up, delays after failures, and log lines that are not repeated.
+"""What all controllers share: wake-ups, back-off after failures, and suppression of repeated log messages.
 
-A controller compares the current state with the desired one, acts, and rests until something may have changed. It
-works from what it finds, not from the events that woke it, so a lost event or a crash only costs time.
+A controller compares the current state with the desired state, acts, and then waits until something may have changed.
+It acts on the state that it finds, not on the events that woke it, so a lost event or a crash only causes a delay.
 """
 
 import asyncio
@@ -16,12 +16,12 @@ _log = logging.getLogger(__name__)
 
 
 def backoff(failures: int, first: float, maximum: float) -> float:
-    """Delay after `failures` consecutive failures: `first` after one, doubled with each further one up to `maximum`."""
+    """Return the delay after `failures` consecutive failures. It starts at `first` and doubles up to `maximum`."""
     return min(maximum, first * 2.0 ** min(failures - 1, 16))
 
 
 class ControlLoop:
-    """Rests, delays and problem messages of one controller."""
+    """The wake-ups, retry delays and logged problems of one controller."""
 
     def __init__(self, log: logging.Logger) -> None:
         self._log = log
@@ -31,20 +31,20 @@ class ControlLoop:
         self._problems: dict[str, str] = {}
 
     def wake(self) -> None:
-        """End the current rest, or the next one if a round is running."""
+        """Interrupt the current `rest`. If the controller is reconciling, its next `rest` returns immediately."""
         self._is_woken = True
         self._end_rest()
 
     def start_round(self) -> None:
-        """Discard earlier wake-ups. Call it before reading the state that they were about."""
+        """Discard earlier wake-ups. Call this before reading the state to reconcile."""
         self._is_woken = False
 
     async def rest(self, seconds: float | None) -> bool:
-        """Wait to be woken, for at most `seconds` (`None`: without limit). Returns whether it was woken."""
+        """Wait for `wake`, for at most `seconds` unless that is `None`. Return whether the controller was woken."""
         if not self._is_woken:
             loop = asyncio.get_running_loop()
             self._rest = loop.create_future()
-            # Cheaper than a timeout that cancels this task: there may be thousands of rests a second.
+            # Cheaper than a timeout that cancels this task: there may be thousands of calls per second.
             timer = None if seconds is None else loop.call_later(seconds, self._end_rest)
             try:
                 await self._rest
@@ -58,12 +58,12 @@ class ControlLoop:
             self._rest.set_result(None)
 
     def retry_delay(self, first_s: float, maximum_s: float) -> float:
-        """Count a failure and return the seconds until the next attempt, shortened at random by up to a quarter."""
+        """Count a failure and return the seconds until the next attempt, shortened at random by up to 25 percent."""
         self._failures += 1
         return backoff(self._failures, first_s, maximum_s) * random.uniform(0.75, 1.0)
 
     def succeeded(self) -> None:
-        """Begin the next series of delays with the first one."""
+        """Reset the back-off, so that the next failure gets the shortest delay."""
         self._failures = 0
 
     def report(self, problem: str, detail: object = None, *, source: str = "") -> None:
@@ -73,22 +73,23 @@ class ControlLoop:
             self._log.warning("%s%s", problem, "" if detail is None else f": {detail}")
 
     def resolved(self, message: str | None = None, *, source: str = "") -> None:
-        """Forget the problem of `source`. Logs `message` if there was one."""
+        """Forget the problem of `source`. If it had one, log `message`."""
         if self._problems.pop(source, None) is not None and message is not None:
             self._log.info("%s", message)
 
 
 def loop_time() -> float:
-    """Seconds on the clock of the event loop."""
+    """Return the time on the event loop's clock, in seconds."""
     return asyncio.get_running_loop().time()
 
 
 async def all_completed(calls: Iterable[Coroutine[Any, Any, None]]) -> None:
-    """Run calls concurrently and complete all of them, because a cancelled write has an unknown outcome. Raises the
-    first error afterwards.
+    """Run the calls concurrently, wait for all of them, and then raise the first error, if any.
+
+    A failure does not cancel the other calls, because a cancelled write has an unknown outcome.
     """
     calls = [*calls]
-    if len(calls) == 1:  # without a task
+    if len(calls) == 1:  # avoid the cost of creating a task
         await calls[0]
         return
     for result in await asyncio.gather(*calls, return_exceptions=True):
@@ -97,7 +98,7 @@ async def all_completed(calls: Iterable[Coroutine[Any, Any, None]]) -> None:
 
 
 async def run_with_restarts(name: str, run: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Run a controller until cancelled, and start it again after a crash. Elections and writes do not depend on it."""
+    """Run a controller until cancelled, and restart it after a crash. Elections and writes do not depend on it."""
     while True:
         try:
             await run()

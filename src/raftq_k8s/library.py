@@ -1,4 +1,4 @@
-"""What `raftq_k8s` exports. The package loads this module when a program first uses one of the names."""
+"""The public names of `raftq_k8s`. The package imports this module when a program first uses one of them."""
 
 from raftq_k8s.eventbus.bus import RaftEvent as RaftEvent
 from raftq_k8s.eventbus.bus import RaftNode as RaftNode

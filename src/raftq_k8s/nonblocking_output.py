@@ -1,12 +1,12 @@
-"""Standard error and output that never block: lines are lost while nobody reads them, and how many is said later.
+"""Standard error and output that never block. Lines are dropped while nothing reads them, and their count is logged.
 
-When a log driver hangs, the pipe behind standard error fills up, and a write to it does not return. In the event loop
-of an agent that would stop elections, probes and connections. So a thread of its own writes, from a bounded queue. This
+When a log driver hangs, the pipe behind standard error fills up, and writes to it block. In an agent's event loop, that
+would stop elections, probes and connections. A dedicated thread therefore does the writing, from a bounded queue. This
 covers log records, tracebacks and everything printed to `sys.stderr`; `logging.handlers.QueueHandler` would cover only
-the first. Standard output is replaced only where it is a log, too, as that of `raftq proxy --json`.
+log records. Standard output is replaced only by commands that use it as a log, such as `raftq proxy --json`.
 
-The thread writes to the descriptor, not to a stream: it holds no lock while it is blocked, so that the process can
-exit. Before an exit, `drain` gives a reader a moment to take the last lines.
+The thread writes to the file descriptor, not to a stream, so it holds no lock while it is blocked and the process can
+still exit. Before the process exits, `drain` waits briefly for the last lines to be written.
 """
 
 import atexit
@@ -20,7 +20,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 MAX_WAITING = 2000
-"""Texts, usually lines."""
+"""Maximum number of queued writes. A write is usually one line."""
 _EXIT_WAIT_S = 1.0
 
 
@@ -30,8 +30,11 @@ class NonblockingOutput(io.TextIOBase):
     def __init__(
         self, descriptor: int, encoding: str, name: str = "this log", on_closed: Callable[[], None] = lambda: None
     ) -> None:
-        """`name`: where lines are lost, in the message that says so. `on_closed` is called in another thread when a
-        line cannot be written because the reader has gone."""
+        """Start the thread that writes to `descriptor`.
+
+        `name` identifies the output in the message about lost lines. `on_closed` is called on the writer thread when a
+        line cannot be written because the reader has closed the pipe.
+        """
         self._descriptor = descriptor
         self._encoding = encoding
         self._name = name
@@ -44,7 +47,7 @@ class NonblockingOutput(io.TextIOBase):
         self._thread.start()
 
     def write(self, text: str) -> int:
-        """Returns at once."""
+        """Queue the text without blocking, or drop it if the queue is full."""
         encoded = text.encode(self._encoding, "backslashreplace")
         with self._changed:
             if len(self._waiting) < MAX_WAITING or threading.current_thread() is self._thread:
@@ -84,12 +87,12 @@ class NonblockingOutput(io.TextIOBase):
                 if self._waiting or not self._lost_lines:
                     continue
                 lost, self._lost_lines = self._lost_lines, 0
-            import logging  # its import takes 5 ms, which `raftq run` would lose at each start
+            import logging  # imported late, because it would add 5 ms to every start of `raftq run`
 
             logging.getLogger(__name__).error("%d lines of %s are lost here: nobody read them", lost, self._name)
 
     def _write(self, data: bytes) -> bool:
-        """Blocks while nobody reads. Returns `False` if nobody ever will."""
+        """Write all of `data`, blocking while the pipe is full. Return `False` if the write fails."""
         try:
             while data:
                 try:
@@ -114,22 +117,24 @@ def install() -> None:
 
 
 def install_stdout(on_closed: Callable[[], None]) -> None:
-    """Replace `sys.stdout` for the rest of this process. `on_closed`: as for `NonblockingOutput`."""
+    """Replace `sys.stdout` for the rest of this process. See `NonblockingOutput` for `on_closed`."""
     sys.stdout.flush()
     sys.stdout = NonblockingOutput(sys.stdout.fileno(), sys.stdout.encoding, "standard output", on_closed)
     atexit.register(drain)
 
 
 def print_unless_full(line: str) -> None:
-    """Print a line to standard error, from a process that must not have a second thread. The line is lost if it would
-    wait for its reader, or if that has gone."""
+    """Print a line to standard error, or drop it if the pipe is full or closed.
+
+    This is for processes that must not start a second thread.
+    """
     if select.select([], [sys.stderr], [], 0)[1]:
         with suppress(OSError):
             print(line, file=sys.stderr, flush=True)
 
 
 def drain() -> None:
-    """Wait a moment for the last lines. To be called before `os._exit` and `os.exec…`, which do not wait."""
+    """Wait briefly for queued lines to be written. Call this before `os._exit` or `os.exec*`, which skip `atexit`."""
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, NonblockingOutput):
             stream.drain()

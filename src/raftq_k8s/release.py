@@ -1,8 +1,8 @@
 """Version of this package, and the commit that it was built from.
 
-The commit is found in one of two places. `commit.txt` beside this module has it in a source archive (`git archive`
-writes it there), a wheel (`hatch_build.py` does) and an image (the build argument `COMMIT`). In a checkout that file
-is a template, and the commit is the one that is checked out.
+The commit is found in one of two places. In a source archive, a wheel or an image, it is in `commit.txt` next to this
+module, written by `git archive`, by `hatch_build.py` or from the build argument `COMMIT`, respectively. In a Git
+checkout, that file is only a template, and the commit is read from `.git`.
 """
 
 from functools import cache
@@ -11,11 +11,11 @@ from pathlib import Path
 VERSION = "0.3.0"
 
 _SHORT = 7
-"""Digits of a commit that people read."""
+"""Number of hexadecimal digits in an abbreviated commit hash."""
 
 
 def release() -> str:
-    """Version and commit, for people: `0.2.0 (530d61d)`, or `0.2.0` if the commit is unknown."""
+    """Return `VERSION (COMMIT)` for display, or only the version if the commit is unknown."""
     return describe_release(VERSION, commit())
 
 
@@ -25,13 +25,13 @@ def describe_release(version: str, commit: str | None) -> str:
 
 @cache
 def commit() -> str | None:
-    """Short hash of the commit; `None` if it is unknown. The first call decides: a checkout may move on later."""
+    """Return the short commit hash, or `None` if it is unknown. It is cached, because a checkout may change later."""
     module = Path(__file__).resolve()
     return find_commit(module.with_name("commit.txt"), module.parents[2])
 
 
 def find_commit(written: Path, checkout: Path) -> str | None:
-    """The commit in the file `written`, or else the one that is checked out in the folder `checkout`."""
+    """Return the short hash in the file `written`, or else that of HEAD in the directory `checkout`, or `None`."""
     try:
         return _short_hash(written.read_text()) or _short_hash(_read_head(checkout / ".git"))
     except (OSError, UnicodeDecodeError):
@@ -39,7 +39,7 @@ def find_commit(written: Path, checkout: Path) -> str | None:
 
 
 def _read_head(git: Path) -> str:
-    """Full hash of the commit that HEAD names, or an empty text. Reads files, as starting git takes longer."""
+    """Return the full hash of HEAD, or an empty string. Reading the files is faster than running Git."""
     if git.is_file():  # a worktree, or a submodule
         git = git.parent / git.read_text().removeprefix("gitdir:").strip()
     head = (git / "HEAD").read_text().strip()

@@ -13,7 +13,7 @@ _T = TypeVar("_T")
 
 
 class UnusableFile(Exception):
-    """A file cannot be read or does not hold what it should. The message names the file and the reason."""
+    """A file cannot be read or has invalid content. The message includes the path and the reason."""
 
 
 class ReloadingFile(Generic[_T]):
@@ -31,7 +31,7 @@ class ReloadingFile(Generic[_T]):
         check_interval_s: float = 0.0,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`description` names the value in log lines, for example "member certificate".
+        """Set up the loading. `description` identifies the value in log messages, for example "member certificate".
 
         `load` reads the files. It may raise `OSError`, `ValueError` with a reason to which the file names are added, or
         `UnusableFile` with a complete message. Nothing is loaded before the first `get` or `get_last_valid`, and the
@@ -44,21 +44,21 @@ class ReloadingFile(Generic[_T]):
         self._clock = clock
         self._next_check = float("-inf")
         self._versions: _Versions | None = None
-        """`None` if the files must be loaded at the next call."""
+        """Versions of the files at the last load, or `None` if they must be loaded at the next call."""
         self._value: tuple[_T] | None = None
         self._error: str | None = None
         self._try_again = False
         self._logged_error: str | None = None
 
     def get(self) -> _T:
-        """Value of the files as they are now. Raises `UnusableFile`."""
+        """Return the value of the current files. Raises `UnusableFile` if they cannot be loaded."""
         self._refresh()
         if self._error is not None or self._value is None:
             raise UnusableFile(self._error)
         return self._value[0]
 
     def get_last_valid(self) -> _T:
-        """Value of the newest usable files. Raises `UnusableFile` if there never were any.
+        """Return the last value that loaded successfully. Raises `UnusableFile` if no load has succeeded yet.
 
         An unusable replacement is logged once.
         """
@@ -104,7 +104,7 @@ class ReloadingFile(Generic[_T]):
 
 
 def _version(path: Path) -> tuple[int, int, int, int] | None:
-    """Differs after each change, `None` if the file cannot be found. The ctime shows a change of permissions."""
+    """Return a value that changes with the file, or `None` if `stat` fails. The ctime covers permission changes."""
     try:
         status = path.stat()
     except OSError:

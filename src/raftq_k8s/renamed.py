@@ -1,18 +1,19 @@
-"""Earlier names of modules, classes, methods and arguments, which keep working beside today's.
+"""Deprecated names of modules, classes, methods and arguments, which keep working alongside the current names.
 
 Every module lists its earlier names in one table, after its definitions:
 
     keep_earlier_names(
         __name__,
         {
-            "Keys": "KeyValues",  # of the module; a name with dots is in another module
-            "Client.whole": "document",  # attribute or method of a class of the module, which has today's name here
+            "Keys": "KeyValues",  # module attribute; a dotted current name refers to another module
+            "Client.whole": "document",  # attribute or method; the class is given by its current name
             "Client.watch(patience_s)": "reconnect_timeout_s",  # keyword argument of a method
         },
     )
 
-Each use warns (`DeprecationWarning`) and names today's. Type checkers see today's names only. Today's names take no
-longer than without a table, except for calls of a method with a renamed argument: do not list those of hot paths.
+Each use of an earlier name emits a `DeprecationWarning` that gives the current name. Type checkers see only the current
+names. Using a current name has no overhead, except that a method with a renamed argument is wrapped. Do not list
+renamed arguments of methods on hot paths.
 """
 
 import sys
@@ -25,7 +26,7 @@ from typing import Any
 
 
 def keep_earlier_names(module: str, names: Mapping[str, str]) -> None:
-    """Add earlier names to a module that is being imported. `names`: today's name by earlier name."""
+    """Add earlier names to a module that is being imported. `names` maps each earlier name to the current one."""
     namespace = vars(sys.modules[module])
     of_module = {earlier: today for earlier, today in names.items() if "." not in earlier}
     if of_module:
@@ -43,7 +44,7 @@ def keep_earlier_names(module: str, names: Mapping[str, str]) -> None:
 
 
 def _module_getattr(module: str, names: Mapping[str, str]) -> Callable[[str], Any]:
-    """Function that Python calls for a name which the module does not have (PEP 562)."""
+    """Return a module-level `__getattr__` (PEP 562) that resolves the earlier names."""
 
     def find(name: str) -> Any:
         if name not in names:
@@ -56,7 +57,7 @@ def _module_getattr(module: str, names: Mapping[str, str]) -> Callable[[str], An
 
 
 class EarlierMember:
-    """Class attribute that reads another attribute of the instance. Today's name may be a path: `state.document`."""
+    """Descriptor that warns and reads the renamed attribute. The current name may be a path, like `state.document`."""
 
     def __init__(self, owner: str, earlier: str, today: str) -> None:
         self._earlier = f"{owner}.{earlier}"

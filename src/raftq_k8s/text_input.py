@@ -1,8 +1,8 @@
-"""Text as people save and type it: one rule for settings, tokens, secrets and JSON, whichever way they come in.
+"""Normalizes text that users save or type, in the same way for settings, tokens, secrets and JSON from any source.
 
-Editors and shells of Windows write a byte order mark or UTF-16. A variable from a file, a ConfigMap or a copied line
-may have blanks or a line end around its value. `to_utf8` is for the content of files and request bodies, `trim` for one
-value, and `suggest` for a name with a typing error.
+Editors and shells on Windows may write a byte order mark or UTF-16. A value from a file, a ConfigMap or the clipboard
+may be surrounded by spaces or line breaks. Use `to_utf8` for the content of files and request bodies, `trim` for a
+single value, and `suggest` for a misspelled name.
 """
 
 import codecs
@@ -11,13 +11,13 @@ from collections.abc import Iterable
 from pathlib import Path
 
 _AROUND = string.whitespace + "\u00a0\u200b\ufeff"
-"""Also the blanks that come with a copy from a web page, and the byte order mark."""
+"""Characters to trim: whitespace, the special spaces that are copied from web pages, and the byte order mark."""
 
 
 def to_utf8(data: bytes) -> bytes:
-    """The same text in UTF-8 without a byte order mark.
+    """Convert UTF-16, or UTF-8 with a byte order mark, to plain UTF-8.
 
-    Anything else is returned unchanged, so that its reader says what is wrong with it.
+    Other data is returned unchanged, so that the code that parses it can report any error.
     """
     try:
         return data.decode(encoding).encode() if (encoding := _encoding_of(data)) else data
@@ -26,7 +26,7 @@ def to_utf8(data: bytes) -> bytes:
 
 
 def _encoding_of(data: bytes) -> str:
-    """Empty for text that has no mark and is not UTF-16."""
+    """Return the encoding to convert from, or an empty string if the data has no byte order mark and is not UTF-16."""
     if data.startswith(codecs.BOM_UTF8):
         return "utf-8-sig"
     if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
@@ -38,7 +38,7 @@ def _encoding_of(data: bytes) -> str:
 
 
 def read_text(path: Path) -> str:
-    """Text of a file. Raises `OSError`, and `ValueError` with what to do if it is neither UTF-8 nor UTF-16."""
+    """Read a UTF-8 or UTF-16 file. Raises `OSError`, or `ValueError` if the file is in neither encoding."""
     try:
         return to_utf8(path.read_bytes()).decode()
     except UnicodeDecodeError as error:
@@ -46,13 +46,13 @@ def read_text(path: Path) -> str:
 
 
 def suggest(name: str, names: Iterable[str]) -> str:
-    """For an error message about a name that is unknown: which one may be meant. Empty if none is similar."""
-    import difflib  # needed only for a mistake
+    """Return a "did you mean" suffix for an error about an unknown name, or an empty string if no name is similar."""
+    import difflib  # imported late, because only error messages need it
 
     close = difflib.get_close_matches(name.partition("=")[0], [*names], 1)
     return f" (did you mean {close[0]}?)" if close else ""
 
 
 def trim(value: str) -> str:
-    """The value without blanks, line ends and byte order marks around it."""
+    """Return the value without leading and trailing whitespace and byte order marks."""
     return value.strip(_AROUND)

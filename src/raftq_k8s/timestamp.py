@@ -1,4 +1,4 @@
-"""Times as the Kubernetes API and this project's HTTP API write them."""
+"""Timestamps in the format of the Kubernetes API and of this project's HTTP API."""
 
 import time
 from datetime import UTC, datetime
@@ -7,12 +7,15 @@ _FORMAT = "%Y-%m-%dT%H:%M:%SZ"
 
 
 def rfc3339(seconds: float | None = None) -> str:
-    """`seconds`: since the epoch; by default now."""
+    """Format a time, given in seconds since the epoch, as an RFC 3339 timestamp in UTC. The default is now."""
     return time.strftime(_FORMAT, time.gmtime(seconds))
 
 
 def seconds_since(written: str) -> float:
-    """Seconds that have passed at least since `rfc3339` returned this, if its clock and this one agree. Never negative.
-    Raises `ValueError`."""
-    at = datetime.fromisoformat(written)  # much faster than a format
+    """Return a lower bound, never negative, on the seconds since a timestamp that `rfc3339` produced.
+
+    One second is subtracted, because the timestamp was rounded down. The bound holds only if the writer's clock agrees
+    with this one. Raises `ValueError` for an invalid timestamp.
+    """
+    at = datetime.fromisoformat(written)  # much faster than `strptime`
     return max(0.0, time.time() - (at if at.tzinfo else at.replace(tzinfo=UTC)).timestamp() - 1.0)

@@ -17,6 +17,6 @@ class ClientSocket(socket.socket):
 
 
 def create_client_socket(address: AddrInfoType) -> socket.socket:
-    """`socket_factory` for every `aiohttp.TCPConnector` that may use TLS."""
+    """Create a `ClientSocket`. Pass this as `socket_factory` to every `aiohttp.TCPConnector` that may use TLS."""
     family, kind, protocol, _, _ = address
     return ClientSocket(family, kind, protocol)
