@@ -7,7 +7,8 @@ Each step has a time limit:
 3. The application in its pod is stopped, and that is committed to the log, so that the next leader need not wait for
    the application.
 4. The member makes itself ineligible for election and, if it leads, transfers leadership. It then removes its own
-   label. It also removes its address from the direct route, unless another member leads.
+   label, unless the successor has done so. It also removes its address from the direct route, unless another member
+   leads.
 5. It waits until the Services of the leader route to the successor.
 6. It keeps forwarding requests for a while, because not every Kubernetes node has the new endpoints yet.
 
@@ -125,6 +126,8 @@ class Shutdown:
             self._node.set_eligible(False)
             async with asyncio.timeout(self._timeouts.transfer):
                 target = None if self._pods is None else await self._pods.choose_successor()
+                if self._pods is not None and target is not None:
+                    self._pods.label.leave_label_to_successor()
                 while True:
                     try:
                         successor = await self._node.transfer_leadership(

@@ -74,6 +74,8 @@ class FakeNode:
         async def choose_successor():
             return "c"
 
+        label = SimpleNamespace(leave_label_to_successor=lambda: self.calls.append("label left"))
+
         def redirect_clients():
             self.calls.append("clients redirected")
 
@@ -82,7 +84,9 @@ class FakeNode:
             timeouts,
             redirect_clients=redirect_clients,
             application=SimpleNamespace(shut_down=stop_application),
-            pods=SimpleNamespace(choose_successor=choose_successor, release_routes=release, is_routed_to=is_routed_to),
+            pods=SimpleNamespace(
+                label=label, choose_successor=choose_successor, release_routes=release, is_routed_to=is_routed_to
+            ),
             sleep=sleep,
         )
 
@@ -94,6 +98,7 @@ async def test_shutdown_steps_of_a_leader_are_in_order():
         "clients redirected",
         "application stopped",
         "eligible: False",
+        "label left",
         "transfer",
         "routes released",
         "routed to b?",
