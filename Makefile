@@ -32,7 +32,7 @@ deploy: .venv/cli.stamp ## build the image, load it into kind, minikube or k3d o
 check: lint unit ## lint, types and unit tests: before each commit, 90 seconds, the first time also the installation
 
 test: PER_PROCESSOR = 3
-test: lint ## all tests that need no cluster: before each push, five to seven minutes on two cores
+test: lint ## all tests that need no cluster: before each push, five to eight minutes on two cores
 	$(PYTEST_PARALLEL) $(ARGS)
 
 tools: $(CREATED) ## install Helm 4, Helm 3 and kubectl from conda-forge into .venv (needs micromamba, mamba or conda)
