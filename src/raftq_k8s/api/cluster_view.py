@@ -145,6 +145,11 @@ class MemberView(msgspec.Struct, frozen=True):
     unknown.
     """
 
+    @property
+    def is_unhealthy(self) -> bool:
+        """Whether the member's pod is known not to be Ready, or its application is known to fail the health check."""
+        return self.pod_ready is False or self.application_healthy is False
+
 
 class ClusterView(msgspec.Struct, frozen=True):
     at: float

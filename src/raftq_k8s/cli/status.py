@@ -156,8 +156,7 @@ def _member_table(view: ClusterView) -> RenderableType:
     def style(member: MemberView) -> str:
         if member.role == "leader" and view.routing_problems:
             return "red"
-        is_unhealthy = member.pod_ready is False or member.application_healthy is False
-        return _SYMBOLS.get(member.role, ("", "yellow" if is_unhealthy else ""))[1]
+        return _SYMBOLS.get(member.role, ("", "yellow" if member.is_unhealthy else ""))[1]
 
     columns = {heading: cell for heading, cell in _COLUMNS.items() if heading not in _OPTIONAL or is_known(heading)}
     return FittedTable(columns, view.members, style, _MIN_COLUMNS)

@@ -82,7 +82,7 @@ def _advise(cluster: ClusterView, known: Sequence[PodFinding], place: Place, *, 
 def _advise_handover(cluster: ClusterView, blocked: str | None, place: Place) -> Iterator[str]:
     """Yield the ways to move the traffic away from an unhealthy leader."""
     for each in cluster.members:
-        if each.role == "follower" and each.pod_ready is not False and each.application_healthy is not False:
+        if each.role == "follower" and not each.is_unhealthy:
             yield with_commands("to move the traffic now, run:", [place.raftq(f"transfer {each.name}")])
             break
     if blocked == StayReason.PAUSED:
@@ -104,7 +104,7 @@ def _check_standbys(
 ) -> Iterator[Finding]:
     """Report followers that could not serve traffic. The check `voters` reports those that are unreachable."""
     followers = [each for each in cluster.members if each.name != cluster.leader and each.role != "away"]
-    broken = [each for each in followers if each.pod_ready is False or each.application_healthy is False]
+    broken = [each for each in followers if each.is_unhealthy]
     reported = [each for each in broken if each.name not in diagnosed]
     if not reported:
         return
