@@ -179,7 +179,8 @@ async def test_program_that_hangs_is_replaced(wrappers):
     wrappers.start(health_check=True)
     run = await wrappers.next_run()
     wrappers.start(health_check=True)
-    await until(lambda: "GET / HTTP" in wrappers.log(0), "the first health check")
+    # The server logs a request before it answers. A program that never passed a check would get its start-up tries.
+    await until(lambda: wrappers.log(0).count("GET / HTTP") >= 2, "the end of the first health check")
     os.kill(run.pid, signal.SIGSTOP)
     after = await wrappers.next_run(run, within_s=4 * INTERVAL_S * TRIES)
     assert after.first - run.last > INTERVAL_S * (TRIES - 2)
