@@ -32,11 +32,11 @@ nav:
   - Routing: routing.md
   - Application: application.md
   - Monitoring: monitoring.md
-  - Singletons: run-once.md
+  - Singletons: singletons.md
   - Leader Services: leader-services.md
   - Leases: leases.md
   - Data: data.md
-  - Comparison: comparison.md
+  - Comparison: choose-an-approach.md
   - Examples: examples/README.md
   - Operate:
       - Install: install.md
@@ -57,7 +57,7 @@ nav:
       - Class Raftq: library.md
       - Benchmarks: benchmarks.md
   - Understand and change it:
-      - How it works: how-it-works.md
+      - How it works: architecture.md
       - Consensus: consensus.md
       - Simulator: simulator/README.md
       - Decisions: decisions.md

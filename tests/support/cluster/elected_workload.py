@@ -66,7 +66,7 @@ class ElectedWorkload(DeployedPods):
 
 
 def let_agents_read_pods(shop: str, agents: str) -> None:
-    """Give those of the namespace `agents` the right that `docs/run-once.md` describes."""
+    """Give those of the namespace `agents` the right that `docs/singletons.md` describes."""
     role = "raftq-programs"
     kubectl("--namespace", shop, "create", "role", role, "--verb=get", "--resource=pods")
     account = f"--serviceaccount={agents}:{NAME}"
