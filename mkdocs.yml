@@ -26,47 +26,90 @@ markdown_extensions:
   - pymdownx.highlight
   - pymdownx.superfences
 nav:
-  - Overview: README.md
-  - Quick start: quick-start.md
-  - Route traffic to the leader: route-to-leader.md
-  - Routing: routing.md
-  - Application: application.md
-  - Monitoring: monitoring.md
-  - Singletons: singletons.md
-  - Leader Services: leader-services.md
-  - Leases: leases.md
-  - Data: data.md
-  - Comparison: choose-an-approach.md
-  - Examples: examples/README.md
+  - Get started:
+      - Overview: README.md
+      - quick-start.md
+      - choose-an-approach.md
+  - Install:
+      - install.md
+      - subchart.md
+      - gitops.md
+      - without-kubernetes.md
+  - Guides:
+      - route-to-leader.md
+      - direct-route.md
+      - application.md
+      - singletons.md
+      - leader-services.md
+      - leases.md
+      - data.md
+      - examples/README.md
   - Operate:
-      - Install: install.md
-      - Troubleshooting: troubleshooting.md
-      - Operations: operations.md
-      - Backup: backup.md
-      - Recovery: recovery.md
-      - Failure modes: failures.md
-      - Security: security.md
-      - Storage: storage.md
-      - Upgrade from earlier releases: upgrade.md
-  - Look up:
-      - Chart: deploy/helm/raftq/README.md
-      - Configuration: configuration.md
-      - Command line: cli.md
-      - HTTP API: http.md
-      - Python client: client.md
-      - Class Raftq: library.md
-      - Benchmarks: benchmarks.md
-  - Understand and change it:
-      - How it works: architecture.md
-      - Consensus: consensus.md
-      - Simulator: simulator/README.md
-      - Decisions: decisions.md
-      - Contributing: CONTRIBUTING.md
-      - Publish a release: releasing.md
-      - Security policy: SECURITY.md
-      - Changelog: CHANGELOG.md
+      - monitoring.md
+      - operations.md
+      - upgrade.md
+      - backup.md
+      - recovery.md
+      - security.md
+      - troubleshooting.md
+      - Alert runbooks:
+          - runbooks/RaftqApplicationHookFailing.md
+          - runbooks/RaftqCertificateExpiring.md
+          - runbooks/RaftqEventLoopStalls.md
+          - runbooks/RaftqFrequentLeaderChanges.md
+          - runbooks/RaftqKubernetesApiUnreachable.md
+          - runbooks/RaftqLabelPending.md
+          - runbooks/RaftqLabelledLeadersNotOne.md
+          - runbooks/RaftqLeaderPodNotReady.md
+          - runbooks/RaftqLeaderServiceFlapping.md
+          - runbooks/RaftqLeaderServiceNoLeader.md
+          - runbooks/RaftqLeaderServiceNoSpare.md
+          - runbooks/RaftqLeasesRunOut.md
+          - runbooks/RaftqMemberDown.md
+          - runbooks/RaftqMetricsAbsent.md
+          - runbooks/RaftqNoFaultTolerance.md
+          - runbooks/RaftqNoLeader.md
+          - runbooks/RaftqNoLeaderEndpoint.md
+          - runbooks/RaftqPausedTooLong.md
+          - runbooks/RaftqProgramNoSpare.md
+          - runbooks/RaftqProgramNotRunning.md
+          - runbooks/RaftqProposalsFailing.md
+          - runbooks/RaftqQuorumLost.md
+          - runbooks/RaftqSlowDisk.md
+          - runbooks/RaftqSlowNetwork.md
+          - runbooks/RaftqVersionSkew.md
+          - runbooks/RaftqVolumeFillingUp.md
+          - runbooks/RaftqVolumeFull.md
+  - Concepts:
+      - architecture.md
+      - routing.md
+      - guarantees.md
+      - failures.md
+  - Reference:
+      - Chart values: deploy/helm/raftq/README.md
+      - configuration.md
+      - cli.md
+      - http.md
+      - metrics.md
+      - kubernetes-objects.md
+      - rbac.md
+      - hooks.md
+      - client.md
+      - library.md
+      - storage.md
+      - benchmarks.md
+      - glossary.md
+      - deprecated.md
+  - Contribute:
+      - CONTRIBUTING.md
+      - style.md
+      - consensus.md
+      - simulator/README.md
+      - decisions.md
+      - releasing.md
+      - SECURITY.md
+      - CHANGELOG.md
 not_in_nav: |
-  /runbooks/*.md
   /examples/four_nodes/README.md
 validation:
   nav: {omitted_files: warn, not_found: warn, absolute_links: warn}

@@ -1,14 +1,14 @@
-"""Generates the tables and lists of these pages from the code.
+"""Generate the parts of the manual and the chart that are derived from the code.
 
 - configuration.md: settings, from the struct that the agent reads;
 - tests/scenarios.md: tests of each scenario, from the numbers in their names;
 - simulator/README.md: kinds of faults, and invariants;
 - cli.md: commands;
 - consensus.md: modules of the core, from their docstrings;
-- http.md: requests and metrics, and the fields of responses, from the docstrings of their structs;
+- http.md: requests, and the fields of responses, from the docstrings of their structs;
 - the chart's README.md and values.schema.json: descriptions and defaults, from the comments in values.yaml;
 - the chart's folder dashboards: the Grafana dashboards, from deploy/grafana;
-- monitoring.md: alerts, from the chart.
+- metrics.md: metrics, and the alerts of the chart.
 
 With `--check`, nothing is written, and the exit code is 1 if a page is outdated.
 """
@@ -59,16 +59,21 @@ class Table(NamedTuple):
     """Returns the new table for the current one."""
 
 
+def _escape_pipes(text: str) -> str:
+    """Escape `|`, which would otherwise split a table cell."""
+    return text.replace("|", "\\|")
+
+
 def settings_table(_: str) -> str:
     settings = all_settings()
     lines: list[str] = []
     for title, keys in SECTIONS.items():
-        lines += [f"### {title}", *(line for key in keys for line in _setting(settings[key])), ""]
+        lines += [f"### {title}", "", *(line for key in keys for line in _setting(settings[key])), ""]
     return "\n".join(lines) + "\n"
 
 
 def _setting(setting: SettingInfo) -> list[str]:
-    """A list item with name, values, default and description."""
+    """Return the lines of a list item with the setting's name, values, default and description."""
     values = " or ".join(f"`{choice}`" for choice in setting.choices)
     default = "" if setting.default in ("", None) else f"default `{setting.default}`"
     details = ", ".join(filter(None, (values, default)))
@@ -86,27 +91,27 @@ def scenario_table(old: str) -> str:
     if names.keys() != tests.keys():
         raise SystemExit(f"scenarios.md: scenarios without a test or a row: {sorted(names.keys() ^ tests.keys())}")
     rows = [f"| {number} | {name} | {_test_files(tests[number])} |" for number, name in sorted(names.items())]
-    return "\n".join(["| # | scenario | tests |", "| --- | --- | --- |", *rows]) + "\n"
+    return "\n".join(["| # | Scenario | Tests |", "| --- | --- | --- |", *rows]) + "\n"
 
 
 def _test_files(tests: Sequence[Path]) -> str:
-    """Each file with the number of its tests."""
+    """Return a link to each test file, followed by the number of its tests."""
     return ", ".join(f"[{file.parent.name}/{file.stem}]({file}): {tests.count(file)}" for file in dict.fromkeys(tests))
 
 
 def route_table(_: str) -> str:
     rows = [f"| `{method} {path}` | {operation.summary} |" for (method, path), operation in OPERATIONS.items()]
-    return "\n".join(["| request | |", "| --- | --- |", *rows]) + "\n"
+    return "\n".join(["| Request | Purpose |", "| --- | --- |", *rows]) + "\n"
 
 
 def field_table(*structs: type[msgspec.Struct]) -> Callable[[str], str]:
-    """Fields of a JSON object with the docstrings below them. The names of the others say enough."""
+    """Return a function that lists the fields of a JSON object. Fields without a docstring are omitted."""
     rows = [f"| `{field}` | {meaning} |" for struct in structs for field, meaning in _docstrings_below(struct)]
-    return lambda _: "\n".join(["| field | meaning |", "| --- | --- |", *rows]) + "\n"
+    return lambda _: "\n".join(["| Field | Meaning |", "| --- | --- |", *rows]) + "\n"
 
 
 def _docstrings_below(struct_or_enum: type) -> Iterator[tuple[str, str]]:
-    """Names of the fields or members that have a docstring below them, with its text."""
+    """Yield the name and docstring of each field or member that has a docstring."""
     (definition,) = ast.parse(inspect.getsource(struct_or_enum)).body
     assert isinstance(definition, ast.ClassDef)
     for field, below in pairwise(definition.body):
@@ -116,7 +121,7 @@ def _docstrings_below(struct_or_enum: type) -> Iterator[tuple[str, str]]:
                 ast.Expr(ast.Constant(str(docstring))),
             ):
                 text = " ".join(docstring.split()).removesuffix(".")
-                yield name, text.replace("`None`", "`null`").replace("|", "\\|")
+                yield name, _escape_pipes(text.replace("`None`", "`null`"))
 
 
 def metric_table(_: str) -> str:
@@ -125,17 +130,17 @@ def metric_table(_: str) -> str:
         labels = f"{{{','.join(metric.labels)}}}" if metric.labels else ""
         kind = "Histogram: " if metric.type == "histogram" else ""  # names tell counters from gauges
         rows.append(f"| `{metric.name}{labels}` | {kind}{metric.help} |")
-    return "\n".join(["| metric | meaning |", "| --- | --- |", *rows]) + "\n"
+    return "\n".join(["| Metric | Meaning |", "| --- | --- |", *rows]) + "\n"
 
 
 def fault_table(_: str) -> str:
     rows = [f"| `{kind}` | {what} |" for kind, what in {**FAULT_KINDS, **SCRIPTED_KINDS}.items()]
-    return "\n".join(["| kind | what goes wrong |", "| --- | --- |", *rows]) + "\n"
+    return "\n".join(["| Kind | What goes wrong |", "| --- | --- |", *rows]) + "\n"
 
 
 def invariant_table(_: str) -> str:
     rows = [f"| {Invariant[name]} | {meaning} |" for name, meaning in _docstrings_below(Invariant)]
-    return "\n".join(["| invariant | what is checked |", "| --- | --- |", *rows]) + "\n"
+    return "\n".join(["| Invariant | What is checked |", "| --- | --- |", *rows]) + "\n"
 
 
 def module_table(_: str) -> str:
@@ -144,7 +149,7 @@ def module_table(_: str) -> str:
     for file in sorted(CORE.glob("[a-z]*.py")):
         summary = (ast.get_docstring(ast.parse(file.read_text())) or "").partition("\n\n")[0]
         rows.append(f"| `{file.name}` | {' '.join(summary.split()).removesuffix('.')} |")
-    return "\n".join(["| module | subject |", "| --- | --- |", *rows]) + "\n"
+    return "\n".join(["| Module | Subject |", "| --- | --- |", *rows]) + "\n"
 
 
 _EVERYWHERE = {"--help", "--server", "--token-file", "--json"}
@@ -158,7 +163,7 @@ def command_table(_: str) -> str:
         tables.setdefault(panel, []).append(f"| `{_usage(words, command)}` | {_purpose(command)} |")
     lines = []
     for panel, rows in tables.items():
-        lines += [f"### {panel}", "| command | what it does |", "| --- | --- |", *rows, ""]
+        lines += [f"### {panel}", "", "| Command | What it does |", "| --- | --- |", *rows, ""]
     return "\n".join(lines)
 
 
@@ -182,11 +187,11 @@ def _usage(words: Sequence[str], command: Any) -> str:
             value = "" if parameter.is_flag else f" {parameter.metavar or parameter.name.upper()}"
             option = f"{parameter.opts[0]}{value}"
             parts.append(option if parameter.required else f"[{option}]")
-    return " ".join(parts).replace("|", "\\|")
+    return _escape_pipes(" ".join(parts))
 
 
 def _purpose(command: Any) -> str:
-    return _MARKUP.sub("", " ".join(command.help.partition("\n\n")[0].split())).replace("|", "\\|")
+    return _escape_pipes(_MARKUP.sub("", " ".join(command.help.partition("\n\n")[0].split())))
 
 
 class ChartValue(NamedTuple):
@@ -218,11 +223,11 @@ def chart_values() -> Iterator[ChartValue]:
 
 
 def chart_table(_: str) -> str:
-    rows = ["| value | default | description |", "| --- | --- | --- |"]
+    rows = ["| Value | Default | Description |", "| --- | --- | --- |"]
     for path, default, description in chart_values():
         shown = default if isinstance(default, str) else json.dumps(default)
         cell = f"`{shown}`" if 0 < len(shown) < 20 else "see values.yaml" if shown else ""
-        rows.append(f"| `{'.'.join(path)}` | {cell} | {description} |")
+        rows.append(f"| `{'.'.join(path)}` | {cell} | {_escape_pipes(description)} |")
     return "\n".join(rows) + "\n"
 
 
@@ -238,7 +243,7 @@ def chart_schema() -> str:
 
 
 def alert_list(_: str) -> str:
-    """Alerts by severity. Their runbooks begin with the meaning."""
+    """List the alerts by severity, each as a link to its runbook."""
     names: dict[str, list[str]] = {"critical": [], "warning": [], "info": []}
     for file in sorted((CHART / "alerts").glob("*.yaml")):
         names[yaml.safe_load(file.read_text())["labels"]["severity"]].append(file.stem)
@@ -267,8 +272,8 @@ TABLES = (
     Table(HERE / "http.md", "elections", field_table(ElectionStatus)),
     Table(HERE / "http.md", "application", field_table(ApplicationState)),
     Table(HERE / "http.md", "status", field_table(NodeStatus, StatusReport)),
-    Table(HERE / "http.md", "metrics", metric_table),
-    Table(HERE / "monitoring.md", "alerts", alert_list),
+    Table(HERE / "metrics.md", "metrics", metric_table),
+    Table(HERE / "metrics.md", "alerts", alert_list),
     Table(CHART / "README.md", "values", chart_table),
 )
 

@@ -1,7 +1,7 @@
-"""Lets links of these pages lead out of this folder, as they do in the repository.
+"""MkDocs hooks that make links to files outside of docs/ work on the site, as they do in the repository.
 
-The site has the files of the repository that a page links to, under their own paths: pages of other folders as pages,
-source files as they are. MkDocs then checks all links.
+The repository's README is the home page. Every other file that a page links to is added to the site under its own path:
+Markdown files as pages, and source files unchanged. MkDocs then checks all links.
 """
 
 import posixpath
@@ -15,11 +15,14 @@ from mkdocs.structure.pages import Page
 
 ROOT = Path(__file__).parents[1]
 DOCS = Path(__file__).parent.name
+HOME = "README.md"
+_HTML_IMAGE = re.compile(rf'\b(src|srcset)="{DOCS}/')
 _LINK = re.compile(r"\[(?P<text>[^\]]*)\]\((?![a-z]+:|#)(?P<path>[^)#\s]+)(?P<anchor>#[^)\s]*)?\)")
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
-    """Add what pages link to outside of this folder, and what those pages link to."""
+    """Add the home page, and all files outside of docs/ that can be reached by following links."""
+    files.append(File.generated(config, HOME, abs_src_path=str(ROOT / HOME)))
     waiting = [file.src_uri for file in files.documentation_pages()]
     while waiting:
         for path in _linked_paths(waiting.pop()):
@@ -33,7 +36,7 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
 
 
 def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, files: Files) -> str:
-    """Replace each path in the repository by that in the site. Links to folders lead nowhere there, and become text."""
+    """Rewrite links from repository paths to site paths. The site has no pages for folders, so those become text."""
     here = _project_path(page.file.src_uri)
 
     def replaced(match: re.Match[str]) -> str:
@@ -43,11 +46,13 @@ def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, files: Fil
         target = posixpath.relpath(_site_path(path), posixpath.dirname(page.file.src_uri) or ".")
         return f"[{match['text']}]({target}{match['anchor'] or ''})"
 
+    if here == HOME:
+        markdown = _HTML_IMAGE.sub(r'\1="', markdown)
     return _LINK.sub(replaced, markdown)
 
 
 def _linked_paths(page: str) -> Iterator[str]:
-    """Paths in the repository. `page`: path in the site."""
+    """Yield the repository path of each link on a page, which is given by its site path."""
     here = _project_path(page)
     for link in _LINK.finditer((ROOT / here).read_text()):
         yield _resolve(here, link["path"])
@@ -58,7 +63,7 @@ def _resolve(page: str, link: str) -> str:
 
 
 def _project_path(path: str) -> str:
-    """Path in the repository of a file of the site."""
+    """Return the repository path of a file of the site."""
     return f"{DOCS}/{path}" if (ROOT / DOCS / path).exists() else path
 
 
