@@ -39,7 +39,9 @@ member therefore has its own limit, between 50 % and 150 % of this value (see `c
 """
 
 _PAGE_BYTES = 4096
-_ADVICE = "move the volume's files away and let this member return with an empty volume"
+_ADVICE = (
+    "move all files out of the volume and restart this member, so that it rejoins the cluster with an empty volume"
+)
 
 
 class Database:
@@ -247,15 +249,15 @@ class Database:
         if self._path.exists() and self._path.stat().st_size > 0:
             schema.check_owner_without_opening(self._path, member)
         elif watermark is not None and watermark.batch > 0:
-            self._raise_data_lost(watermark, "the file is gone, or empty")
+            self._raise_data_lost(watermark, "the file is missing or empty")
         return watermark
 
     def _check_owner(self, member: MemberId, watermark: DurablePosition | None) -> DurablePosition:
         schema.check_owner(self._connection, self._path, member)
         if watermark is None:
             raise VolumeUnusable(
-                f"{self._directory} has lost its file {integrity.WATERMARK_FILE}, so it is unknown whether more is "
-                f"missing: {_ADVICE}"
+                f"the file {integrity.WATERMARK_FILE} is missing from {self._directory}, so raftq cannot check "
+                f"whether the volume has lost data; {_ADVICE}"
             )
         return watermark
 
@@ -276,7 +278,7 @@ class Database:
         their first rows are written in one transaction, and the directory is synced before that transaction.
         """
         if watermark is not None and watermark.batch > 0:
-            self._raise_data_lost(watermark, "it has no tables")
+            self._raise_data_lost(watermark, "the database has no tables")
         share_with_group(self._path)  # SQLite creates its write-ahead log with the same mode
         integrity.create_watermark(self._directory)
         schema.set_durability(self._connection, self._path)
@@ -325,28 +327,30 @@ class Database:
     def _raise_unusable(self, error: Exception) -> NoReturn:
         code = getattr(error, "sqlite_errorcode", None)
         if code == sqlite3.SQLITE_BUSY:
-            raise VolumeLocked(f"{self._path} is held by another process: stop that one first") from error
+            raise VolumeLocked(f"{self._path} is locked by another process; stop that process first") from error
         if is_disk_full(error, self._directory):
             raise VolumeUnusable(f"volume {self._directory} is full: free some space, then restart") from error
         if code == sqlite3.SQLITE_NOTADB:
-            raise VolumeUnusable(f"{self._path} is not a database: move it away, or name another directory") from error
+            raise VolumeUnusable(
+                f"{self._path} is not a database; move the file elsewhere, or use another directory"
+            ) from error
         if schema.is_damage(error):
-            raise VolumeUnusable(f"{self._path} is damaged ({error}): check the disk, and {_ADVICE}") from error
+            raise VolumeUnusable(f"{self._path} is damaged ({error}); check the disk, then {_ADVICE}") from error
         raise VolumeUnusable(
-            f"{self._path} cannot be read and written ({error}): check the disk and how it is mounted, then restart"
+            f"{self._path} cannot be read or written ({error}); check the disk and how it is mounted, then restart"
         ) from error
 
     def _raise_damaged(self, what: str) -> NoReturn:
         raise VolumeUnusable(
-            f"{self._path} is damaged: {what} does not match its checksum, so nothing in it can be trusted: "
-            f"check the disk, and {_ADVICE}"
+            f"{self._path} is damaged: {what} does not match its checksum, so the database cannot be trusted; check "
+            f"the disk, then {_ADVICE}"
         )
 
     def _raise_data_lost(self, watermark: DurablePosition, found: str) -> NoReturn:
         raise VolumeUnusable(
-            f"{self._path} has lost data that was on stable storage: batch {watermark.batch} with last index "
-            f"{watermark.last_index} was written, but {found}. Was it replaced by an older copy, or its -wal file "
-            f"removed? Put back what is missing, or {_ADVICE}"
+            f"{self._path} has lost data that was on stable storage: write batch {watermark.batch} with last log "
+            f"index {watermark.last_index} was saved, but {found}. The database may have been replaced by an older "
+            f"copy, or its -wal file may have been deleted. Put the missing files back, or {_ADVICE}"
         )
 
 

@@ -96,9 +96,9 @@ def describe_loss(found: DurablePosition, watermark: DurablePosition) -> str | N
     Return a clause for an error message, or `None` if nothing was lost.
     """
     if found.batch < watermark.batch:
-        return f"it ends with batch {found.batch} and index {found.last_index}"
+        return f"the database only reaches batch {found.batch} and index {found.last_index}"
     if found.batch == watermark.batch and found != watermark:
-        return f"its log ends differently, with index {found.last_index}"
+        return f"the database contains a different log, whose last index is {found.last_index}"
     return None
 
 
@@ -117,8 +117,8 @@ def read_watermark(directory: Path) -> DurablePosition | None:
     positions = [position for position in _decode_slots(content) if position is not None]
     if not positions:
         raise VolumeUnusable(
-            f"{path} is damaged, so it is unknown whether {directory} has lost data: "
-            "move the volume's files away and let this member return with an empty volume"
+            f"{path} is damaged, so raftq cannot check whether {directory} has lost data; move all files out of the "
+            "volume and restart this member, so that it rejoins the cluster with an empty volume"
         )
     return max(positions, key=lambda position: position.batch)
 
@@ -151,7 +151,7 @@ class WatermarkFile:
         """Overwrite the older slot with `position`, which must already be on stable storage. Raises `OSError`."""
         written = os.pwrite(self._file, _encode(position), self._older_slot * _SLOT_BYTES)
         if written != _SLOT_BYTES:
-            raise OSError(f"only {written} of {_SLOT_BYTES} bytes of the watermark were written")
+            raise OSError(f"only {written} of {_SLOT_BYTES} bytes were written to the watermark file")
         self._older_slot = 1 - self._older_slot
 
     def sync(self) -> None:

@@ -244,4 +244,4 @@ def _joined(base: Index, last: Index, logs: Sequence[Sequence[Entry]]) -> list[E
 
 
 def _damaged_after(index: Index) -> DamagedRecord:
-    return DamagedRecord(f"its log after index {index}")
+    return DamagedRecord(f"the log after index {index}")

@@ -73,7 +73,9 @@ def _from_1(connection: sqlite3.Connection) -> None:
     owner, owner_batch = schema.read_owner(connection, 1)
     query = "SELECT state, batch, checksum FROM hard_state"
     decode = msgspec.msgpack.Decoder(_HardStateWithProcesses).decode
-    hard_state, state_batch = schema.read_single_row(connection, query, decode, "its term and vote", "hard_state")
+    hard_state, state_batch = schema.read_single_row(
+        connection, query, decode, "the record of the term and vote", "hard_state"
+    )
     base, base_batch = schema.read_log_base(connection, "base")
     connection.execute("ALTER TABLE identity RENAME COLUMN birth TO bootstrap_record")
     connection.execute("ALTER TABLE base RENAME TO log_base")

@@ -135,7 +135,8 @@ def _locked(database: Path) -> Iterator[None]:
         yield
     except BlockingIOError:
         raise VolumeUnusable(
-            f"{database} is held by another process: stop that one first, or use `raftq status`"
+            f"{database} is locked by another process; stop that process first, or use `raftq status` to inspect the "
+            "running member"
         ) from None
     finally:
         os.close(handle)
@@ -146,7 +147,9 @@ def _inspect_copy(copy: Path, directory: Path, report: VolumeReport) -> None:
     if not (copy / DATABASE_FILE).exists():
         report.blank = watermark is None or watermark.batch == 0
         if not report.blank:
-            report.problems.append(f"{DATABASE_FILE} is missing, although {WATERMARK_FILE} says that there was one")
+            report.problems.append(
+                f"{DATABASE_FILE} is missing, although {WATERMARK_FILE} shows that data was written to it"
+            )
         return
     try:
         with closing(sqlite3.connect(copy / DATABASE_FILE, isolation_level=None)) as connection:
@@ -163,10 +166,10 @@ def _inspect_watermark(copy: Path, directory: Path, report: VolumeReport) -> Dur
     try:
         watermark = integrity.read_watermark(copy)
     except VolumeUnusable:
-        report.problems.append(f"{WATERMARK_FILE} is damaged, so it is unknown whether data was lost")
+        report.problems.append(f"{WATERMARK_FILE} is damaged, so raftq cannot check whether the volume has lost data")
         return integrity.EMPTY_POSITION
     if watermark is None and (directory / DATABASE_FILE).exists():
-        report.problems.append(f"{WATERMARK_FILE} is missing, so it is unknown whether data was lost")
+        report.problems.append(f"{WATERMARK_FILE} is missing, so raftq cannot check whether the volume has lost data")
     return watermark
 
 
@@ -204,8 +207,8 @@ def _inspect_tables(connection: sqlite3.Connection, report: VolumeReport, waterm
             end = DurablePosition(max(log.batch, *batches), log_table.last_index, log_table.checksum)
             if (loss := integrity.describe_loss(end, watermark)) is not None:
                 report.problems.append(
-                    f"it has lost data that was on stable storage: batch {watermark.batch} with last index "
-                    f"{watermark.last_index} was written, but {loss}"
+                    f"the volume has lost data that was on stable storage: write batch {watermark.batch} with last "
+                    f"log index {watermark.last_index} was saved, but {loss}"
                 )
     with _collecting_problems(report):
         for (complaint,) in connection.execute("PRAGMA quick_check(3)"):
@@ -247,7 +250,8 @@ def _describe_damage(error: Exception) -> str:
     """
     if not schema.is_damage(error):
         raise VolumeUnusable(
-            f"the copy in {gettempdir()} cannot be read ({error}): set TMPDIR to a folder with more space"
+            f"the temporary copy of the volume in {gettempdir()} cannot be read ({error}); set TMPDIR to a directory "
+            "with more free space"
         )
     return f"{DATABASE_FILE} cannot be read ({error})"
 

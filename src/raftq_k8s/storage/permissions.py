@@ -43,7 +43,9 @@ def check_access(directory: Path) -> None:
             f"volume {directory} cannot be read ({error.strerror}): check how it is mounted"
         ) from error
     if not is_directory:
-        raise VolumeUnusable(f"volume {directory} is not a directory: name the one that holds this member's state")
+        raise VolumeUnusable(
+            f"volume {directory} is not a directory; specify the directory that contains this member's state"
+        )
     if not os.access(directory, os.R_OK | os.W_OK | os.X_OK):
         raise denial(directory)
     for path in sorted(directory.glob("raftq.*")):
@@ -55,13 +57,13 @@ def denial(path: Path) -> VolumeUnusable:
     """Return the error to raise for an existing file or directory that this process cannot read and write."""
     if os.statvfs(path).f_flag & os.ST_RDONLY:
         return VolumeUnusable(
-            f"{path} is on a file system that is mounted read-only: mount it writable. If it was, the kernel has found "
-            "errors on it: check the disk"
+            f"{path} is on a file system that is mounted read-only; mount it read-write. If it was mounted "
+            "read-write, the kernel has remounted it because of errors; in that case, check the disk"
         )
     found = path.stat()
     groups = ", ".join(map(str, sorted({os.getegid(), *os.getgroups()})))
     return VolumeAccessDenied(
-        f"{path} belongs to user {found.st_uid} and group {found.st_gid} with mode {stat.S_IMODE(found.st_mode):o}: "
-        f"no access for this process, which runs as user {os.geteuid()} with group {groups}. Nothing is damaged: "
-        "change the owner by chown -R, or in a pod set fsGroup and fsGroupChangePolicy: Always"
+        f"{path} belongs to user {found.st_uid} and group {found.st_gid} with mode {stat.S_IMODE(found.st_mode):o}, "
+        f"which denies access to this process (user {os.geteuid()}, group {groups}). Nothing is damaged. Change the "
+        "owner with chown -R or, in a pod, set fsGroup and fsGroupChangePolicy: Always"
     )

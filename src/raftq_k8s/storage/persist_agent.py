@@ -71,7 +71,7 @@ class _PersistedState(msgspec.Struct, frozen=True, rename="camel"):
     """Log index up to which `data` is applied."""
 
 
-class _PersistedStateOf8fbebe1(msgspec.Struct, frozen=True, rename="camel"):
+class _PersistedStateFormat1(msgspec.Struct, frozen=True, rename="camel"):
     """The content of the `raft` field in format 1, in which the known processes are part of the hard state."""
 
     format: int
@@ -152,7 +152,9 @@ class PersistAgentVolume:
         else:
             state = _decode(found)
             if state.member != self._member:
-                raise VolumeUnusable(f"what was restored for {self._member} is the state of {state.member}")
+                raise VolumeUnusable(
+                    f"the persist agent restored the state of {state.member} instead of the state of {self._member}"
+                )
             self._state, self._data = _volume_state(state), (state.data_index, found["data"])
         restored = self._state.open(TAIL_BYTES)
         try:
@@ -196,7 +198,7 @@ class PersistAgentVolume:
         try:
             self._state.apply(write)
         except ValueError as error:
-            self._failure = WriteFailed(f"the state of {self._member} rejected a write: {error}")
+            self._failure = WriteFailed(f"a write could not be applied to the state of {self._member}: {error}")
         only_a_chunk = write.received_chunk is not None and write == Write(received_chunk=write.received_chunk)
         self._changed = self._changed or not only_a_chunk
 
@@ -209,8 +211,8 @@ class PersistAgentVolume:
                     await self._persist(self._persistent_data())
             except (Exception, asyncio.CancelledError) as error:  # any error of the application fails all writes
                 self._failure = WriteFailed(
-                    f"the state of {self._member} could not be persisted ({error!r}): repair the store, then "
-                    "restart; acknowledged writes are kept"
+                    f"the state of {self._member} could not be persisted ({error!r}); repair the persist agent's "
+                    "storage, then restart. No acknowledged write is lost"
                 )
                 self._failure.__cause__ = error
                 for future in (*writes, *self._pending):
@@ -253,7 +255,7 @@ class PersistAgentVolume:
         )
 
     def _not_open(self) -> WriteFailed:
-        return WriteFailed(f"the state of {self._member} is not open: open it before you write")
+        return WriteFailed(f"the persist agent's storage for {self._member} is not open; open it before you write")
 
 
 def _completed(result: _T) -> "Future[_T]":
@@ -270,11 +272,11 @@ def _decode(found: RaftPersistentData) -> _PersistedState:
     try:
         if (version := found["raft"]["format"]) > FORMAT_VERSION:
             raise VolumeUnusable(
-                f"what was restored has format {version}; this is {release()}, which reads formats up to "
-                f"{FORMAT_VERSION}: run the release that persisted it"
+                f"the restored state has format {version}, but this is {release()}, which reads formats up to "
+                f"{FORMAT_VERSION}; run the raftq version that persisted the state"
             )
         if version == 1:
-            earlier = msgspec.convert(found["raft"], _PersistedStateOf8fbebe1)
+            earlier = msgspec.convert(found["raft"], _PersistedStateFormat1)
             state, checksum = earlier.migrated(), _checksum(earlier)
         else:
             state = msgspec.convert(found["raft"], _PersistedState)
@@ -282,13 +284,13 @@ def _decode(found: RaftPersistentData) -> _PersistedState:
         same = (found["term"], found["votedFor"]) == (state.hard_state.term, state.hard_state.vote)
     except (TypeError, KeyError, msgspec.ValidationError) as error:
         raise VolumeUnusable(
-            f"what was restored is not what was persisted ({error!r}): restore must return it unchanged, and None only "
-            "if nothing was ever persisted"
+            f"the restored state is invalid ({error!r}); the persist agent's restore method must return the persisted "
+            "data unchanged, and may return None only if nothing was ever persisted"
         ) from error
     if not same or checksum != found["raft"]["checksum"]:
         raise VolumeUnusable(
-            f"what was restored for {state.member} is damaged or was changed: it does not match its checksum, so "
-            "nothing in it can be trusted; remove it and let this member return with nothing"
+            f"the saved state of {state.member} does not match its checksum, so it is damaged or was modified; delete "
+            "it and restart the member, so that it rejoins the cluster with empty state"
         )
     return state
 
@@ -304,5 +306,5 @@ def _volume_state(state: _PersistedState) -> VolumeState:
     return contents
 
 
-def _checksum(state: _PersistedState | _PersistedStateOf8fbebe1) -> int:
+def _checksum(state: _PersistedState | _PersistedStateFormat1) -> int:
     return crc32(msgspec.msgpack.encode(state))

@@ -171,7 +171,10 @@ def set_durability(connection: sqlite3.Connection, path: Path) -> None:
     """
     (mode,) = connection.execute("PRAGMA journal_mode = WAL").fetchone()
     if mode != "wal":
-        raise VolumeUnusable(f"{path} cannot have a write-ahead log (SQLite offers {mode!r}): use another file system")
+        raise VolumeUnusable(
+            f"{path} cannot use a write-ahead log (SQLite selected the journal mode {mode!r}); put the volume on "
+            "another file system"
+        )
     connection.execute("PRAGMA synchronous = FULL")
     connection.execute("PRAGMA wal_autocheckpoint = 0")
     # Some builds of SQLite (Debian's) default to ON, and then write every deleted page once more, with zeros.
@@ -204,13 +207,13 @@ def is_blank(connection: sqlite3.Connection, path: Path) -> bool:
         return True
     (application,) = connection.execute("PRAGMA application_id").fetchone()
     if application != _APPLICATION_ID:
-        raise VolumeUnusable(f"{path} is the database of another program: give this member a directory of its own")
+        raise VolumeUnusable(f"{path} is the database of another program; give this member its own directory")
     if (found := read_format(connection)) > FORMAT_VERSION:
         writer = read_latest_release(connection) or "a later release"
         raise VolumeUnusable(
-            f"{path} has format {found}, written by {writer}; this is {release()}, which reads formats up to "
-            f"{FORMAT_VERSION}: run {writer}, or move the volume's files away and let this member return with an empty "
-            "volume"
+            f"{path} has format {found} and was written by {writer}, but this is {release()}, which reads formats up "
+            f"to {FORMAT_VERSION}. Run {writer}, or move all files out of the volume and restart this member, so that "
+            "it rejoins the cluster with an empty volume"
         )
     return False
 
@@ -306,22 +309,22 @@ def read_owner(connection: sqlite3.Connection, version: int = FORMAT_VERSION) ->
     """Return the `identity` row and its batch number. `version` is the volume's format. Raises `DamagedRecord`."""
     record = "birth" if version == 1 else "bootstrap_record"
     query = f"SELECT member, incarnation, generation, {record}, batch, checksum FROM identity"
-    return read_single_row(connection, query, _decode_owner, "its identity", "identity", version)
+    return read_single_row(connection, query, _decode_owner, "the record of the member's identity", "identity", version)
 
 
 def read_hard_state(connection: sqlite3.Connection) -> tuple[HardState, BatchNumber]:
     query = "SELECT state, batch, checksum FROM hard_state"
-    return read_single_row(connection, query, _decode_hard_state, "its term and vote", "hard_state")
+    return read_single_row(connection, query, _decode_hard_state, "the record of the term and vote", "hard_state")
 
 
 def read_known_processes(connection: sqlite3.Connection) -> tuple[tuple[KnownProcess, ...], BatchNumber]:
     query = "SELECT processes, batch, checksum FROM known_processes"
-    return read_single_row(connection, query, _decode_known_processes, "its list of peers", "known_processes")
+    return read_single_row(connection, query, _decode_known_processes, "the list of known peers", "known_processes")
 
 
 def read_log_base(connection: sqlite3.Connection, table: str = "log_base") -> tuple[LogBase, BatchNumber]:
     query = f"SELECT state, batch, checksum FROM {table}"
-    return read_single_row(connection, query, _decode_log_base, "where its log begins", table)
+    return read_single_row(connection, query, _decode_log_base, "the record of where the log begins", table)
 
 
 def read_single_row(

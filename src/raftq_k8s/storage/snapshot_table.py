@@ -124,4 +124,4 @@ class SnapshotTable:
 
 
 def _damaged(index: Index) -> DamagedRecord:
-    return DamagedRecord(f"its snapshot at index {index}")
+    return DamagedRecord(f"the snapshot at index {index}")

@@ -87,7 +87,7 @@ class SqliteVolume:
 
     def open(self) -> Restored:
         if self._thread is not None:
-            raise VolumeUnusable(f"volume {self._directory} is already open here: close it first")
+            raise VolumeUnusable(f"volume {self._directory} is already open in this process; close it first")
         # A future would keep the restored log in memory for as long as the thread runs, so use a queue.
         opened: SimpleQueue[Restored | Exception] = SimpleQueue()
         queue: _Queue = SimpleQueue()
@@ -231,11 +231,11 @@ class SqliteVolume:
 def _failure(directory: Path, error: Exception) -> WriteFailed:
     if is_disk_full(error, directory):
         return DiskFull(
-            f"volume {directory} is full ({error}), and its reserve is used up: "
-            "free some space, then restart; acknowledged writes are kept"
+            f"volume {directory} is full ({error}), and its reserved space is used up; free some space, then restart. "
+            "No acknowledged write is lost"
         )
     return WriteFailed(
-        f"volume {directory} could not write ({error}): check the disk, then restart; acknowledged writes are kept"
+        f"a write to volume {directory} failed ({error}); check the disk, then restart. No acknowledged write is lost"
     )
 
 

@@ -238,29 +238,32 @@ def check_contiguous(entries: Sequence[Entry], base: Index, last: Index) -> None
     first = entries[0].index
     if not base < first <= last + 1 or any(entry.index != at for at, entry in enumerate(entries, first)):
         raise ValueError(
-            f"entries {first} to {entries[-1].index} leave a gap in a log that begins after {base} and ends at {last}"
+            f"entries {first} to {entries[-1].index} would leave a gap in the log, which begins after index {base} "
+            f"and ends at index {last}"
         )
 
 
 def check_snapshot_complete(metadata: SnapshotMetadata, index: Index, size: int, checksum: int) -> None:
     if (metadata.index, metadata.size, metadata.checksum) != (index, size, checksum):
         raise ValueError(
-            f"the snapshot at {metadata.index} of {metadata.size} bytes is not complete: "
-            f"received were {size} bytes of a snapshot at {index}"
+            f"the snapshot at index {metadata.index} ({metadata.size} bytes) is not complete: the volume has received "
+            f"{size} bytes of a snapshot at index {index}"
         )
 
 
 def check_snapshot_newer(metadata: SnapshotMetadata, current: SnapshotMetadata | None) -> None:
     if current is not None and metadata.index < current.index:
-        raise ValueError(f"a snapshot at {metadata.index} cannot replace the newer one at {current.index}")
+        raise ValueError(
+            f"a snapshot at index {metadata.index} cannot replace the newer snapshot at index {current.index}"
+        )
 
 
 def check_compaction(compaction: Compaction, base: Index, snapshot: SnapshotMetadata | None) -> None:
     covered = snapshot.index if snapshot is not None else NO_INDEX
     if not base <= compaction.index <= covered:
         raise ValueError(
-            f"a log that begins after {base} cannot be compacted up to {compaction.index}: "
-            f"the snapshot covers it up to {covered}"
+            f"the log cannot be compacted up to index {compaction.index}: it begins after index {base}, and the "
+            f"snapshot covers it up to index {covered}"
         )
 
 

@@ -38,7 +38,7 @@ from raftq_k8s.transport.frames import CloseCode
 
 CHALLENGE_HEADER = "Raftq-Challenge"
 LISTENER, DIALER = b"raftq listener ", b"raftq dialer "
-DIALER_OF_8FBEBE1 = b"raftq dialler "
+LEGACY_DIALER = b"raftq dialler "
 """The dialer's label as spelled by the first 0.1.0 release (volume format 1).
 
 A listener always accepts this label. A dialer uses it after a listener has rejected `DIALER`.
@@ -111,7 +111,7 @@ class PeerTls:
         self._member = member
         self._zone = zone
         self._on_failure: Callable[[str, str], None] = lambda kind, reason: None
-        self._loaded = ReloadingFile("certificates of this member", files, self._load)
+        self._loaded = ReloadingFile("member certificate files", files, self._load)
         self._loaded.get()
 
     @property
@@ -142,12 +142,13 @@ class PeerTls:
             own = _test_handshake(server_context, client_context)
         except ssl.SSLError as error:
             raise UnusableFile(
-                f"{self._files.certificate} is not accepted by a peer with {self._files.ca} on both sides of a "
-                f"connection: {_reason(error)}"
+                f"{self._files.certificate} must be valid as both a client and a server certificate, but a test "
+                f"handshake with the CA certificates in {self._files.ca} failed: {_reason(error)}"
             ) from None
         if not is_certificate_of(own, self._member, self._zone):
             raise UnusableFile(
-                f"{self._files.certificate} is not a certificate of {self._member}: none of its DNS names is that name"
+                f"{self._files.certificate} is not a certificate for {self._member}: none of its DNS names matches "
+                "the member's name"
             )
         server_context.sslobject_class = _reporting_failures(lambda kind, reason: self._on_failure(kind, reason))
         return _LoadedTls(server_context, client_context, ssl.cert_time_to_seconds(own["notAfter"]))
@@ -162,12 +163,13 @@ class PeerTls:
         try:
             context.load_verify_locations(self._files.ca)
         except ssl.SSLError as error:
-            raise UnusableFile(f"{self._files.ca} holds no certificates of an authority: {_reason(error)}") from None
+            raise UnusableFile(f"{self._files.ca} contains no valid CA certificate: {_reason(error)}") from None
         try:
             context.load_cert_chain(self._files.certificate, self._files.key, password="")
         except ssl.SSLError as error:
             raise UnusableFile(
-                f"{self._files.certificate} and {self._files.key} are not a certificate and its key: {_reason(error)}"
+                f"{self._files.certificate} and {self._files.key} are not a certificate and its matching private key: "
+                f"{_reason(error)}"
             ) from None
         return context
 
@@ -266,8 +268,8 @@ async def authenticate_dialer(websocket: WebSocketResponse, secret: SharedSecret
     challenges = dialer_challenge.encode() + challenge
     await websocket.send_bytes(challenge + secret.prove(LISTENER, challenges))
     proof = await _receive_bytes(websocket)
-    if not (secret.verify(DIALER, challenges, proof) or secret.verify(DIALER_OF_8FBEBE1, challenges, proof)):
-        raise SecretMismatch("you do not know the shared secret")
+    if not (secret.verify(DIALER, challenges, proof) or secret.verify(LEGACY_DIALER, challenges, proof)):
+        raise SecretMismatch("the two members do not have the same shared secret")
 
 
 async def authenticate_listener(
@@ -280,7 +282,7 @@ async def authenticate_listener(
     received = await _receive_bytes(websocket)
     challenges = dialer_challenge.encode() + received[:_CHALLENGE_BYTES]
     if not secret.verify(LISTENER, challenges, received[_CHALLENGE_BYTES:]):
-        raise SecretMismatch("you do not know the shared secret")
+        raise SecretMismatch("the two members do not have the same shared secret")
     await websocket.send_bytes(secret.prove(dialer_label, challenges))
 
 
@@ -295,7 +297,7 @@ async def _receive_bytes(websocket: WebSocketResponse | ClientWebSocketResponse)
         return bytes(message.data)
     ended = message.type in (WSMsgType.CLOSE, WSMsgType.CLOSING, WSMsgType.CLOSED, WSMsgType.ERROR)
     if ended and message.data != CloseCode.REJECTED:
-        raise ConnectionResetError("the connection ended during the authentication")
+        raise ConnectionResetError("the connection was closed during authentication")
     return b""
 
 
@@ -308,9 +310,11 @@ def _read_secrets(path: Path) -> tuple[bytes, ...]:
     content = path.read_bytes()
     found = tuple(filter(None, map(bytes.strip, to_utf8(content).split(b"\n"))))
     if not found:
-        raise UnusableFile(f"{path} holds no secret")
+        raise UnusableFile(f"{path} contains no shared secret")
     if len(min(found, key=len)) < _MIN_SECRET_BYTES:
-        raise UnusableFile(f"{path} holds a secret of less than {_MIN_SECRET_BYTES} characters: it could be guessed")
+        raise UnusableFile(
+            f"{path} contains a shared secret that is too easy to guess; use at least {_MIN_SECRET_BYTES} characters"
+        )
     # Earlier releases treat a byte order mark as part of the first secret, and accept only that form. If the file has
     # the mark, this member therefore authenticates with the mark included. It accepts the first secret both with and
     # without the mark, because a peer's file may have either form.

@@ -19,7 +19,7 @@ from raftq_k8s.raft.membership import Hello, Rejection
 from raftq_k8s.state.earlier_tags import TODAYS_REJECTIONS
 from raftq_k8s.transport import frames
 from raftq_k8s.transport.authentication import Certificate
-from raftq_k8s.transport.earlier_frames import is_of_8fbebe1, shows_release, with_earlier_tags
+from raftq_k8s.transport.earlier_frames import is_from_legacy_release, shows_release, with_earlier_tags
 from raftq_k8s.transport.frames import CloseCode, Frame, InvalidFrame, SendQueue
 
 WebSocket: TypeAlias = ClientWebSocketResponse | WebSocketResponse
@@ -69,7 +69,7 @@ class PeerWebSocket:
         peername = websocket.get_extra_info("peername")
         self.remote_host: str = peername[0] if peername else ""
         """IP address of the peer; empty if it has closed the connection already."""
-        self._is_8fbebe1: bool | None = None
+        self._is_legacy: bool | None = None
         """Whether the peer runs the first 0.1.0 release (see `earlier_frames.py`), or `None` until a frame shows it."""
         self._outgoing = SendQueue()
         self._write_requested = asyncio.Event()
@@ -84,7 +84,7 @@ class PeerWebSocket:
         A message is dropped if it is too large or the queue is full. Messages that are queued within one iteration of
         the event loop share a frame, up to `frames.TARGET_FRAME_BYTES`.
         """
-        dropped = self._outgoing.put(with_earlier_tags(messages) if self._is_8fbebe1 else messages)
+        dropped = self._outgoing.put(with_earlier_tags(messages) if self._is_legacy else messages)
         self._write_requested.set()
         return dropped
 
@@ -104,15 +104,15 @@ class PeerWebSocket:
         except ConnectionError:  # replying to a ping failed on a closed socket, for example after a long stall
             raise ConnectionClosed from None
         except Exception as error:  # the peer may have caused it, so fail only this connection
-            logger.error("a connection failed", exc_info=error)
+            logger.error("a connection to a peer failed", exc_info=error)
             raise ConnectionClosed from error
         if message.type is WSMsgType.BINARY:
             frame = frames.decode(message.data)
-            if self._is_8fbebe1 is None and shows_release(frame):
-                self._is_8fbebe1 = is_of_8fbebe1(message.data)
+            if self._is_legacy is None and shows_release(frame):
+                self._is_legacy = is_from_legacy_release(message.data)
             return frame
         if message.type is WSMsgType.TEXT:
-            raise InvalidFrame("text", "a text frame")
+            raise InvalidFrame("text", "received a text frame instead of a binary frame")
         if message.type is WSMsgType.ERROR and isinstance(message.data, WebSocketError):
             kind = "too-large" if message.data.code == WSCloseCode.MESSAGE_TOO_BIG else "not-websocket"
             raise InvalidFrame(kind, str(message.data))
@@ -126,7 +126,7 @@ class PeerWebSocket:
             case [Hello() as hello]:
                 return hello
             case _:
-                raise InvalidFrame("no-hello", "the first frame is not a hello")
+                raise InvalidFrame("no-hello", "the first frame is not a hello message")
 
     async def reject(self, rejection: Rejection) -> None:
         await self.close(CloseCode.REJECTED, close_reason(rejection))
@@ -163,7 +163,7 @@ class PeerWebSocket:
         except ConnectionError:
             return False
         except Exception as error:  # fail only this connection, and close it so that the reading task notices
-            logger.error("a connection failed", exc_info=error)
+            logger.error("a connection to a peer failed", exc_info=error)
             with contextlib.suppress(Exception):
                 await self._websocket.close(code=CloseCode.INTERNAL_ERROR)
             return False

@@ -33,7 +33,7 @@ def shows_release(frame: Sequence[object]) -> bool:
     return len(frame) > 0 and isinstance(frame[0], AppendResponse | VoteResponse)
 
 
-def is_of_8fbebe1(frame: bytes) -> bool:
+def is_from_legacy_release(frame: bytes) -> bool:
     """Return whether an encoded frame comes from the legacy release. `shows_release` must be true for the frame."""
     first = msgspec.msgpack.decode(frame)[0]
     return len(first) == _LENGTHS[first[0]]

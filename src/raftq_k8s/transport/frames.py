@@ -60,7 +60,7 @@ def decode(frame: bytes) -> Frame:
         except msgspec.ValidationError:
             return _decoder.decode(with_todays_tags(frame))
     except (ValueError, TypeError, LookupError, RecursionError) as error:
-        raise InvalidFrame("undecodable", f"not a list of messages: {error}") from error
+        raise InvalidFrame("undecodable", f"the frame is not a list of messages: {error}") from error
 
 
 def check_protocol_version(theirs: Hello, mine: Hello) -> Rejection | None:
@@ -69,8 +69,9 @@ def check_protocol_version(theirs: Hello, mine: Hello) -> Rejection | None:
         return None
     return Rejection(
         "version",
-        f"no common protocol version: you have {theirs.protocol_min} to {theirs.protocol_max}, this member has "
-        f"{mine.protocol_min} to {mine.protocol_max}; upgrade one release at a time",
+        f"no common protocol version: {theirs.identity.member} supports {theirs.protocol_min} to "
+        f"{theirs.protocol_max}, {mine.identity.member} supports {mine.protocol_min} to {mine.protocol_max}; upgrade "
+        "one version at a time",
     )
 
 

@@ -215,7 +215,7 @@ class PeerListener:
         """Log the error of a failed handshake task. Any client can cause one, so it must not stop the node."""
         self._handshakes.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
-            logger.error("a handshake failed", exc_info=error)
+            logger.error("the handshake of an incoming peer connection failed", exc_info=error)
 
     async def close(self) -> None:
         """Stop listening and close all connections."""

@@ -23,7 +23,7 @@ from raftq_k8s.node.transport import PeerMessage, Receiver
 from raftq_k8s.raft.membership import Hello, Identity, Rejection
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.transport import authentication, frames
-from raftq_k8s.transport.authentication import DIALER, DIALER_OF_8FBEBE1, PeerTls, SecretMismatch, SharedSecret
+from raftq_k8s.transport.authentication import DIALER, LEGACY_DIALER, PeerTls, SecretMismatch, SharedSecret
 from raftq_k8s.transport.connection import (
     CLOSE_TIMEOUT_S,
     PING_INTERVAL_S,
@@ -193,7 +193,9 @@ class WebsocketTransport:
             for task in (peer.dialer, peer.crash_check):
                 if task is not None:
                     task.cancel()
-        closing = [websocket.close(CloseCode.GOING_AWAY, "this node stops") for websocket in self._websockets]
+        closing = [
+            websocket.close(CloseCode.GOING_AWAY, "this member is shutting down") for websocket in self._websockets
+        ]
         await asyncio.gather(self._listener.close(), *closing)
         while self._tasks:
             await asyncio.wait(self._tasks)
@@ -223,7 +225,9 @@ class WebsocketTransport:
             race = AddressRace(
                 lambda: self._resolve(peer),
                 lambda address: self._connect(session, member, address),
-                lambda late: self._close_soon(late.websocket, CloseCode.GOING_AWAY, "another address was faster"),
+                lambda late: self._close_soon(
+                    late.websocket, CloseCode.GOING_AWAY, "another address of the member connected first"
+                ),
                 self._spawn,
             )
             won = await race.run(peer.known_addresses, peer.address_changed)
@@ -234,7 +238,9 @@ class WebsocketTransport:
             (websocket, hello), address = won
             peer.answered = AnsweredDial(address, hello.identity)
             if peer.connections:
-                self._close_soon(websocket, CloseCode.DUPLICATE, "you were faster")
+                self._close_soon(
+                    websocket, CloseCode.DUPLICATE, "a connection in the other direction was established first"
+                )
                 continue
             accepted = asyncio.Event()
             connection = self._spawn(self._run_connection(websocket, hello, self._member, accepted.set))
@@ -265,13 +271,13 @@ class WebsocketTransport:
                 self._authentication_failed("secret", f"{member} at {address.host} requires the shared secret")
             return None
         except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:  # ValueError: an invalid redirect
-            logger.debug("%s does not answer at %s: %r", member, address, error)
+            logger.debug("cannot connect to %s at %s: %r", member, address, error)
             return None
         except Exception as error:  # a peer can trigger errors in aiohttp or the loop; they must not stop the node
             self._unexpected_error(f"dialing {member} at {address.host}", error)
             return None
         websocket, peer = PeerWebSocket(response, self._task_done), self._peers[member]
-        reason = "no hello"
+        reason = "no hello message was received"
         try:
             async with asyncio.timeout(DIAL_TIMEOUT_S):
                 if self._secret is not None:
@@ -279,7 +285,7 @@ class WebsocketTransport:
                 hello = await websocket.receive_hello()
             if hello.identity.member == member:
                 return DialResult(websocket, hello)
-            reason = f"looking for {member}, found {hello.identity.member}"
+            reason = f"expected {member} at this address, but found {hello.identity.member}"
             if peer.answered is not None and peer.answered.address == address:  # pods reuse addresses
                 peer.answered = None
         except SecretMismatch as mismatch:
@@ -291,13 +297,13 @@ class WebsocketTransport:
             reason = str(invalid)
         except ConnectionClosed as closed:
             if closed.rejection is not None and closed.rejection.kind == "secret":
-                peer.dialer_label = DIALER if peer.dialer_label == DIALER_OF_8FBEBE1 else DIALER_OF_8FBEBE1
+                peer.dialer_label = DIALER if peer.dialer_label == LEGACY_DIALER else LEGACY_DIALER
         except (ConnectionError, TimeoutError):
             pass
         except Exception as error:  # the peer may have caused it, so it must not stop the node
             self._unexpected_error(f"the handshake with {member} at {address.host}", error)
         except asyncio.CancelledError:
-            self._close_soon(websocket, CloseCode.GOING_AWAY, "another address was faster")
+            self._close_soon(websocket, CloseCode.GOING_AWAY, "another address of the member connected first")
             raise
         self._close_soon(websocket, CloseCode.GOING_AWAY, reason)
         return None
@@ -396,13 +402,17 @@ class WebsocketTransport:
         if peer == self._member:
             raise HandshakeRejected("duplicate-name", f"another member has the name {self._member}")
         if self._tls is not None and not self._tls.is_certificate_of(websocket.certificate, peer):
-            self._authentication_failed("tls-name", f"a peer named {peer} has a certificate of another name")
-            raise HandshakeRejected("certificate", f"your certificate is not one of {peer}")
+            self._authentication_failed(
+                "tls-name", f"a peer that identifies itself as {peer} presented a certificate for another name"
+            )
+            raise HandshakeRejected("certificate", f"the presented certificate is not valid for the name {peer}")
         try:
             async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
                 rejection = await asyncio.shield(self._node.handshake(hello))
         except TimeoutError:
-            raise HandshakeRejected("stuck", "the handshake was not processed in time: is the disk stuck?") from None
+            raise HandshakeRejected(
+                "stuck", f"{self._member} did not process the handshake in time; check whether its disk is responding"
+            ) from None
         if rejection is not None:
             raise HandshakeRejected(rejection.kind, rejection.reason)
 
@@ -425,7 +435,9 @@ class WebsocketTransport:
         match frame:
             case [Hello() as hello]:
                 if msgspec.structs.replace(hello.identity, cluster=connection.identity.cluster) != connection.identity:
-                    raise InvalidFrame("another-process", "a hello of another process on the same connection")
+                    raise InvalidFrame(
+                        "another-process", "received a hello message from a different process on the same connection"
+                    )
                 await self._handshake(connection.websocket, hello)
                 connection.identity = hello.identity
                 return
@@ -444,7 +456,9 @@ class WebsocketTransport:
     def _choose_connection(self, peer: PeerState) -> None:
         """Choose the connection to send on, and close the duplicates that are ours to close."""
         for connection in peer.choose_connection(self._member):
-            self._close_soon(connection.websocket, CloseCode.DUPLICATE, "another connection of this pair stays")
+            self._close_soon(
+                connection.websocket, CloseCode.DUPLICATE, "the two members already have another connection"
+            )
 
     def _remove_connection(self, connection: PeerConnection) -> None:
         member = connection.identity.member
@@ -472,12 +486,12 @@ class WebsocketTransport:
 
     @property
     def _node(self) -> Receiver:
-        assert self._receiver is not None, "start() comes first"
+        assert self._receiver is not None, "start() must be called first"
         return self._receiver
 
     def _count_invalid(self, kind: str) -> None:
         self.invalid_frames[kind] += 1
-        logger.debug("closed an invalid connection: %s", kind)
+        logger.debug("closed an invalid peer connection: %s", kind)
 
     def _authentication_failed(self, kind: str, reason: str) -> None:
         """Count a failed authentication, and log one of each kind per `LOG_INTERVAL_S`."""
@@ -497,7 +511,7 @@ class WebsocketTransport:
         peer = self._peers[by.member]
         if rejection.reason != peer.last_rejection:
             peer.last_rejection = rejection.reason
-            logger.warning("%s rejects this node: %s", by.member, rejection.reason)
+            logger.warning("%s rejected a connection from this member: %s", by.member, rejection.reason)
         if not self._closing:
             self._node.rejected_by(by, rejection)
 

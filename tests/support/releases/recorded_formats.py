@@ -38,7 +38,7 @@ from raftq_k8s.state import commands as c
 from raftq_k8s.state.machine import SNAPSHOT_FORMAT, StateMachine
 from raftq_k8s.storage import schema
 from raftq_k8s.storage.database import Database
-from raftq_k8s.transport.authentication import DIALER, DIALER_OF_8FBEBE1, LISTENER, _proof
+from raftq_k8s.transport.authentication import DIALER, LEGACY_DIALER, LISTENER, _proof
 from tests.support.paths import REPOSITORY
 
 FOLDER = REPOSITORY / "tests" / "compatibility" / "formats"
@@ -112,7 +112,7 @@ def _tag(kind: type) -> str:
     return kind.__struct_config__.tag
 
 
-SIDES = (DIALER, LISTENER, DIALER_OF_8FBEBE1)
+SIDES = (DIALER, LISTENER, LEGACY_DIALER)
 
 _KINDS = {
     _tag(kind): kind

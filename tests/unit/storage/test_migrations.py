@@ -1,4 +1,4 @@
-"""A volume of 8fbebe1 is migrated whole, or stays as it was."""
+"""A volume in format 1 is either migrated completely or left unchanged."""
 
 import sqlite3
 import sys

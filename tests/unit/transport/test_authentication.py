@@ -17,7 +17,7 @@ from raftq_k8s.reloading_file import UnusableFile
 from raftq_k8s.transport import crash_detection, listener
 from raftq_k8s.transport.authentication import (
     DIALER,
-    DIALER_OF_8FBEBE1,
+    LEGACY_DIALER,
     PeerTls,
     ServiceZone,
     SharedSecret,
@@ -362,20 +362,20 @@ async def test_members_with_same_secret_connect(start, tmp_path):
     await exchange_messages(a, b)
 
 
-class SecretOf8fbebe1(SharedSecret):
-    """Knows the dialer's label of 8fbebe1 alone."""
+class LegacySecret(SharedSecret):
+    """Knows only the dialer label of the first 0.1.0 release."""
 
     def verify(self, side, challenges, proof):
         return side != DIALER and super().verify(side, challenges, proof)
 
     def prove(self, side, challenges):
-        return super().prove(DIALER_OF_8FBEBE1 if side == DIALER else side, challenges)
+        return super().prove(LEGACY_DIALER if side == DIALER else side, challenges)
 
 
 @pytest.mark.parametrize("earlier_dials", [True, False])
-async def test_member_of_8fbebe1_connects(start, tmp_path, earlier_dials):
+async def test_member_of_the_legacy_release_connects(start, tmp_path, earlier_dials):
     today = await start(A, secret=shared_secret(tmp_path, "0123456789abcdef"))
-    earlier = await start(B, secret=SecretOf8fbebe1(tmp_path / "secret"))
+    earlier = await start(B, secret=LegacySecret(tmp_path / "secret"))
     dialer, listener = (earlier, today) if earlier_dials else (today, earlier)
     dialer.discover(listener)
     await until(lambda: today.connected(earlier) and earlier.connected(today), "both to be connected")

@@ -1,4 +1,4 @@
-"""Frames of 8fbebe1, and frames for it."""
+"""Frames from and for the first 0.1.0 release."""
 
 import msgspec
 import pytest
@@ -8,7 +8,7 @@ from raftq_k8s.raft.messages import AppendResponse, VoteResponse
 from raftq_k8s.raft.types import Index, Term
 from raftq_k8s.state.commands import Applied, RevisionMismatch, UnknownSession
 from raftq_k8s.transport import frames
-from raftq_k8s.transport.earlier_frames import is_of_8fbebe1, shows_release, with_earlier_tags
+from raftq_k8s.transport.earlier_frames import is_from_legacy_release, shows_release, with_earlier_tags
 from raftq_k8s.transport.frames import InvalidFrame, SendQueue
 from tests.support.raft.transport_nodes import A, B
 
@@ -39,8 +39,8 @@ def test_release_is_known_by_the_length_of_a_response(response):
     earlier = msgspec.msgpack.encode([msgspec.msgpack.decode(today)[0][:-1]])
     assert frames.decode(earlier) == frames.decode(today) == [response]
     assert shows_release([response])
-    assert is_of_8fbebe1(earlier)
-    assert not is_of_8fbebe1(today)
+    assert is_from_legacy_release(earlier)
+    assert not is_from_legacy_release(today)
 
 
 def test_other_frames_do_not_show_the_release():
