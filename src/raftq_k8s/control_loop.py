@@ -103,5 +103,5 @@ async def run_with_restarts(name: str, run: Callable[[], Coroutine[Any, Any, Non
         try:
             await run()
         except Exception:
-            _log.exception("the %s controller failed and is restarted", name)
+            _log.exception("the %s controller failed; restarting it", name)
         await asyncio.sleep(_RESTART_DELAY_S)

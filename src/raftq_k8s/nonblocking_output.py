@@ -89,7 +89,9 @@ class NonblockingOutput(io.TextIOBase):
                 lost, self._lost_lines = self._lost_lines, 0
             import logging  # imported late, because it would add 5 ms to every start of `raftq run`
 
-            logging.getLogger(__name__).error("%d lines of %s are lost here: nobody read them", lost, self._name)
+            logging.getLogger(__name__).error(
+                "dropped %d lines of %s because they were not read fast enough", lost, self._name
+            )
 
     def _write(self, data: bytes) -> bool:
         """Write all of `data`, blocking while the pipe is full. Return `False` if the write fails."""

@@ -66,7 +66,7 @@ class ReloadingFile(Generic[_T]):
         if self._value is None:
             raise UnusableFile(self._error)
         if self._error not in (None, self._logged_error):
-            log.error("cannot use the new %s, keeping the previous: %s", self._description, self._error)
+            log.error("cannot use the new %s; the previous version stays in use: %s", self._description, self._error)
         self._logged_error = self._error
         return self._value[0]
 

@@ -84,4 +84,4 @@ def _with_earlier_argument(function: Callable[..., Any], earlier: str, today: st
 
 def _warn(earlier: str, today: str) -> None:
     """Warn at the line that uses the earlier name: the caller of this function's caller."""
-    warnings.warn(f"{earlier} is now {today}", DeprecationWarning, stacklevel=3)
+    warnings.warn(f"{earlier} is deprecated; use {today} instead", DeprecationWarning, stacklevel=3)

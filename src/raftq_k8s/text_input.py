@@ -42,7 +42,7 @@ def read_text(path: Path) -> str:
     try:
         return to_utf8(path.read_bytes()).decode()
     except UnicodeDecodeError as error:
-        raise ValueError(f"byte {error.start + 1} is not UTF-8: save the file as UTF-8") from None
+        raise ValueError(f"byte {error.start + 1} is not valid UTF-8; save the file as UTF-8") from None
 
 
 def suggest(name: str, names: Iterable[str]) -> str:

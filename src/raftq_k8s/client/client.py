@@ -165,7 +165,9 @@ class Client(WriteMethods):
             if self._is_current(leader.term):
                 return leader
             if now() > deadline:
-                message = f"{response.server} still reports {leader.id} as the leader, which has been replaced"
+                message = (
+                    f"{response.server} still reports {leader.id} as the leader, although that leader has been replaced"
+                )
                 raise Unavailable(message, ProblemDetails(status=response.status))
             self._endpoints.report_failure(response.server)
             await asyncio.sleep(_STALE_LEADER_DELAY_S)
@@ -299,7 +301,7 @@ class Client(WriteMethods):
                     case retries.Rejected(error) | retries.NotExecuted(error):
                         raise error
                     case _:
-                        raise Unreachable(f"{server} responded {head.status} to a snapshot request")
+                        raise Unreachable(f"{server} responded to a snapshot request with status {head.status}")
         except http.RequestNotSent as error:
             raise Unreachable(str(error)) from error
         except http.NoResponse as error:

@@ -73,7 +73,7 @@ class BearerToken:
         """Take the token from a string or a file. Raises `ValueError` if a string is not a valid token."""
         self._token = trim(source) if isinstance(source, str) else None
         if self._token is not None and not _is_token(self._token):
-            raise ValueError("invalid token: it must consist of visible ASCII characters, without spaces")
+            raise ValueError("invalid API token: it must consist of visible ASCII characters, without spaces")
         self._file = ReloadingFile("token", [source], lambda: _read_token(source)) if isinstance(source, Path) else None
 
     def headers(self) -> dict[str, str]:
@@ -162,7 +162,7 @@ class HttpTransport:
             async with sending as response:
                 yield response
         except (aiohttp.InvalidURL, aiohttp.NonHttpUrlClientError) as error:
-            raise RequestNotSent(f"{server} is not the address of a server") from error
+            raise RequestNotSent(f"{server} is not a valid server address") from error
         except (aiohttp.ClientError, OSError, TimeoutError) as error:
             raise NoResponse(describe_error(server, error)) from error
 
@@ -194,7 +194,7 @@ def describe_error(server: str, error: BaseException) -> str:
         case aiohttp.ClientConnectorCertificateError():
             return f"{server}: untrusted certificate: {error.certificate_error}"
         case aiohttp.ClientConnectorSSLError():  # its errno is an error number of the TLS library
-            return f"{server} does not speak TLS: is it http://?"
+            return f"{server} does not accept TLS connections; check whether its address should start with http://"
         case OSError(errno=int() as number) if number in errno.errorcode:
             return f"{server}: {os.strerror(number).lower()}"
         case aiohttp.ServerDisconnectedError() | aiohttp.ClientConnectorError(errno=None):  # the latter during TLS
@@ -315,7 +315,7 @@ def _has_host(address: str) -> bool:
 def key_path(key: str) -> str:
     """Return the percent-encoded URL path of a key. Raises `ValueError` for an invalid key."""
     if not key:
-        raise ValueError("a key must have at least one character")
+        raise ValueError("the key must not be empty")
     try:
         return f"{DATA_PATH}/{path_segment(key)}"
     except UnicodeEncodeError:

@@ -151,7 +151,9 @@ def decode(text: bytes | msgspec.Raw, kind: type[_T]) -> _T:
     try:
         return msgspec.json.decode(text, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise InvalidResponse(f"unexpected response, perhaps of another raftq release: {error}") from error
+        raise InvalidResponse(
+            f"cannot decode the response; the server may run an incompatible raftq version: {error}"
+        ) from error
 
 
 def decode_field(text: bytes, name: str, kind: type[_T]) -> _T:

@@ -137,7 +137,10 @@ def _classify_redirect(response: HttpResponse) -> AttemptOutcome:
     if not separator or scheme not in ("http", "https"):
         return NotExecuted(Unreachable(f"{response.server} redirects to an invalid address: {location[:200]}"))
     if response.server.startswith("https:") and scheme != "https":  # the token must not leave the encrypted connection
-        message = f"{response.server} redirects from https to {location[:200]}: name the leader's https address"
+        message = (
+            f"{response.server} redirects from https to the unencrypted address {location[:200]}; connect to the "
+            "leader's https address instead"
+        )
         return Rejected(RequestRejected(message, errors.ProblemDetails(status=response.status)))
     host, slash, path = rest.partition("?")[0].partition("/")
     return Redirected(f"{scheme}://{host}", slash + path)
@@ -154,7 +157,9 @@ class RetryBudget:
         self._rounds = 0
         self.possibly_executed = False
         """Whether an earlier attempt may have taken effect."""
-        self._last_error: ClientError = Unreachable("no server was asked: the timeout is too short")
+        self._last_error: ClientError = Unreachable(
+            "the timeout expired before a request could be sent; use a longer timeout"
+        )
         self._failed = self._cut_short = False
 
     def attempt_timeout_s(self, now: float) -> float:
@@ -249,7 +254,10 @@ class RetryingTransport:
         except RequestNotSent as error:
             hint = ""
             if server == self.endpoints.leader and server not in self.endpoints:
-                hint = "; this is the leader's own address: if it is not reachable from here, use its Service"
+                hint = (
+                    "; this is the address of the leader itself; if it is not reachable from here, connect through "
+                    "the leader's Service instead"
+                )
             return NotExecuted(Unreachable(f"{error}{hint}"))
         except NoResponse as error:
             return PossiblyExecuted(str(error), error.timed_out)
@@ -272,7 +280,7 @@ async def resuming_events(
         while not connected:
             server = endpoints.next(only_leader=False)
             resumed = request._replace(headers={**request.headers, "Last-Event-ID": last_id}) if last_id else request
-            outcome: NotExecuted | PossiblyExecuted = PossiblyExecuted(f"{server} ended the stream")
+            outcome: NotExecuted | PossiblyExecuted = PossiblyExecuted(f"{server} closed the event stream")
             try:
                 async with aclosing(_read_events(transport.http, server, resumed)) as batches:
                     async for events, batch_id in batches:
@@ -318,5 +326,5 @@ async def _read_events(
                         raise _StreamUnavailable(outcome)
                     case _:
                         raise _StreamUnavailable(
-                            PossiblyExecuted(f"{server} responded {part.status} to a stream request")
+                            PossiblyExecuted(f"{server} responded to an event stream request with status {part.status}")
                         )

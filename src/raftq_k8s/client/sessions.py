@@ -143,7 +143,7 @@ def revision_of(response: HttpResponse) -> int:
     """Return the revision in a response's ETag. Raises `InvalidResponse` if there is none."""
     etag = _ETAG.fullmatch(response.headers.get("etag", ""))
     if etag is None:
-        raise InvalidResponse(f"{response.server}: the response has no revision")
+        raise InvalidResponse(f"{response.server}: the response has no revision in its ETag header")
     return int(etag[1])
 
 

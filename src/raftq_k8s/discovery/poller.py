@@ -97,7 +97,7 @@ class DiscoveryPoller:
         self._found -= gone
         self._new_pods = pods - self._found
         for member in sorted(gone):
-            logger.info("the pod of %s is gone", member)
+            logger.info("the pod of member %s no longer exists", member)
             self._on_away(member)
             await self._acknowledge(member, 0)
 
@@ -135,7 +135,7 @@ class DiscoveryPoller:
             async with asyncio.timeout(DISPATCH_TIMEOUT_S):
                 await self._dispatch("ackNode", {"id": member, "time": time_ms})
         except TimeoutError:
-            logger.warning("a listener of ackNode did not return within %s s", DISPATCH_TIMEOUT_S)
+            logger.warning("a listener for the event ackNode did not return within %s s", DISPATCH_TIMEOUT_S)
 
     def _log_once(self, level: int, message: str) -> None:
         """Log `message` unless it is the same as the previous message."""

@@ -131,8 +131,8 @@ class DnsSource:
             raise DiscoveryFailed(failures[0], configured)
         if service and not found:
             raise DiscoveryFailed(
-                f"the pods behind {self._zone} have other names than the members: this Service must be the serviceName "
-                "of the StatefulSet"
+                f"the pod names in the DNS records of {self._zone} do not match the member names; this Service must "
+                "be the serviceName of the StatefulSet"
             )
         return tuple(found.values())
 

@@ -96,7 +96,7 @@ def decode(event: RaftEvent, payload: object) -> tuple[Identity, MemberId, Event
         msgspec.msgpack.encode(decoded)  # raises for incomplete surrogate pairs, which JSON allows
         valid = _has_valid_integers(msgspec.to_builtins(decoded))
     except (ValueError, OverflowError, RecursionError) as error:
-        raise BadMessage(f"not a message of {event}: {error}") from None
+        raise BadMessage(f"invalid {event} message: {error}") from None
     sender, destination, message = decoded.sender, decoded.destination.id, decoded.message
     expected_event, fields = _event_of(sender.member, message)
     fields["term"] = getattr(message, "term", decoded.term)
@@ -107,7 +107,7 @@ def decode(event: RaftEvent, payload: object) -> tuple[Identity, MemberId, Event
         or any(given.get(name) != value for name, value in fields.items())
         or not _is_addressed(message, sender, destination)
     ):
-        raise BadMessage(f"not a message of {event}: its fields contradict each other")
+        raise BadMessage(f"invalid {event} message: its fields contradict each other")
     if isinstance(message, AppendEntries):
         message = msgspec.structs.replace(message, entries=decoded.data)
     return sender, destination, message

@@ -198,7 +198,7 @@ def _handshake(event: RaftEvent, payload: Mapping[str, Any], envelope: _Envelope
     if event == RaftEvent.VOTE_REQUEST:
         return ["hello?", hello]
     if envelope.judged is None:
-        raise ValueError("the response to a hello does not name a process")
+        raise ValueError("the response to a hello message does not identify the process that it answers")
     rejection = None if envelope.refusal is None else _retagged(envelope.refusal, TODAYS_REJECTIONS)
     return ["hello!", hello, envelope.judged.identity(envelope.destination.id), rejection]
 
@@ -206,5 +206,5 @@ def _handshake(event: RaftEvent, payload: Mapping[str, Any], envelope: _Envelope
 def _values(part: object, names: Sequence[str], defaults: Mapping[str, Any]) -> list[Any]:
     given = {**defaults, **msgspec.convert(part, dict[str, Any])}
     if missing := [name for name in names if name not in given]:
-        raise ValueError(f"it lacks {', '.join(missing)}")
+        raise ValueError(f"missing fields: {', '.join(missing)}")
     return [given[name] for name in names]

@@ -362,7 +362,9 @@ class Driver:
                 if snapshot := self._snapshots.loaded(load, data):
                     self._applied(consensus, snapshot.index, snapshot.term)
             case _:
-                raise ValueError(f"{load} was not requested in this phase, or {type(data).__name__} is no result of it")
+                raise ValueError(
+                    f"{load} was not requested in this phase, or {type(data).__name__} is the wrong result type for it"
+                )
 
     def _start_consensus(self, bootstrap: Bootstrap, now: Instant) -> None:
         """Start the consensus core, now that the bootstrap record is on stable storage."""
@@ -544,7 +546,7 @@ class Driver:
                 return "writing the bootstrap record"
             case Consensus() as consensus:
                 if (fenced := consensus.state.fenced) is not None:
-                    return f"this process no longer takes part: {fenced.reason}"
+                    return f"this process no longer takes part in the cluster: {fenced.reason}"
                 return other_clusters.open_question(consensus.state)
 
     def members(self, now: Instant) -> tuple[MemberStatus, ...]:

@@ -79,7 +79,7 @@ class PeerIO:
         self._enqueue(partial(self._driver.rejected_by, peer, rejection))
 
 
-_STOPPING = Rejection("stopped", "this node is stopping")
+_STOPPING = Rejection("stopped", "the member that received the handshake is shutting down")
 
 
 def set_result(future: "asyncio.Future[Any]", result: object) -> None:

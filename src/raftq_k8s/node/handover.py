@@ -1,7 +1,7 @@
 """Decides whether a leader whose pod cannot serve traffic hands its leadership over to another pod.
 
 Kubernetes routes a Service only to pods that are Ready. If the pod with the leader label is not Ready, every Service
-that selects the label has no endpoint, although Raft works. `decide_handover` says what the leader does about that. It
+that selects the label has no endpoint, although Raft works. `decide_handover` decides how the leader responds. It
 keeps no state and reads no clock; all times are ages in seconds.
 
 Rules:
@@ -9,7 +9,7 @@ Rules:
  1. *A cause.* The leader hands over if its application has failed the health check for too long, or if its pod is not
     Ready. It never does so while the cluster is paused.
  2. *A better pod.* The successor's application passes the health check. If the cause is readiness, the successor's pod
-    is also Ready. Without such a pod the leader stays, because an election would repair nothing.
+    is also Ready. Without such a pod the leader stays, because a new leader would not help.
  3. *Readiness lags.* A leader that has just joined the cluster waits `STARTUP_S` for its first successful probe. A
     leader that has not been Ready since its election does not trust the readiness of a pod that led within the last
     `ROLE_CHANGE_S`: if the application is ready only while it leads, both pods are about to change.
@@ -17,7 +17,7 @@ Rules:
     changes, or if the traffic overloads it. So only the first handover is immediate. Each further one waits twice as
     long as the one before, counted over all members. The series ends when there was no handover for `CALM_S` after
     the wait. A leader whose pod was already unready at its election does not wait, because leading cannot be the
-    reason. That starts no circle, since its successor is Ready at its own election.
+    reason. This cannot cause a cycle of handovers, because the successor is Ready at its own election.
 
 `tests/unit/node/test_handover_model.py` runs these rules against such applications.
 """
@@ -53,7 +53,7 @@ class PodHealth(msgspec.Struct, frozen=True):
 
 
 class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
-    """The state of the leader that decides."""
+    """The health and recent history of the leader, as input to `decide_handover`."""
 
     pod: PodHealth | None
     """`None` if readiness is unknown or is not followed."""
@@ -78,9 +78,9 @@ class Peer(msgspec.Struct, frozen=True, kw_only=True):
     pod: PodHealth | None
     application_healthy: bool = True
     since_leading_s: float = math.inf
-    """Time since its last leadership ended."""
+    """Time since this voter was last the leader."""
     since_attempt_s: float = math.inf
-    """Time since this leader last tried to hand over to it."""
+    """Time since this leader last tried to hand over to this voter."""
 
 
 class StayReason(StrEnum):
@@ -100,13 +100,13 @@ class StayReason(StrEnum):
 
 
 _DESCRIPTIONS: Final = {
-    StayReason.DISABLED: "followPodReadiness is off for these pods",
+    StayReason.DISABLED: "followPodReadiness is disabled for these pods",
     StayReason.PAUSED: "the cluster is paused",
     StayReason.STARTING: "the pod has only just started",
     StayReason.NO_SUCCESSOR: "no other pod is healthy and able to take over",
-    StayReason.BACK_OFF: "it was handed over recently, and repeated handovers back off",
+    StayReason.BACK_OFF: "the last handover was recent, and the wait between repeated handovers has not passed yet",
     StayReason.API_UNAVAILABLE: "the Kubernetes API is unavailable",
-    StayReason.TRANSFER_FAILED: "the last attempt to transfer it failed",
+    StayReason.TRANSFER_FAILED: "the last attempt to transfer leadership failed",
 }
 
 

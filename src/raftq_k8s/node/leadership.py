@@ -46,7 +46,7 @@ class LeadershipTransfers:
         if target is None:
             target = self._best_target(consensus, consensus.state.configuration.voters, now)
         if target is None:
-            raise InvalidTransferTarget("no other voter is connected")
+            raise InvalidTransferTarget("cannot transfer leadership because no other voter is connected")
         consensus.transfer(target, now)
         self._pending[token] = _PendingTransfer(leadership.term, deadline)
 

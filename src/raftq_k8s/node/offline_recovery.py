@@ -62,25 +62,25 @@ def read_backup(path: Path) -> tuple[BackupHeader, StateMachine]:
                 restore.feed(chunk)
             state.install(restore)
         except SnapshotDamaged as error:
-            raise SnapshotDamaged(f"the backup is damaged ({error}): use another one") from error
+            raise SnapshotDamaged(f"the backup is damaged ({error}); use another backup") from error
     return header, state
 
 
 def _read_header(line: bytes) -> BackupHeader:
     found = _FIRST_LINE.fullmatch(line)
     if found is None:
-        raise SnapshotDamaged("the file is no backup, or its first line is damaged: use another one")
+        raise SnapshotDamaged("the file is not a raftq backup, or its first line is damaged; use another backup")
     version, fields = int(found[1]), found[2]
     try:
         if version > _FORMAT:
             writer = msgspec.json.decode(fields, type=dict[str, Any]).get("release", "a later release")
             raise SnapshotDamaged(
-                f"the backup has format {version}, written by {writer}; this is {release()}, which reads format "
-                f"{_FORMAT}: use {writer}"
+                f"the backup has format {version} and was written by {writer}, but this is {release()}, which reads "
+                f"format {_FORMAT}; use {writer} to read the backup"
             )
         return msgspec.json.decode(fields, type=BackupHeader)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise SnapshotDamaged(f"the first line of the backup is damaged ({error}): use another one") from error
+        raise SnapshotDamaged(f"the first line of the backup is damaged ({error}); use another backup") from error
 
 
 class RecoveredCluster(msgspec.Struct, frozen=True):
@@ -113,8 +113,8 @@ def start_from_backup(
         restored = volume.open()
         if restored.bootstrap_record is not None:
             raise VolumeNotRecoverable(
-                f"the volume of {restored.member} belongs to cluster {restored.bootstrap_record.cluster}; "
-                "name an empty folder"
+                f"the volume of {restored.member} already belongs to cluster {restored.bootstrap_record.cluster}; "
+                "restore the backup into an empty directory"
             )
         member = Member(restored.member, restored.incarnation)
         new = bootstrap.restore_from_snapshot(member, cluster, header.index, header.term)

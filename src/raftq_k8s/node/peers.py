@@ -60,8 +60,8 @@ class KnownPeers:
             return None
         self._rejections[member] = kind
         if isinstance(result, PeerRejected):
-            return f"rejected {member}: {result.rejection.reason}"
-        return f"accepted {member} again"
+            return f"rejected a connection from {member}: {result.rejection.reason}"
+        return f"accepted a connection from {member}, which was rejected earlier"
 
     def accepted(self, identity: Identity) -> bool:
         """Record that a member's process was accepted. Return whether it replaces another process of that member."""

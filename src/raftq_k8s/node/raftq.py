@@ -135,7 +135,7 @@ class Raftq:
     def get_node(self) -> RaftNode:
         """Return the node that was passed with `serviceStarted`. Raises `NotStarted` before that event."""
         if self._node is None:
-            raise errors.NotStarted("this node has no name before serviceStarted is dispatched")
+            raise errors.NotStarted("this node has no name until serviceStarted is dispatched")
         return self._node
 
     def get_followers(self) -> list[RaftNode]:
@@ -165,7 +165,10 @@ class Raftq:
             case RaftEvent.SERVICE_STARTED:
                 await self._start(bus.parse_message(known, message, bus.ServiceStarted).node)
             case RaftEvent.SERVICE_CRASHED:
-                self._log(f"the service stops: {bus.parse_message(known, message, bus.ServiceCrashed).reason}")
+                self._log(
+                    "stopping because serviceCrashed was dispatched: "
+                    f"{bus.parse_message(known, message, bus.ServiceCrashed).reason}"
+                )
                 await self._close()
             case RaftEvent.REPLICATE_DATA:
                 await self._replicate(message)
@@ -191,7 +194,7 @@ class Raftq:
         try:
             text = validate_document(encode_value(data))
         except (TypeError, ValueError, RecursionError, InvalidJson) as error:
-            raise errors.BadMessage(f"replicateData takes a JSON value: {error}") from None
+            raise errors.BadMessage(f"replicateData requires a JSON value: {error}") from None
         leadership = self.leadership()
         if leadership.role != "leader":
             raise errors.NotLeader(leadership.leader)
@@ -220,14 +223,16 @@ class Raftq:
 
     def _receive_event(self, event: RaftEvent, message: object) -> None:
         if self._event_bus_transport is None:
-            raise errors.BadMessage("this node has a transport of its own: its messages are not events")
+            raise errors.BadMessage(
+                "this node was created with its own transport, so it does not accept Raft messages as events"
+            )
         if self._running is None:
             return  # other nodes started earlier; they repeat their messages
         try:
             self._event_bus_transport.receive(event, message)
         except errors.BadMessage as error:
             self._running.driver.count_ignored("malformed")
-            _log.debug("ignored: %s", error)
+            _log.debug("ignored a malformed event: %s", error)
 
     # ------------------------------------------------------------------------------------------------- writes and reads
 
@@ -447,7 +452,9 @@ class Raftq:
 
     def _create_driver(self, node: RaftNode, restored: Restored, volume: Volume) -> Driver:
         if restored.member != node.id:
-            raise errors.BadMessage(f"serviceStarted names {node.id}, but the volume belongs to {restored.member}")
+            raise errors.BadMessage(
+                f"the node ID in serviceStarted is {node.id}, but the volume belongs to {restored.member}"
+            )
         rule = self._bootstrap_rule
         if rule is None:
             present = (*(peer.id for peer in self.get_followers()), node.id) if self.options.bootstrap else ()
@@ -477,9 +484,9 @@ class Raftq:
 
     def _failed(self, error: BaseException) -> None:
         if not self.failure.done():
-            _log.error("the node cannot continue", exc_info=error)
+            _log.error("this member cannot continue because of an error", exc_info=error)
             self.failure.set_exception(error)
-            self._log(f"node stopped: {error}")
+            self._log(f"this member has stopped: {error}")
 
     def _log(self, message: str) -> None:
         self._event_bus.emit(RaftEvent.LOG, {"message": message})

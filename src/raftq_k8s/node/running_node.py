@@ -104,7 +104,7 @@ class RunningNode:
             for token, outcome in self.driver.stop(self.clock()):
                 self._resolve(token, outcome)
         except Exception:  # after a failure of the driver; its callers get an outcome below
-            _log.exception("the driver could not be stopped cleanly")
+            _log.exception("the Raft driver could not be stopped cleanly")
         for proposal in self._submitted:
             self._resolve(proposal.token, ProposalRejected("no-leader"))
         for token, call in list(self._calls.items()):

@@ -59,7 +59,7 @@ class SnapshotBounds(msgspec.Struct, frozen=True):
 
     def __post_init__(self) -> None:
         if min(self.after_bytes, self.after_entries, self.chunk_bytes) < 1:
-            raise ValueError("snapshot bounds must be at least 1")
+            raise ValueError("the snapshot bounds after_bytes, after_entries and chunk_bytes must be at least 1")
 
 
 DEFAULT_SNAPSHOT_BOUNDS = SnapshotBounds()
@@ -172,7 +172,10 @@ class SnapshotManager:
             actions.loads.append(load)
         if given_up is None:
             return None
-        return f"snapshot given up: it does not fit into {self.disk_space.free_bytes:,} free bytes; keeping the log"
+        return (
+            f"snapshot abandoned because it does not fit into the {self.disk_space.free_bytes:,} bytes of free disk "
+            "space; the Raft log is not compacted"
+        )
 
     def _is_allowed(self, consensus: Consensus, index: Index, now: Instant) -> bool:
         """Return whether a snapshot may start now.

@@ -252,19 +252,23 @@ def describe_membership(entry: Entry) -> str:
     """Return a log message for a committed configuration entry."""
     membership = decode_membership(entry.command)
     if membership is None:
-        return f"entry {entry.index} holds a configuration that this release cannot read"
+        return f"log entry {entry.index} contains a cluster configuration that this raftq version cannot read"
     voters = f"voters are {_names(membership.voters)}"
     if membership.outgoing:
-        voters += f", and until the change ends also {_names(membership.outgoing)}"
+        voters += f"; outgoing voters are {_names(membership.outgoing)}"
     learners = f"; learners are {_names(membership.learners)}" if membership.learners else ""
-    return f"configuration of entry {entry.index} committed: {voters}{learners}"
+    return f"committed the cluster configuration in log entry {entry.index}: {voters}{learners}"
 
 
 def describe_disk_full(is_full: bool, space: DiskSpace) -> str:
     if not is_full:
         return "disk has free space again: accepting writes"
-    left = "only the reserve is left" if space.is_full else f"a snapshot needs the last {space.free_bytes:,} bytes"
-    return f"disk full: rejecting writes, because {left}; delete keys, or free some space"
+    left = (
+        "only the reserved space is left"
+        if space.is_full
+        else f"the remaining {space.free_bytes:,} bytes are needed for a snapshot"
+    )
+    return f"disk full: rejecting writes because {left}; delete keys or free some disk space"
 
 
 class SlowDisk:
@@ -306,10 +310,10 @@ class SlowDisk:
             return None
         self._is_reported = not self._is_reported
         if not self._is_reported:
-            return f"disk fast again: no write to {self._volume} was slow for a minute"
+            return f"disk is fast again: no write to {self._volume} was slow in the last minute"
         return (
-            f"slow disk: a write to {self._volume} takes {self.sync_time:.0f} ms, which delays elections and "
-            "clients' writes; find out what else uses the disk, or move the volume to a faster one"
+            f"slow disk: a write to {self._volume} takes {self.sync_time:.0f} ms, which delays Raft elections and "
+            "client writes; check what else uses the disk, or move the volume to a faster disk"
         )
 
 

@@ -154,7 +154,7 @@ class TraceWriter:
                 self._give_up(error)
 
     def _give_up(self, error: OSError) -> None:
-        _log.warning("trace ended: cannot write to its file: %s", error)
+        _log.warning("stopped recording the trace because its file cannot be written: %s", error)
         self._file = None
 
 

@@ -110,7 +110,7 @@ class Bootstrap:
         name = identity.member
         if name == self._identity.member:
             return Rejection(
-                "duplicate-name", f"{name} is this node's own name: two nodes are configured with one name"
+                "duplicate-name", f"two members are configured with the name {name}; give each member a unique name"
             )
         member = Member(name, identity.incarnation)
         if record is None:
@@ -123,7 +123,8 @@ class Bootstrap:
             return Rejection("malformed", f"the bootstrap record of {name} is invalid")
         if self._rule.only_cluster not in (None, record.cluster):
             return Rejection(
-                "other-cluster", f"{name} belongs to cluster {record.cluster}, not {self._rule.only_cluster}"
+                "other-cluster",
+                f"{name} belongs to cluster {record.cluster}, but cluster {self._rule.only_cluster} is required",
             )
         self._blank.pop(name, None)
         if record.includes(self._identity.member, self._identity.incarnation):
@@ -204,10 +205,12 @@ class Bootstrap:
     @property
     def _waiting_for_bootstrap(self) -> str:
         if self.proposal is not None:
-            return "waiting for the external bootstrap record"
+            return "waiting for the bootstrap record to be saved outside the volumes"
         if self._rule.proposer == self._identity.member:
-            return f"waiting for {', '.join(self._missing)} to bootstrap a cluster"
-        return f"waiting for {self._rule.proposer or 'a member of a cluster'}"
+            return f"waiting for {', '.join(self._missing)} to connect before bootstrapping a cluster"
+        return (
+            f"waiting to receive the bootstrap record from {self._rule.proposer or 'a member of an existing cluster'}"
+        )
 
 
 TERM_MARGIN = 1000
@@ -252,7 +255,9 @@ def recover_single_member(restored: Restored, old: ClusterId, new: ClusterId) ->
     """
     record = restored.bootstrap_record
     if record is None:
-        raise VolumeNotRecoverable(f"the volume of {restored.member} belongs to no cluster: nothing to recover")
+        raise VolumeNotRecoverable(
+            f"the volume of {restored.member} does not belong to a cluster, so there is nothing to recover"
+        )
     if record.cluster != old:
         raise VolumeNotRecoverable(f"the volume of {restored.member} belongs to cluster {record.cluster}, not to {old}")
     survivor = Member(restored.member, restored.incarnation)
@@ -286,5 +291,8 @@ def _single_member_record(cluster: ClusterId, member: Member, last_term: Term) -
     spread = crc32(cluster.encode()) % TERM_SPREAD  # the id is random
     record = BootstrapRecord(cluster, (member,), Term(last_term + TERM_MARGIN + spread))
     if not record.is_valid:
-        raise VolumeNotRecoverable(f"term {record.first_term} exceeds the maximum first term {types.MAX_TERM_JUMP}")
+        raise VolumeNotRecoverable(
+            f"the new cluster would start at term {record.first_term}, which exceeds the maximum of "
+            f"{types.MAX_TERM_JUMP}"
+        )
     return record

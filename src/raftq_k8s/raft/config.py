@@ -77,12 +77,14 @@ class RaftConfig(msgspec.Struct, frozen=True):
         if self.minimum_election_timeout < 2 * self.heartbeat:
             raise ValueError(
                 f"the minimum election timeout ({self.minimum_election_timeout:g} ms) must be at least two heartbeats "
-                f"({2 * self.heartbeat:g} ms), or one late message deposes a healthy leader"
+                f"({2 * self.heartbeat:g} ms); otherwise a single late heartbeat can make followers replace a healthy "
+                "leader"
             )
         if self.maximum_election_timeout <= self.minimum_election_timeout:
             raise ValueError(
-                f"the maximum election timeout ({self.maximum_election_timeout:g} ms) must be greater than the minimum "
-                f"({self.minimum_election_timeout:g} ms), or candidates keep colliding"
+                f"the maximum election timeout ({self.maximum_election_timeout:g} ms) must be greater than the "
+                f"minimum ({self.minimum_election_timeout:g} ms); otherwise members start elections at the same time "
+                "and split the vote"
             )
         limits = (
             self.max_append_bytes,
@@ -92,7 +94,7 @@ class RaftConfig(msgspec.Struct, frozen=True):
             self.max_chunk_bytes,
         )
         if min(limits) < 1:
-            raise ValueError("limits of bytes and messages must be at least 1")
+            raise ValueError("all limits on the number of bytes and messages must be at least 1")
         if min(self.cached_log_bytes, self.entries_kept_behind_snapshot) < 0:
             raise ValueError("cached_log_bytes and entries_kept_behind_snapshot must not be negative")
         if self.max_voters < 1:
@@ -100,7 +102,10 @@ class RaftConfig(msgspec.Struct, frozen=True):
         if min(self.replace_incarnation_after, self.replace_dead_after or 0.0) < 0:
             raise ValueError("replace_incarnation_after and replace_dead_after must not be negative")
         if not 0 < self.supported_versions.oldest <= self.supported_versions.newest:
-            raise ValueError(f"supported versions must be a range from 1 upwards, not {self.supported_versions}")
+            raise ValueError(
+                "supported_versions must be a non-empty range that starts at 1 or higher, not "
+                f"{self.supported_versions}"
+            )
 
     @property
     def vote_refusal_period(self) -> Milliseconds:

@@ -77,7 +77,9 @@ class NotLeader(Exception):
     """This node is not the leader. Nothing was done. `leader` is the leader if it is known."""
 
     def __init__(self, leader: str | None) -> None:
-        super().__init__(f"this node is not the leader; {f'ask {leader}' if leader else 'no leader is known'}")
+        super().__init__(
+            f"this member is not the leader; {f'the leader is {leader}' if leader else 'no leader is known'}"
+        )
         self.leader = leader
 
 
@@ -108,13 +110,19 @@ class Consensus:
     def __init__(self, identity: Identity, restored: Restored, config: RaftConfig, seed: int, now: Instant) -> None:
         record = restored.bootstrap_record
         if record is None:
-            raise ValueError(f"the volume of {identity.member} belongs to no cluster")
+            raise ValueError(f"the volume of {identity.member} does not belong to a cluster")
         if not record.is_valid:
             raise ValueError(f"invalid bootstrap record: {record}")
         if identity.cluster != record.cluster:
-            raise ValueError(f"{identity.member} belongs to cluster {identity.cluster}, its volume to {record.cluster}")
+            raise ValueError(
+                f"{identity.member} belongs to cluster {identity.cluster}, but its volume belongs to cluster "
+                f"{record.cluster}"
+            )
         if restored.base > (restored.snapshot.index if restored.snapshot is not None else NO_INDEX):
-            raise ValueError(f"the log of {identity.member} starts after {restored.base}, and no snapshot covers that")
+            raise ValueError(
+                f"the log of {identity.member} starts after index {restored.base}, but no snapshot covers the earlier "
+                "entries"
+            )
         hard_state = restored.hard_state
         if hard_state.term < record.first_term - 1:
             hard_state = HardState(Term(record.first_term - 1), None, hard_state.longest_refusal_period)
@@ -283,9 +291,14 @@ class Consensus:
         if leader.transfer is not None:
             raise TransferInProgress(leader.transfer.target)
         if leader.uncommitted_bytes > state.config.max_uncommitted_bytes:
-            raise Overloaded(f"{leader.uncommitted_bytes} bytes are not committed yet; try again later")
+            raise Overloaded(
+                f"the leader is overloaded: {leader.uncommitted_bytes} bytes are not committed yet; try again later"
+            )
         if state.log.unsynced_count > MAX_UNSYNCED_ENTRIES:
-            raise Overloaded(f"{state.log.unsynced_count} entries wait for the disk; try again later")
+            raise Overloaded(
+                f"the leader is overloaded: {state.log.unsynced_count} log entries are waiting to be written to disk; "
+                "try again later"
+            )
         return state.term, replication.append_commands(state, leader, commands)
 
     def read(self, context: ReadContext, now: Instant) -> None:

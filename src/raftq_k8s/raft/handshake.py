@@ -113,11 +113,15 @@ def _rejection_reason(state: RaftState, hello: Hello) -> Rejection | None:
     name, member = identity.member, Member(identity.member, identity.incarnation)
     committed = state.configurations.at(state.commit).membership
     if not hello.is_valid:
-        return Rejection("malformed", f"the hello of {name} is invalid")
+        return Rejection("malformed", f"the hello message from {name} is invalid")
     if name == me.member:
-        return Rejection("duplicate-name", f"{name} is this node's own name: two nodes are configured with one name")
+        return Rejection(
+            "duplicate-name", f"two members are configured with the name {name}; give each member a unique name"
+        )
     if identity.cluster not in (None, me.cluster):
-        return Rejection("other-cluster", f"{name} belongs to cluster {identity.cluster}, this node to {me.cluster}")
+        return Rejection(
+            "other-cluster", f"{name} belongs to cluster {identity.cluster}, but {me.member} belongs to {me.cluster}"
+        )
     versions = VersionRange(hello.protocol_min, hello.protocol_max)
     if versions.newest < committed.cluster_version or not state.config.supported_versions.overlaps(versions):
         return _no_common_version(state, hello, committed.cluster_version)
@@ -126,7 +130,9 @@ def _rejection_reason(state: RaftState, hello: Hello) -> Rejection | None:
     if (stale := _stale_process(state, identity)) is not None:
         return stale
     if _is_rolled_back(state, hello):
-        return Rejection("rolled-back", f"the volume of {name} is an old copy: it lacks what {name} told {me.member}")
+        return Rejection(
+            "rolled-back", f"the volume of {name} is an old copy: it lacks data that {name} confirmed to {me.member}"
+        )
     connected = _connected_process(state, name)
     if connected is None or state.configuration.includes(member):
         return None
@@ -137,13 +143,16 @@ def _no_common_version(state: RaftState, hello: Hello, version: int) -> Rejectio
     own = state.config.supported_versions
     return Rejection(
         "version",
-        f"{hello.identity.member} supports versions {hello.protocol_min} to {hello.protocol_max}, {state.me} "
-        f"{own.oldest} to {own.newest}, and the cluster uses {version}: upgrade one release at a time",
+        f"{hello.identity.member} supports versions {hello.protocol_min} to {hello.protocol_max}, {state.me} supports "
+        f"{own.oldest} to {own.newest}, and the cluster uses {version}; upgrade one version at a time",
     )
 
 
 def _name_conflict(name: MemberId) -> Rejection:
-    return Rejection("name-conflict", f"{name} is connected with another volume: check whether two nodes have one name")
+    return Rejection(
+        "name-conflict",
+        f"{name} is already connected with another volume; check whether two members have the same name",
+    )
 
 
 def _stale_process(state: RaftState, identity: Identity) -> Rejection | None:
@@ -154,8 +163,8 @@ def _stale_process(state: RaftState, identity: Identity) -> Rejection | None:
         return None
     return Rejection(
         "stale-process",
-        f"a later process on this volume is known (start {latest.generation}; this is {identity.generation}): "
-        "if two processes use the volume, stop one; if it is an old copy, empty it and let the member rejoin",
+        f"a later process has used the volume (generation {latest.generation} versus {identity.generation}); if two "
+        "processes share the volume, stop one; if the volume is an old copy, empty it and restart the member",
     )
 
 

@@ -99,7 +99,7 @@ class JoinClient:
         elif response.leader in self._reachable and response.leader != response.source:
             self._leader, self._retry_at = response.leader, NEVER
         else:
-            self._answer = f"{response.source} says: {response.reason}"
+            self._answer = f"{response.source} responded: {response.reason}"
 
     @property
     def _may_request(self) -> bool:
@@ -111,12 +111,13 @@ class JoinClient:
         clusters = sorted(self._clusters)
         if len(clusters) > 1:
             return (
-                f"the peers belong to different clusters ({', '.join(clusters)}): check which one this node should join"
+                f"the peers belong to different clusters ({', '.join(clusters)}); check which cluster this member "
+                "should join"
             )
         me = self._identity
         return (
             f"waiting to be added to cluster {clusters[0]} as {me.member} (incarnation {me.incarnation}); "
-            f"{self._answer or 'no answer yet'}"
+            f"{self._answer or 'no member has responded yet'}"
         )
 
 
@@ -127,8 +128,8 @@ def on_join_request(state: RaftState, request: JoinRequest, now: Instant) -> Non
     elif state.configurations.at(state.commit).includes(member):
         _answer(state, member, granted=True, reason="")
     elif not isinstance(state.role, Leader):
-        leader = state.leader or "no known member"
-        _answer(state, member, granted=False, reason=f"{state.me} is not the leader, {leader} is")
+        leader = state.leader or "unknown"
+        _answer(state, member, granted=False, reason=f"{state.me} is not the leader; the leader is {leader}")
     else:
         _answer(state, member, granted=False, reason=_add_or_replace(state, state.role, member, now))
 
@@ -138,10 +139,15 @@ def _add_or_replace(state: RaftState, leader: Leader, member: Member, now: Insta
     if not state.configuration.includes(member):
         previous = state.configuration.incarnations.get(member.name)
         if previous is not None and state.paused:
-            return f"the cluster is paused: {member.name} (incarnation {previous}) is not replaced"
+            return (
+                f"the cluster is paused, so the previous incarnation of {member.name} ({previous}) cannot be replaced"
+            )
         silence = state.config.replace_incarnation_after
         if previous is not None and now < leader.catch_up_rounds[member.name].last_heard_at + silence:
-            return f"{member.name} (incarnation {previous}) was active within the last {silence:g} ms"
+            return (
+                f"the previous incarnation of {member.name} ({previous}) cannot be replaced yet, because it was "
+                f"active within the last {silence:g} ms"
+            )
         change = membership.AddLearner(member) if previous is None else membership.ReplaceIncarnation(member)
         if (rejection := _try_change(state, leader, change, now)) is not None:
             return rejection

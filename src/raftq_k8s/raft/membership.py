@@ -167,7 +167,9 @@ def apply_change(membership: Membership, change: ConfigurationChange) -> Members
             )
         case PromoteLearner(member):
             if member not in membership.learners:
-                raise ChangeRejected(f"{member.name} ({member.incarnation}) is not a learner of this cluster")
+                raise ChangeRejected(
+                    f"{member.name} (incarnation {member.incarnation}) is not a learner of this cluster"
+                )
             return msgspec.structs.replace(
                 membership,
                 voters=_added(membership.voters, member),
@@ -175,7 +177,9 @@ def apply_change(membership: Membership, change: ConfigurationChange) -> Members
             )
         case RemoveMember(member):
             if member not in membership.members:
-                raise ChangeRejected(f"{member.name} ({member.incarnation}) is not a member of this cluster")
+                raise ChangeRejected(
+                    f"{member.name} (incarnation {member.incarnation}) is not a member of this cluster"
+                )
             return _without_member(membership, member)
         case ReplaceIncarnation(member):
             _check_new_member(membership, member)
@@ -210,13 +214,15 @@ def _check_new_member(membership: Membership, member: Member) -> None:
     if not (0 < len(member.name) <= MAX_NAME_LENGTH and 0 < len(member.incarnation) <= MAX_NAME_LENGTH):
         raise ChangeRejected(f"a member needs a name and an incarnation of 1 to {MAX_NAME_LENGTH} characters")
     if member in membership.tombstones:
-        raise ChangeRejected(f"{member.name} ({member.incarnation}) was removed and cannot rejoin")
+        raise ChangeRejected(
+            f"{member.name} (incarnation {member.incarnation}) was removed and cannot rejoin with the same volume"
+        )
 
 
 def _without_member(membership: Membership, member: Member) -> Membership:
     voters = _removed_from(membership.voters, member)
     if not voters:
-        raise ChangeRejected(f"{member.name} is the only voter")
+        raise ChangeRejected(f"{member.name} is the only voter and cannot be removed")
     return msgspec.structs.replace(
         membership,
         voters=voters,
@@ -230,11 +236,13 @@ def _joint_configuration(membership: Membership, voters: tuple[Member, ...]) -> 
     for voter in incoming:
         _check_new_member(membership, voter)
         if membership.incarnation_of(voter.name) not in (None, voter.incarnation):
-            raise ChangeRejected(f"{voter.name} is a member with another incarnation: replace that one first")
+            raise ChangeRejected(
+                f"{voter.name} is already a member with another incarnation; replace that incarnation first"
+            )
     if len({voter.name for voter in incoming}) != len(incoming) or not incoming:
-        raise ChangeRejected("name at least one voter, and each only once")
+        raise ChangeRejected("the list of voters must not be empty or contain duplicates")
     if incoming == membership.voters:
-        raise ChangeRejected("these are already the voters")
+        raise ChangeRejected("the requested members are already the voters")
     learners = _sorted_members(set(membership.learners) - set(incoming))
     return _check_member_limit(
         msgspec.structs.replace(membership, voters=incoming, outgoing=membership.voters, learners=learners)
@@ -243,7 +251,7 @@ def _joint_configuration(membership: Membership, voters: tuple[Member, ...]) -> 
 
 def _check_member_limit(membership: Membership) -> Membership:
     if len(membership.members) > MAX_MEMBERS:
-        raise ChangeRejected(f"a cluster can have {MAX_MEMBERS} members: remove members that will not return")
+        raise ChangeRejected(f"a cluster can have at most {MAX_MEMBERS} members; remove members that will not return")
     return membership
 
 

@@ -65,15 +65,21 @@ def open_question(state: RaftState) -> str | None:
         theirs = hello.identity.cluster
         if meets_until is not None and _is_obstacle(state, hello):
             return (
-                f"{name} belongs to cluster {theirs}, and this is the new cluster {mine}: only one of them may have a "
-                f"leader. Start {name} with an empty volume, so that it joins this one; or empty this volume"
+                f"{name} belongs to cluster {theirs}, but this member has started the new cluster {mine}, and only "
+                f"one of the two clusters may elect a leader. To keep the new cluster, restart {name} with an empty "
+                f"volume. To keep cluster {theirs}, restart this member with an empty volume"
             )
         if meets_until is None and _continues_this_cluster(state, hello):
             return (
-                f"{name} continues this cluster ({mine}) as cluster {theirs}, after a recovery or from a backup: start "
-                f"this member with an empty volume, or join: raftq recover --join {theirs}"
+                f"{name} has replaced this cluster ({mine}) with cluster {theirs}, by a recovery or from a backup. To "
+                "join the new cluster, restart this member with an empty volume, or run: raftq recover --join "
+                f"{theirs}"
             )
-    return f"the new cluster {mine} looks for its peers" if meets_until and state.now < meets_until else None
+    return (
+        f"the new cluster {mine} is looking for peers before it elects a leader"
+        if meets_until and state.now < meets_until
+        else None
+    )
 
 
 def _present(state: RaftState) -> dict[MemberId, Hello]:

@@ -37,23 +37,26 @@ def propose_change(state: RaftState, leader: Leader, change: membership.Configur
     for member in after.membership.members:
         if not (state.configuration.includes(member) or _supports_cluster_version(state, member)):
             version = after.membership.cluster_version
-            raise ChangeRejected(f"{member.name} has not confirmed that it supports version {version}")
+            raise ChangeRejected(f"{member.name} has not confirmed that it supports cluster version {version}")
     if isinstance(change, membership.PromoteLearner) and not has_caught_up(state, leader, change.member.name, now):
-        raise ChangeRejected(f"{change.member.name} has not caught up yet")
+        raise ChangeRejected(f"{member.name} has not caught up with the leader's log yet")
     if after.halves != state.configuration.halves and not is_quorum(_available_members(state, leader, now), after):
         voters = ", ".join(after.all_voters)
-        raise ChangeRejected(f"no quorum of {voters} is connected and caught up: the cluster would stop")
+        raise ChangeRejected(
+            f"the change would make the cluster unavailable: too few of the voters {voters} are connected and caught "
+            "up to form a quorum"
+        )
     _append_configuration(state, leader, after.membership, now)
 
 
 def blocked_reason(state: RaftState, leader: Leader) -> str | None:
     """Return the reason why no change can be proposed at the moment, or `None` if one can."""
     if state.commit < leader.first_index:
-        return "no entry of this term is committed yet"
+        return "the leader has not committed an entry in its term yet"
     if state.configurations.latest_index > state.commit:
-        return "the previous change is not committed yet"
+        return "the previous membership change is not committed yet"
     if state.configuration.is_joint:
-        return "the previous change is a joint configuration that has not ended yet"
+        return "the previous membership change is still in progress (joint configuration)"
     if leader.transfer is not None:
         return f"leadership is being transferred to {leader.transfer.target}"
     return None
@@ -160,7 +163,7 @@ def _on_configuration_committed(state: RaftState, configuration: Configuration, 
 
 def unsupported_version(state: RaftState, member: MemberId, version: int) -> Rejection:
     return Rejection(
-        "version", f"cluster {state.identity.cluster} uses version {version}, which {member} does not support"
+        "version", f"cluster {state.identity.cluster} uses cluster version {version}, which {member} does not support"
     )
 
 

@@ -42,7 +42,8 @@ class UnreadableCommand(Exception):
 
     def __init__(self, index: Index, reason: str) -> None:
         super().__init__(
-            f"the command at index {index} cannot be read ({reason}): it may have been written by a newer release"
+            f"the command at log index {index} cannot be read ({reason}); it may have been written by a newer raftq "
+            "version"
         )
         self.index = index
 
@@ -67,7 +68,10 @@ class HistoryCompacted(Exception):
     """Some changes after the requested revision are no longer kept. All changes after `oldest` are."""
 
     def __init__(self, oldest: Index) -> None:
-        super().__init__(f"only changes after revision {oldest} are kept: read the document and continue from there")
+        super().__init__(
+            f"only changes after revision {oldest} are kept; read the document again and continue from its current "
+            "revision"
+        )
         self.oldest = oldest
 
 

@@ -53,7 +53,7 @@ def _validate(body: bytes, max_depth: int) -> bytes:
     try:
         _decoder.decode(body)
     except RecursionError:
-        raise InvalidJson(f"nested deeper than {max_depth} levels") from None
+        raise InvalidJson(f"the JSON value is nested deeper than {max_depth} levels") from None
     except UnicodeError:
         raise InvalidJson("a string is not valid UTF-8, or contains a lone surrogate") from None
     except ValueError as error:
@@ -61,7 +61,7 @@ def _validate(body: bytes, max_depth: int) -> bytes:
             return _validate(text, max_depth)
         raise InvalidJson(str(error)) from None
     if body.count(b"[") + body.count(b"{") > max_depth and _depth(body) > max_depth:
-        raise InvalidJson(f"nested deeper than {max_depth} levels")
+        raise InvalidJson(f"the JSON value is nested deeper than {max_depth} levels")
     return body.strip(_WHITESPACE)
 
 

@@ -427,7 +427,9 @@ class SnapshotRestore:
 
     def _start(self, header: _HeaderFrame) -> None:
         if header.format != SNAPSHOT_FORMAT:
-            raise SnapshotDamaged(f"the snapshot has format {header.format}; this release reads {SNAPSHOT_FORMAT}")
+            raise SnapshotDamaged(
+                f"the snapshot has format {header.format}, but this raftq version reads format {SNAPSHOT_FORMAT}"
+            )
         self._started = True
         self._document.restore(Index(header.applied_index), Index(header.changed), header.text)
         self._sessions.log_time = header.log_time
