@@ -1,1 +1,1 @@
-"""`raftq adopt`: puts a program that runs in a Deployment already under `raftq run --election`."""
+"""`raftq adopt`: turns the program of an existing Deployment into a singleton under `raftq run --election`."""

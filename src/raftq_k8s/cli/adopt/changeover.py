@@ -1,13 +1,15 @@
-"""Gives the pods of a Deployment another template, without a moment in which pods of both run.
+"""Replaces the pod template of a Deployment so that old and new pods never run at the same time.
 
-A rollout would start the new pods beside the old ones, and first scale the old ones up. So the Deployment is stopped
-first, and gets its new template when its last pod has gone, also one that was still ending. Before it starts again, the
-ReplicaSets are deleted whose pods have another guard: `kubectl rollout undo` would start these beside the new ones. The
-way back is the same with the earlier template.
+A rolling update would scale up the old pods first, and then start the new pods while the old ones still run. So the
+Deployment is scaled to 0, and gets its new template only after all pods are gone, including terminating ones. Before it
+is scaled up again, the ReplicaSets that do not use the same election and agents as the new template are deleted,
+because `kubectl rollout undo` would run their pods alongside the new ones. Undoing an adoption is the same procedure
+with the original template.
 
-Each write names the state in which the Deployment was last seen, so the API refuses it if anybody has changed that
-since. The record in the Deployment names the step. If this process ends at any moment, nothing starts by itself, and
-the next one goes on from there. It also shows whether a write arrived whose answer was lost.
+Each write carries the resourceVersion that was last seen, so the Kubernetes API rejects it if anyone has changed the
+Deployment since. Each write also stores a step ID in the adoption record (the annotation `raftq.io/adopted`). If this
+process exits at any point, no pod starts unexpectedly, and the next run resumes the change. The step ID also shows
+whether a write succeeded when its response was lost.
 """
 
 import asyncio
@@ -29,9 +31,9 @@ from raftq_k8s.cli.kubernetes_api import KubernetesApi, RequestRefused
 
 POLL_S: Final = 0.5
 _API_POLLS: Final = 60
-"""Tries to reach the API."""
+"""Number of attempts to reach the Kubernetes API before giving up."""
 _GRACE_S: Final = 60
-"""Time that a pod may take to end, beside its own."""
+"""Seconds to wait for a pod to terminate, in addition to its own termination grace period."""
 _OBSERVE_POLLS: Final = 120
 _LOG_LINES: Final = 3
 _ENDED: Final = ("Succeeded", "Failed")
@@ -40,15 +42,15 @@ T = TypeVar("T")
 
 
 class ChangedMeanwhile(Exception):
-    """Somebody else has written the Deployment. Nothing more is done with it."""
+    """Another client changed the Deployment during the changeover, so the changeover stops without further writes."""
 
 
 class PodsRemain(Exception):
-    """A pod does not end, so nothing may start."""
+    """An old pod is still running or could still be created, so it is not safe to start new pods."""
 
 
 class StepFailed(Exception):
-    """Says why. The way back is open."""
+    """A step of the changeover failed. The message gives the reason. The original Deployment can still be restored."""
 
 
 class Changeover:
@@ -59,11 +61,11 @@ class Changeover:
         report: Callable[[str], None] = lambda text: None,
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
     ) -> None:
-        """`deployment`: as it was read. `report` gets each step for people."""
+        """Prepare to change `deployment`, as read from the Kubernetes API. `report` receives progress messages."""
         self.current = deployment
-        """As it was last seen."""
+        """The Deployment as it was last read or written."""
         self.has_begun = False
-        """Whether anything may have been written."""
+        """Whether a write to the Deployment may have taken effect."""
         self._api = api
         self._report = report
         self._sleep = sleep
@@ -76,37 +78,54 @@ class Changeover:
         self._query = {"labelSelector": ",".join(f"{name}={value}" for name, value in labels.items())}
 
     async def check(self, target: Manifest) -> None:
-        """Raises `KubernetesError` if the API would refuse to `change` the Deployment. Changes nothing."""
+        """Check, without changing anything, that the Kubernetes API would allow the changeover to `target`.
+
+        Raises `KubernetesError` if it would not.
+        """
         namespace = target["metadata"]["namespace"]
         if not await self._api.allows(namespace, "delete", resource="replicasets", group="apps"):
-            raise KubernetesError(f"your account may not delete ReplicaSets in the namespace {namespace}")
+            raise KubernetesError(
+                f"your account needs the permission to delete ReplicaSets in the namespace {namespace}"
+            )
         try:
             await self._api.replace(self._path, self._written(target, 0, read_record(target)), only_check=True)
         except RequestRefused as error:
-            if error.status not in (HTTPStatus.BAD_REQUEST, HTTPStatus.CONFLICT):  # a webhook may know no dry runs
+            if error.status not in (HTTPStatus.BAD_REQUEST, HTTPStatus.CONFLICT):  # a webhook may reject dry runs
                 raise
 
     async def change(self, target: Manifest, record: Record) -> None:
-        """Give the Deployment the spec and the record of `target`. `record`: by which the guard can be taken away until
-        then. Raises `StepFailed`, `PodsRemain`, `ChangedMeanwhile` and `KubernetesError`."""
+        """Stop the Deployment's pods, and start it again with the spec and the adoption record of `target`.
+
+        `record` is stored during the intermediate steps, so that an interrupted change can be undone. Raises
+        `StepFailed`, `PodsRemain`, `ChangedMeanwhile` or `KubernetesError`.
+        """
         if not self.has_begun and self.current["spec"].get("replicas", 1):
-            await self._until_gone(self._ending_pods)  # one that hangs on a lost node would keep the program stopped
-        self._report("stops the program")
+            # Wait before stopping anything: a pod that is stuck terminating on a lost node would block the restart.
+            await self._until_gone(self._ending_pods)
+        self._report("stopping the program")
         await self._write(self.current, 0, record)
         await self._until_gone(self._remaining_pods)
         await self._write(target, 0, record)
-        await self._until(self._is_observed, "the Deployment controller does not work")
+        await self._until(
+            self._is_observed, "the Deployment controller has not processed the change; check kube-controller-manager"
+        )
         await self.delete_strangers()
-        self._report("starts it again")
+        self._report("applying the final configuration and replica count")
         await self._write(target, target["spec"].get("replicas", 1), read_record(target), is_last=True)
 
     async def strangers(self, target: Manifest) -> list[Manifest]:
-        """ReplicaSets whose pods would run beside those of `target`. Raises `KubernetesError`."""
+        """Return the Deployment's ReplicaSets that do not use the same election and agents as `target`.
+
+        Their pods could run the program at the same time as the pods of `target`. Raises `KubernetesError`.
+        """
         guard = guard_of(target["spec"]["template"])
         return [each for each in (await self._replica_sets())[0] if guard_of(each["spec"]["template"]) != guard]
 
     async def delete_strangers(self) -> None:
-        """Raises `StepFailed` and `KubernetesError`."""
+        """Delete the ReplicaSets that do not use the Deployment's current election and agents.
+
+        Waits until they are gone. Raises `StepFailed` or `KubernetesError`.
+        """
 
         async def none_is_left() -> bool:
             strangers = await self.strangers(self.current)
@@ -115,19 +134,19 @@ class Changeover:
                     await self._asked(partial(self._api.delete, self._path_of(each), each["metadata"]["uid"]))
                 except RequestRefused as error:
                     if error.status not in (HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT):
-                        raise StepFailed(f"a ReplicaSet cannot be deleted: {error}") from error
+                        raise StepFailed(f"cannot delete an old ReplicaSet: {error}") from error
             return not strangers
 
-        await self._until(none_is_left, "ReplicaSets do not go")
+        await self._until(none_is_left, "timed out waiting for the old ReplicaSets to be deleted")
 
     async def finish(self) -> None:
-        """Write in the record that the change is complete."""
+        """Mark the change as complete in the Deployment's adoption record."""
         record = read_record(self.current)
         assert record is not None
         await self._write(self.current, None, msgspec.structs.replace(record, change=""), is_last=True)
 
     async def pods(self) -> list[Manifest]:
-        """Those of the Deployment that have not ended. Raises `KubernetesError`."""
+        """Return the Deployment's pods that are not in the phase Succeeded or Failed. Raises `KubernetesError`."""
         _, others = await self._replica_sets()
         found = (await self._asked(lambda: self._api.read(self._pods_folder, self._query))).get("items") or []
         foreign = {each["metadata"]["uid"] for each in others}
@@ -140,7 +159,10 @@ class Changeover:
         ]
 
     async def find_refusal(self) -> str | None:
-        """Why Kubernetes creates no pods: a quota, or a policy. Raises `KubernetesError`."""
+        """Return why Kubernetes refuses to create the Deployment's pods, such as a quota or an admission policy.
+
+        Returns `None` if no ReplicaSet reports a failure. Raises `KubernetesError`.
+        """
         for each in (await self._replica_sets())[0]:
             for condition in (each.get("status") or {}).get("conditions") or ():
                 if (condition["type"], condition["status"]) == ("ReplicaFailure", "True"):
@@ -148,7 +170,10 @@ class Changeover:
         return None
 
     async def read_log(self, pod: str, container: str) -> str:
-        """The last words of a container, also of one that starts again and again. Empty if they are not to be had."""
+        """Return the last log lines of a container as one line, or an empty string if the log cannot be read.
+
+        If the container has restarted, the log of its previous run is preferred.
+        """
         for previous in (True, False):
             with suppress(KubernetesError):
                 if text := await self._api.read_log(pod, container, _LOG_LINES, previous=previous):
@@ -160,7 +185,11 @@ class Changeover:
     async def _write(
         self, target: Manifest, replicas: int | None, record: Record | None, is_last: bool = False
     ) -> None:
-        """Raises `StepFailed` if the API refuses it, and `ChangedMeanwhile`."""
+        """Write the spec of `target` to the Deployment, with the given replica count and adoption record.
+
+        Retries after conflicts and transient errors. Raises `StepFailed` if the Kubernetes API rejects the write,
+        `ChangedMeanwhile` if another client changed the Deployment, and `KubernetesError` if all attempts fail.
+        """
         if record is not None and not is_last:
             record = msgspec.structs.replace(record, change=next(self._names))
         for _ in range(_API_POLLS):
@@ -182,14 +211,20 @@ class Changeover:
                 self.has_begun = True
                 return
             self._check_unchanged(found)
-        raise KubernetesError("the Kubernetes API does not accept the change, though nobody else has made one")
+        raise KubernetesError(
+            "the Kubernetes API did not accept the update after repeated attempts, although no other client has "
+            "changed the Deployment"
+        )
 
     def _written(self, target: Manifest, replicas: int | None, record: Record | None) -> Manifest:
         spec = target["spec"] if replicas is None else target["spec"] | {"replicas": replicas}
         return with_record(self.current | {"spec": spec}, record)
 
     async def _until_gone(self, find_pods: Callable[[], Awaitable[list[Manifest] | None]]) -> None:
-        """Wait until the function finds no pod. Its `None` is no answer yet. Raises `PodsRemain`."""
+        """Wait until `find_pods` returns an empty list. Raises `PodsRemain` after a timeout.
+
+        `find_pods` returns `None` while the result is not yet certain.
+        """
         grace_s = self.current["spec"]["template"]["spec"].get("terminationGracePeriodSeconds", 30)
         pods: list[Manifest] | None = None
         reported = ""
@@ -198,28 +233,31 @@ class Changeover:
                 return
             if pods and _places(pods) != reported:
                 reported = _places(pods)
-                self._report(f"waits until these pods have ended: {reported}")
+                self._report(f"waiting for these pods to terminate: {reported}")
             await self._sleep(POLL_S)
         if not pods:
-            raise PodsRemain("the controllers of Kubernetes do not work")
+            raise PodsRemain(
+                "the Kubernetes controllers have not processed the scale-down; check kube-controller-manager"
+            )
         names = " ".join(pod["metadata"]["name"] for pod in pods)
         raise PodsRemain(
-            f"a pod does not end: {_places(pods)}. Bring its node back. Only if that node is switched off, delete the "
-            f"pod (kubectl --namespace {self.current['metadata']['namespace']} delete pod --force {names})"
+            f"timed out waiting for these pods to terminate: {_places(pods)}. If a pod's node is down, bring the node "
+            "back. Force-delete a pod only if you are sure that its node is powered off (kubectl --namespace "
+            f"{self.current['metadata']['namespace']} delete pod --force {names})"
         )
 
     async def _ending_pods(self) -> list[Manifest]:
         return [pod for pod in await self.pods() if pod["metadata"].get("deletionTimestamp")]
 
     async def _remaining_pods(self) -> list[Manifest] | None:
-        """`None` if there is none, but a controller may still create one."""
-        # In this order: what is settled creates no pods any more.
+        """Return the Deployment's remaining pods, or `None` if there are none but a controller may still create one."""
+        # Check the controllers before listing the pods: once they have seen the scale-down, they create no more pods.
         is_settled = await self._is_observed() and all(map(_is_observed, (await self._replica_sets())[0]))
         pods = await self.pods()
         return pods if pods or is_settled else None
 
     async def _is_observed(self) -> bool:
-        """Whether the controller has seen the last write."""
+        """Return whether the Deployment controller has processed the last write."""
         found = await self._read()
         self._check_unchanged(found)
         return _is_observed(found)
@@ -237,7 +275,8 @@ class Changeover:
         return await self._asked(lambda: self._api.read(self._path))
 
     async def _replica_sets(self) -> tuple[list[Manifest], list[Manifest]]:
-        """Those of the Deployment, and others with the same labels."""
+        """Return the ReplicaSets that the Deployment owns, and separately the other ReplicaSets with the same
+        labels."""
         path, uid = f"{self._folder}/replicasets", self.current["metadata"]["uid"]
         found = (await self._asked(lambda: self._api.read(path, self._query))).get("items") or []
         own = [each for each in found if uid in _owners(each)]
@@ -247,7 +286,7 @@ class Changeover:
         return f"{self._folder}/replicasets/{replica_set['metadata']['name']}"
 
     async def _asked(self, request: Callable[[], Awaitable[T]]) -> T:
-        """Repeat a request for which it does not matter. Raises `KubernetesError`."""
+        """Send a request that is safe to repeat, and retry it after transient errors. Raises `KubernetesError`."""
         for _ in range(_API_POLLS):
             try:
                 return await request()
@@ -260,14 +299,17 @@ class Changeover:
         return await request()
 
     def _check_unchanged(self, found: Manifest) -> None:
-        """Remember this state, if nobody else has made it. Raises `ChangedMeanwhile`."""
+        """Store `found` as the current Deployment, or raise `ChangedMeanwhile` if another client has changed it."""
         if _essence(found) != _essence(self.current):
-            raise ChangedMeanwhile(f"{find_last_writer(found)} has changed the Deployment meanwhile")
+            raise ChangedMeanwhile(f"{find_last_writer(found)} changed the Deployment while this command was running")
         self.current = found
 
 
 def _essence(deployment: Manifest) -> object:
-    """What nobody else may change. An autoscaler changes the replicas, unless there are none."""
+    """Return the parts of a Deployment that no other client may change during a changeover.
+
+    The replica count is reduced to whether it is 0, because an autoscaler may change any other count.
+    """
     spec = deployment["spec"]
     is_stopped = spec.get("replicas", 1) == 0
     return deployment["metadata"]["uid"], _record_text(deployment), spec | {"replicas": is_stopped}
@@ -279,7 +321,7 @@ def _record_text(deployment: Manifest) -> str | None:
 
 
 def _places(pods: list[Manifest]) -> str:
-    return ", ".join(f"{pod['metadata']['name']} on {pod['spec'].get('nodeName', 'no node')}" for pod in pods)
+    return ", ".join(f"{pod['metadata']['name']} on {pod['spec'].get('nodeName', 'no node yet')}" for pod in pods)
 
 
 def _owners(replica_set: Manifest) -> list[str]:
@@ -287,7 +329,7 @@ def _owners(replica_set: Manifest) -> list[str]:
 
 
 def _is_passing(error: RequestRefused) -> bool:
-    """Whether the same request may be accepted later."""
+    """Return whether an error is transient, so that the same request may succeed later."""
     return error.status >= HTTPStatus.INTERNAL_SERVER_ERROR or error.status == HTTPStatus.TOO_MANY_REQUESTS
 
 

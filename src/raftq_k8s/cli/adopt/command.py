@@ -17,10 +17,10 @@ _DEPLOYMENT = re.compile(r"(?:([a-z0-9-]+)/)?([a-z0-9][a-z0-9.-]*)")
 
 
 def _parse_deployment(text: str) -> tuple[str, str]:
-    """Namespace and name. The namespace may be empty."""
+    """Split `[NAMESPACE/]NAME` into the namespace and the name. The namespace is empty if it was omitted."""
     found = _DEPLOYMENT.fullmatch(trim(text).lower())
     if found is None:
-        raise typer.BadParameter(f"{text!r} is no Deployment: write NAMESPACE/NAME, such as shop/jobs")
+        raise typer.BadParameter(f"{text!r} is not a valid Deployment name: use NAMESPACE/NAME, such as shop/jobs")
     return found[1] or "", found[2]
 
 
@@ -31,34 +31,49 @@ def _parse_deployment(text: str) -> tuple[str, str]:
 def adopt(
     context: typer.Context,
     deployment: Annotated[
-        str, typer.Argument(metavar="[NAMESPACE/]DEPLOYMENT", help="Its namespace is by default that of the context.")
+        str,
+        typer.Argument(
+            metavar="[NAMESPACE/]DEPLOYMENT",
+            help="The Deployment to adopt. The namespace defaults to that of the kubeconfig context.",
+        ),
     ],
     command: Annotated[
-        list[str] | None, typer.Argument(metavar="-- COMMAND…", help="What runs, where the image decides that.")
+        list[str] | None,
+        typer.Argument(
+            metavar="-- COMMAND…",
+            help="The full command line. Required if the container has no command in the manifest.",
+        ),
     ] = None,
     container: Annotated[
-        str | None, typer.Option(metavar="NAME", help="The container that must run once, if there are several.")
+        str | None, typer.Option(metavar="NAME", help="The container to adopt. Required if the pod has several.")
     ] = None,
-    remove: Annotated[bool, typer.Option("--remove", help="Take the guard away again.")] = False,
+    remove: Annotated[
+        bool, typer.Option("--remove", help="Undo the adoption, so that the program runs without raftq run again.")
+    ] = False,
     only_print: Annotated[
-        bool, typer.Option("--print", help="Print the guarded manifest for your files, and change nothing.")
+        bool,
+        typer.Option(
+            "--print", help="Print the manifest of the adopted Deployment, to keep in your files. Changes nothing."
+        ),
     ] = False,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     json: AsJson = False,
 ) -> None:
-    """Run the program of a Deployment in one pod at a time, also if it runs already.
+    """Turn an existing Deployment into a singleton with a standby pod.
 
-    Shows what changes, and asks. Then the program stops, and starts again under
-    [bold]raftq run --election[/], with a second pod that takes over. If it does not start, the
-    Deployment is as it was. --namespace and --release name the agents.
+    The command shows the planned changes and asks for confirmation. It then stops
+    the program and restarts it under [bold]raftq run --election[/] in two pods: one runs
+    the program, and the other is a standby. If the program does not start, the
+    original Deployment is restored. Use --namespace and --release to select the
+    Helm release of the agents.
     """
-    from raftq_k8s.cli.adopt.conversation import Conversation, converse  # loads what reads kubeconfigs
+    from raftq_k8s.cli.adopt.conversation import Conversation, converse  # slow to import
     from raftq_k8s.cli.kubeconfig import ClusterOptions
 
     namespace, name = _parse_deployment(deployment)
     container = trim(container or "").lower() or None
     if remove and (only_print or container or command):
-        raise typer.BadParameter("it needs no other option, and no command", param_hint="'--remove'")
+        raise typer.BadParameter("cannot be combined with --print, --container or a command", param_hint="'--remove'")
     options, release = ClusterOptions(**(context.obj or {})), context.find_root().params.get("release")
 
     async def work(conversation: Conversation) -> int:

@@ -1,4 +1,4 @@
-"""What `raftq adopt` shows and asks, from the first look at a Deployment until its program runs once."""
+"""The user-facing part of `raftq adopt`: shows the plan, asks for confirmation, and reports the result."""
 
 import asyncio
 import json
@@ -40,16 +40,19 @@ from raftq_k8s.cli.output import Exit, confirm, fail, print_result, show
 from raftq_k8s.client import Client
 
 _SHORT = 80
-"""Columns for a value."""
-_NO_WAY_BACK = "Its earlier revisions are deleted: kubectl rollout undo would start them without the guard."
+"""Maximum number of characters of a value in the table of planned changes."""
+_NO_WAY_BACK = (
+    "The Deployment's earlier revisions will be deleted, because kubectl rollout undo would otherwise start the "
+    "program without raftq run."
+)
 
 
 class Unfinished(Exception):
-    """A change has begun, and is not complete."""
+    """The command failed after it may have changed the Deployment, so the program may be stopped."""
 
 
 class Conversation:
-    """About one Deployment."""
+    """Carries out the modes of `raftq adopt` for one Deployment: adopt it, print its manifest, or undo the adoption."""
 
     def __init__(self, api: KubernetesApi, namespace: str, name: str, *, is_confirmed: bool, as_json: bool) -> None:
         self._api = api
@@ -62,7 +65,7 @@ class Conversation:
     async def adopt(
         self, options: ClusterOptions, release_name: str | None, container: str | None, command: Sequence[str]
     ) -> int:
-        """`options` and `release_name` choose the agents. Returns the exit code."""
+        """Adopt the Deployment, and return the exit code. `options` and `release_name` select the agents."""
         found = await read_surroundings(self._api, self._namespace, self._name)
         release = await find_release(self._api, options.namespace or None, release_name)
         changeover = Changeover(self._api, found.deployment, self._report)
@@ -76,22 +79,27 @@ class Conversation:
             pods = {pod["metadata"]["name"] for pod in await changeover.pods()}
             for each in (await client.elections()).elections:
                 if each.full_name == self._title and each.runs and each.holder not in pods:
-                    raise CannotAdopt(f"the election {self._title} runs the program of {each.holder}: end that first")
+                    raise CannotAdopt(
+                        f"the election {self._title} is already in use by {each.holder}, which is not a pod of this "
+                        "Deployment: stop that singleton first"
+                    )
             await changeover.check(plan.guarded)
             if not self._as_json:
                 show(self._draw(plan))
-            facts = [f"{self._title} stops now, and starts again when its last pod has gone."]
-            if (refused := confirm(facts, "Until then it runs nowhere.", is_confirmed=self._is_confirmed)) is not None:
+            facts = [f"{self._title} will stop now, and restart after all of its current pods have terminated."]
+            if (
+                refused := confirm(facts, "The program will be down until then.", is_confirmed=self._is_confirmed)
+            ) is not None:
                 return refused
             with self._continued(changeover):
                 started = await guard_program(changeover, plan, client.elections)
-        others = f", and {', '.join(started.waiting)} would take over" if started.waiting else ""
-        text = f"{self._title} runs once: in {started.holder}{others}"
+        others = f", with {', '.join(started.waiting)} on standby" if started.waiting else ""
+        text = f"{self._title} now runs as a singleton in {started.holder}{others}"
         notes = [*plan.notes]
         if has_unguarded_file(plan.original):
             notes.append(
-                f"Its file has no guard yet, so the next kubectl apply would run it twice: raftq adopt {self._title} "
-                "--print shows a new one"
+                "Your manifest file does not use raftq run yet, so the next kubectl apply would run two instances of "
+                f"the program. Replace the file with the output of: raftq adopt {self._title} --print"
             )
             text += f"\n{notes[-1]}"
         result = {"deployment": self._title, "pod": started.holder, "waiting": started.waiting, "notes": notes}
@@ -101,7 +109,7 @@ class Conversation:
     async def print_manifest(
         self, options: ClusterOptions, release_name: str | None, container: str | None, command: Sequence[str]
     ) -> int:
-        """The guarded manifest, as a person would keep it in a file."""
+        """Print the manifest of the adopted Deployment for the user to keep in a file, and return the exit code."""
         found = await read_surroundings(self._api, self._namespace, self._name)
         release = await find_release(self._api, options.namespace or None, release_name)
         async with self._hinted(Changeover(self._api, found.deployment)):
@@ -109,16 +117,27 @@ class Conversation:
         if isinstance(plan, Advice):
             return self._advise(plan)
         manifest = guarded_source(plan)
-        warning = f"# Apply this only after raftq adopt {self._title}: otherwise the program runs twice."
+        warning = (
+            f"# Run `raftq adopt {self._title}` before you apply this manifest. Otherwise, two instances of the "
+            "program will run."
+        )
         print_result(self._as_json, manifest, f"{warning}\n{_as_yaml(manifest)}")
         present = guard_of(found.deployment["spec"]["template"])
         if present != guard_of(manifest["spec"]["template"]):
-            advice = f"first raftq adopt {self._title}" if present is None else "they have another election or server"
-            print(f"raftq: do not apply this yet, it would run beside the present pods: {advice}", file=sys.stderr)
+            advice = (
+                f"run raftq adopt {self._title} first"
+                if present is None
+                else "the current pods use a different --election or --server"
+            )
+            print(
+                "raftq: do not apply this manifest yet, because the program would run in the old and the new pods at "
+                f"the same time: {advice}",
+                file=sys.stderr,
+            )
         return 0
 
     async def remove(self) -> int:
-        """Have the Deployment as it was, with all that was released since."""
+        """Undo the adoption, keeping later changes such as a new image, and return the exit code."""
         found = await read_surroundings(self._api, self._namespace, self._name)
         plan = decide_removal(found)
         changeover = Changeover(self._api, found.deployment, self._report)
@@ -126,14 +145,20 @@ class Conversation:
         for note in plan.notes:
             self._report(f"· {note}")
         if replicas := plan.original["spec"].get("replicas", 1):
-            fact = f"{self._title} stops now, and starts again when its last pod has gone."
-            consequence = f"Then it runs in {replicas} pod{'s' if replicas != 1 else ''}, and nothing guards it."
-            text = f"{self._title} runs without a guard again" + (
-                f", in {replicas} pods at once" if replicas > 1 else ""
+            fact = f"{self._title} will stop now, and restart after all of its current pods have terminated."
+            consequence = (
+                f"The program will then run in {replicas} pod{'s' if replicas != 1 else ''} without raftq run, so "
+                "nothing will prevent several instances from running at the same time."
+            )
+            text = f"{self._title} is no longer adopted, and runs without raftq run" + (
+                f" in {replicas} pods at the same time" if replicas > 1 else ""
             )
         else:
-            fact, consequence = f"{self._title} stops now.", "It stays stopped, as it was before it got the guard."
-            text = f"{self._title} has no guard any more, and is stopped"
+            fact, consequence = (
+                f"{self._title} will stop now.",
+                "It will stay stopped, because it had 0 replicas before the adoption.",
+            )
+            text = f"{self._title} is no longer adopted, and is scaled to 0"
         if (refused := confirm([fact], consequence, is_confirmed=self._is_confirmed)) is not None:
             return refused
         with self._continued(changeover):
@@ -143,7 +168,7 @@ class Conversation:
 
     @asynccontextmanager
     async def _hinted(self, changeover: Changeover) -> AsyncIterator[None]:
-        """If the command is missing, say what runs now."""
+        """Add the command line of the container's PID 1 to a `CommandMissing` error, if it is safe to show."""
         try:
             yield
         except CommandMissing as error:
@@ -153,35 +178,42 @@ class Conversation:
             if not words:
                 raise
             raise CannotAdopt(
-                f"{error}. That is its process 1 ({shlex.join(words)}), or the script of the image that has started it"
+                f"{error}. The container's PID 1 is currently `{shlex.join(words)}`. Pass that command, or the "
+                "entrypoint script that started it"
             ) from None
 
     def _advise(self, advice: Advice) -> int:
-        """The answer is no: nothing is changed here."""
+        """Print the steps for adopting a Deployment that another tool manages, and return a failure exit code."""
         steps = [step._asdict() for step in advice.steps]
         print_result(self._as_json, advice._asdict() | {"steps": steps}, self._draw_advice(advice))
         return Exit.FAILURE
 
     async def _clean(self, changeover: Changeover) -> int:
-        """For a Deployment with a guard: nothing else may start its pods."""
+        """Delete the ReplicaSets of an adopted Deployment that could run the program outside its election.
+
+        Asks for confirmation first, and returns the exit code.
+        """
         strangers = [each["metadata"]["name"] for each in await changeover.strangers(changeover.current)]
-        text = f"{self._title} is guarded already"
+        text = f"{self._title} is already adopted"
         if strangers:
-            facts = [f"{text}. These ReplicaSets are not, or otherwise: {', '.join(strangers)}"]
-            consequence = "They are deleted, so that no rollback starts them beside it."
+            facts = [f"{text}, but these ReplicaSets do not use its election: {', '.join(strangers)}"]
+            consequence = "They will be deleted, so that a rollback cannot start a second instance of the program."
             if (refused := confirm(facts, consequence, is_confirmed=self._is_confirmed)) is not None:
                 return refused
             await changeover.delete_strangers()
-            text += f". Deleted, so that no rollback starts them beside it: {', '.join(strangers)}"
+            text += (
+                ". Deleted these ReplicaSets, so that a rollback cannot start a second instance of the program: "
+                f"{', '.join(strangers)}"
+            )
         print_result(self._as_json, {"deployment": self._title, "deleted": strangers}, text)
         return 0
 
     @contextmanager
     def _continued(self, changeover: Changeover) -> Iterator[None]:
-        """Say how to go on after an interruption."""
+        """Tell the user how to resume or undo the change if it fails or is interrupted partway."""
         advice = (
-            f"{self._title} may be stopped: run the same command again to go on, or raftq adopt {self._title} --remove "
-            "to have it as it was"
+            f"{self._title} may be stopped. Run the same command again to resume, or restore the original Deployment "
+            f"with: raftq adopt {self._title} --remove"
         )
         try:
             yield
@@ -206,7 +238,7 @@ class Conversation:
             grid.add_row(short, _describe_change(before, after))
         notes = [Text(f"· {note}") for note in (_NO_WAY_BACK, *plan.notes)]
         parts: list[RenderableType] = [
-            Text(f"{self._title} is to run in one of two pods:"),
+            Text(f"Planned changes to run {self._title} as a singleton with a standby pod:"),
             Text(),
             grid,
             Text(),
@@ -215,8 +247,15 @@ class Conversation:
         return Padding(Group(*parts), (1, 1), expand=False)
 
     def _draw_advice(self, advice: Advice) -> str:
-        lines = [f"{advice.writer} writes {self._title}, and would take the guard away. So nothing is changed here."]
-        lines += ["Commit these steps there, one after the other: in one step, the program would run twice.", ""]
+        lines = [
+            f"{self._title} is managed by {advice.writer}, which would interfere with the adoption, so nothing was "
+            "changed."
+        ]
+        lines += [
+            "Make these changes in the source of the Deployment, and deploy each step separately.",
+            "If you combine the steps, two instances of the program will run at the same time.",
+            "",
+        ]
         for number, step in enumerate(advice.steps, 1):
             lines.append(f"{number}. {step.text}")
             if step.patch is not None:
@@ -235,7 +274,7 @@ def _describe_change(before: Any, after: Any) -> str:
 
 
 def _as_text(value: Any) -> str:
-    """On one line, and not longer than that: `--print` shows all."""
+    """Format a manifest value as one line, truncated to `_SHORT` characters. `--print` shows the full values."""
     if isinstance(value, list) and all(isinstance(each, str) for each in value):
         text = shlex.join(value)
     else:
@@ -249,7 +288,7 @@ def _as_yaml(manifest: Manifest) -> str:
 
 @asynccontextmanager
 async def _connected(options: ClusterOptions, release: Release) -> AsyncIterator[Client]:
-    """Client of the agents, wherever they are in the cluster of the kubeconfig."""
+    """Yield a client that is connected, through the kubeconfig, to the agents of a Helm release."""
     chosen = msgspec.structs.replace(options, namespace=release.namespace)
     await asyncio.to_thread(client_options.use_cluster, chosen, release.name)
     try:
@@ -268,13 +307,16 @@ async def converse(
     is_confirmed: bool,
     as_json: bool,
 ) -> int:
-    """Returns the exit code. `namespace`: of the Deployment; empty for that of the context."""
+    """Run `work` for one Deployment, print any error, and return the exit code.
+
+    `namespace` is the Deployment's namespace. If it is empty, the namespace of the kubeconfig context is used.
+    """
     try:
         async with KubernetesApi(msgspec.structs.replace(options, namespace=namespace)) as api:
             return await work(Conversation(api, api.namespace, name, is_confirmed=is_confirmed, as_json=as_json))
     except (CannotAdopt, InvalidRecord, KubernetesError, PodsRemain, ChangedMeanwhile, StepFailed) as error:
         return fail(f"{name}: {error}; nothing was changed", Exit.FAILURE)
     except GuardRemoved as error:
-        return fail(f"{name} does not run with the guard, and is as it was: {error}", Exit.FAILURE)
+        return fail(f"could not adopt {name}, so the original Deployment was restored: {error}", Exit.FAILURE)
     except Unfinished as error:
         return fail(str(error), Exit.OUTCOME_UNKNOWN)

@@ -1,7 +1,8 @@
-"""What to do with a Deployment whose program must run once: refuse, with the reason and what to do; leave it to the
-tool that writes it, with what to commit there; or guard it.
+"""Decides how to turn a Deployment into a singleton.
 
-Nothing is asked or changed here. All objects are as the API returns them.
+There are three outcomes: refuse, with the reason and a remedy; return steps for the user to commit, if another tool
+manages the Deployment; or return the adopted Deployment. This module performs no I/O. It takes objects as the
+Kubernetes API returns them.
 """
 
 import shlex
@@ -34,7 +35,7 @@ _PAUSED_REPLICAS: Final = "autoscaling.keda.sh/paused-replicas"
 
 
 class Surroundings(msgspec.Struct, frozen=True, kw_only=True):
-    """A Deployment, and what there is beside it in its namespace."""
+    """A Deployment, together with the objects in its namespace that affect whether it can be adopted."""
 
     deployment: Manifest
     services: Sequence[Manifest] = ()
@@ -42,41 +43,41 @@ class Surroundings(msgspec.Struct, frozen=True, kw_only=True):
     budgets: Sequence[Manifest] = ()
     claims: Sequence[Manifest] = ()
     nodes: int | None = None
-    """`None`: this account may not list them."""
+    """Number of nodes in the Kubernetes cluster, or `None` if the user is not allowed to list nodes."""
 
 
 class CannotAdopt(Exception):
-    """Says why, and what to do."""
+    """The Deployment cannot be adopted, or its adoption cannot be undone. The message gives the cause and a remedy."""
 
 
 class CommandMissing(CannotAdopt):
-    """The image decides what runs."""
+    """The container has no `command` in the manifest, so the user must supply the command that its image runs."""
 
     def __init__(self, container: str, arguments: Sequence[str]) -> None:
-        """`arguments`: of the manifest."""
+        """Build the message for `container`, whose `args` in the manifest are `arguments`."""
         missing = "ENTRYPOINT" if arguments else "ENTRYPOINT and CMD"
-        rest = f", followed by the args of the manifest ({shlex.join(arguments)})" if arguments else ""
+        rest = f", followed by the args from the manifest ({shlex.join(arguments)})" if arguments else ""
         super().__init__(
-            f"the manifest does not say what the container {container} runs, because its image does ({missing}): "
-            f"write that after --{rest}"
+            f"the container {container} has no command in the manifest, so raftq cannot tell which program it runs: "
+            f"after `--`, pass the image's {missing}{rest}"
         )
         self.container = container
         self.has_variables = any("$(" in each for each in arguments)
-        """Whether the command line of its process has values of variables, which may be secret."""
+        """Whether `args` refers to environment variables, so that the process's command line may contain secrets."""
 
 
 class Adoption(NamedTuple):
     original: Manifest
-    """The Deployment without a guard."""
+    """The Deployment without the `raftq run` wrapper."""
     patch: Manifest
     guarded: Manifest
     notes: tuple[str, ...]
-    """What a person should know or change."""
+    """Side effects of the adoption, and follow-up changes that the user should make."""
 
 
 class Removal(NamedTuple):
     original: Manifest
-    """The Deployment without a guard."""
+    """The Deployment without the `raftq run` wrapper."""
     record: Record
     notes: tuple[str, ...]
 
@@ -87,7 +88,10 @@ class Step(NamedTuple):
 
 
 class Advice(NamedTuple):
-    """What to commit where the Deployment comes from. In one step, new pods would start beside the old ones."""
+    """Steps that the user must commit to adopt a Deployment that a tool such as Helm or Argo CD manages.
+
+    The steps must be deployed separately. Otherwise the new pods would start while the old ones still run.
+    """
 
     writer: str
     steps: tuple[Step, ...]
@@ -97,11 +101,16 @@ class Advice(NamedTuple):
 def decide(
     found: Surroundings, agents: Agents, container: str | None = None, command: Sequence[str] = ()
 ) -> Adoption | Advice | None:
-    """`None` if the Deployment is guarded. Raises `CannotAdopt`, and `InvalidRecord`."""
+    """Plan the adoption of a Deployment, or return `None` if it already runs under `raftq run`.
+
+    Returns `Advice` if another tool manages the Deployment. Raises `CannotAdopt` or `InvalidRecord`.
+    """
     record = read_record(found.deployment)
     if guard_of(found.deployment["spec"]["template"]) is not None and not (record and record.change):
         if command:
-            raise CannotAdopt("its program is guarded already: give it another command in the manifest, after --")
+            raise CannotAdopt(
+                "the Deployment is already adopted: to change its command, edit the part after `--` in the manifest"
+            )
         return None
     return decide_again(found, agents, container, command)
 
@@ -109,11 +118,13 @@ def decide(
 def decide_again(
     found: Surroundings, agents: Agents, container: str | None = None, command: Sequence[str] = ()
 ) -> Adoption | Advice:
-    """Like `decide`, as if the guard that it has given were not there."""
+    """Plan the adoption of a Deployment like `decide`, but ignore a wrapper that `raftq adopt` has already added."""
     record = read_record(found.deployment)
     original = found.deployment if record is None else _without_guard(found.deployment, record)
     if guard_of(original["spec"]["template"]) is not None:
-        raise CannotAdopt("it was guarded by hand: its manifest is where you have written it")
+        raise CannotAdopt(
+            "raftq run was added to this Deployment by hand, not by raftq adopt, so use your own manifest"
+        )
     _check_pods(original, found)
     program = _choose_program(original, container, command, record)
     patch = guard_patch(original, program, agents)
@@ -126,35 +137,42 @@ def decide_again(
 
 
 def decide_removal(found: Surroundings) -> Removal:
-    """Raises `CannotAdopt`, and `InvalidRecord`."""
+    """Plan how to undo the adoption of a Deployment. Raises `CannotAdopt` or `InvalidRecord`."""
     record = read_record(found.deployment)
     if record is None:
         raise CannotAdopt(
-            "raftq adopt has not guarded it. If it has raftq run in its manifest, stop it, wait until its last pod has "
-            "gone, and apply it with replicas: 1 and without raftq run"
+            "raftq adopt has no record of adopting this Deployment. If you added raftq run to its manifest yourself, "
+            "scale it to 0, wait until all of its pods have terminated, and then apply the manifest with replicas: 1 "
+            "and without raftq run"
         )
     if (writer := _find_writer(found, record.program.container)) is not None:
-        raise CannotAdopt(f"{writer} writes it now: take the guard away there, after you have stopped the program")
+        raise CannotAdopt(
+            f"the Deployment is now managed by {writer}: in its source, first stop the program, and then remove raftq "
+            "run in a separate step"
+        )
     original, autoscalers = _without_guard(found.deployment, record), _autoscalers_of(found)
     _check_not_paused(original)
     replicas = original["spec"].get("replicas", 1)
     for each in autoscalers:
         if 0 < replicas < (least := each["spec"].get("minReplicas") or 1):
             raise CannotAdopt(
-                f"without the guard the autoscaler {each['metadata']['name']} would run it in {least} pods at once: "
-                f"set its minReplicas and maxReplicas to {replicas} first, or delete it"
+                f"without raftq run, the autoscaler {each['metadata']['name']} would run the program in {least} pods "
+                f"at the same time: first set its minReplicas and maxReplicas to {replicas}, or delete the autoscaler"
             )
     notes = [*describe_removal(original, found.services, autoscalers)]
     if _is_file_guarded(found.deployment):
         notes.append(
-            "Its file has the guard: take that out before the next kubectl apply, which would start guarded pods "
-            "beside the unguarded one."
+            "Your manifest file still uses raftq run. Remove it from the file before the next kubectl apply, which "
+            "would otherwise start a second instance of the program during the rollout."
         )
     return Removal(original, record, tuple(notes))
 
 
 def has_unguarded_file(deployment: Manifest) -> bool:
-    """Whether `kubectl apply` has written it from a file without a guard. The next one takes the guard away."""
+    """Return whether the Deployment was applied from a file that is not known to use `raftq run`.
+
+    The next `kubectl apply` of such a file would remove the wrapper.
+    """
     metadata = deployment["metadata"]
     writes = [(each.get("manager"), each.get("operation")) for each in metadata.get("managedFields") or ()]
     is_applied = _LAST_APPLIED in (metadata.get("annotations") or {}) or ("kubectl", "Apply") in writes
@@ -162,15 +180,21 @@ def has_unguarded_file(deployment: Manifest) -> bool:
 
 
 def guarded_source(plan: Adoption) -> Manifest:
-    """What a person keeps in a file, with the guard. It runs what the Deployment runs."""
+    """Return the manifest that the user should keep in a file after the adoption.
+
+    The singleton's container has the same command and arguments as in the adopted Deployment.
+    """
     (patched,) = plan.patch["spec"]["template"]["spec"]["containers"]
     args = {"name": patched["name"], "args": find_container(plan.guarded, patched["name"]).get("args")}
     return merge(merge(source_of(plan.original), plan.patch), {"spec": {"template": {"spec": {"containers": [args]}}}})
 
 
 def source_of(deployment: Manifest) -> Manifest:
-    """What a person keeps in a file: that of `kubectl apply` if it has no guard, or else the Deployment without what
-    only the API writes."""
+    """Reconstruct the manifest file of a Deployment.
+
+    This is the last configuration that `kubectl apply` recorded, unless there is none or it uses `raftq run`. In that
+    case it is the live Deployment without the fields that only Kubernetes writes.
+    """
     annotations = dict(deployment["metadata"].get("annotations") or {})
     if (applied := annotations.pop(_LAST_APPLIED, None)) is not None and not _is_file_guarded(deployment):
         source: Manifest = msgspec.json.decode(applied)
@@ -187,20 +211,20 @@ def source_of(deployment: Manifest) -> Manifest:
 
 
 def _is_file_guarded(deployment: Manifest) -> bool:
-    """Whether the file of the last `kubectl apply` is known to have a guard."""
+    """Return whether the last configuration that `kubectl apply` recorded uses `raftq run`."""
     applied = (deployment["metadata"].get("annotations") or {}).get(_LAST_APPLIED)
     template = msgspec.json.decode(applied or "{}").get("spec", {}).get("template", {})
     return "containers" in template.get("spec", {}) and guard_of(template) is not None
 
 
 def _without_guard(deployment: Manifest, record: Record) -> Manifest:
-    """Raises `CannotAdopt`."""
+    """Return the Deployment without the wrapper. Raises `CannotAdopt` if the adopted container no longer exists."""
     try:
         return remove_guard(deployment, record)
     except KeyError:
         raise CannotAdopt(
-            f"it has no container {record.program.container} any more, for which its annotation {RECORD} is: name the "
-            "container so again, or remove that annotation"
+            f"the annotation {RECORD} refers to the container {record.program.container}, which no longer exists: "
+            "restore the container's name, or remove the annotation"
         ) from None
 
 
@@ -212,19 +236,19 @@ def _find_writer(found: Surroundings, container: str) -> str | None:
 def _choose_program(
     original: Manifest, container: str | None, command: Sequence[str], record: Record | None
 ) -> Program:
-    """Raises `CannotAdopt`."""
+    """Choose the container and the command to run as a singleton. Raises `CannotAdopt` if either is unclear."""
     names = [each["name"] for each in original["spec"]["template"]["spec"]["containers"]]
     if record is not None and container in (None, record.program.container):
         container = record.program.container
         command = command or given_command(original, record)
     if container is None and len(names) > 1:
         raise CannotAdopt(
-            f"it has the containers {', '.join(names)}: name the one that must run once with --container. The others "
-            "run in both pods"
+            f"the Deployment has several containers ({', '.join(names)}): use --container to select the one to run as "
+            "a singleton. The other containers will run in both pods"
         )
     program = Program(container or names[0], tuple(command))
     if program.container not in names:
-        raise CannotAdopt(f"it has no container {container}, only {', '.join(names)}")
+        raise CannotAdopt(f"the Deployment has no container {container} (its containers are: {', '.join(names)})")
     chosen = find_container(original, program.container)
     if not command and not chosen.get("command"):
         raise CommandMissing(program.container, chosen.get("args") or ())
@@ -232,30 +256,36 @@ def _choose_program(
 
 
 def _check_pods(deployment: Manifest, found: Surroundings) -> None:
-    """Raises `CannotAdopt` for what a guard cannot or must not change."""
+    """Raise `CannotAdopt` if the Deployment has a property that makes an adoption unsafe or impossible."""
     pod = deployment["spec"]["template"]["spec"]
     for field in ("shareProcessNamespace", "hostPID"):
         if pod.get(field):
             raise CannotAdopt(
-                f"its containers see the processes of others ({field}), so the program could go on without raftq run: "
-                "remove that field first"
+                f"the pod template sets {field}, so the program could keep running after raftq run exits: remove that "
+                "field first"
             )
     if (pod.get("os") or {}).get("name") == "windows":
-        raise CannotAdopt("its pods run Windows, and raftq run needs Linux")
+        raise CannotAdopt("the Deployment's pods run on Windows, but raftq run requires Linux")
     _check_not_paused(deployment)
     taken = [each["name"] for each in pod.get("volumes") or () if each["name"] in ("raftq", "raftq-run")]
     taken += [each["name"] for each in pod.get("initContainers") or () if each["name"] == "raftq"]
     if taken:
-        raise CannotAdopt(f"it has a volume or init container {taken[0]} already, which raftq run needs: rename it")
+        raise CannotAdopt(
+            f"the Deployment already has a volume or init container named {taken[0]}, and raftq adopt needs that "
+            "name: rename yours first"
+        )
     _check_volumes(pod, found)
     _check_services(deployment, found.services)
 
 
 def _check_not_paused(deployment: Manifest) -> None:
-    """A paused Deployment starts no pods of a new template."""
+    """Raise `CannotAdopt` if the Deployment is paused, because it would not start pods from a new template."""
     if deployment["spec"].get("paused"):
         namespace, name = deployment["metadata"]["namespace"], deployment["metadata"]["name"]
-        raise CannotAdopt(f"its rollout is paused: kubectl --namespace {namespace} rollout resume deployment {name}")
+        raise CannotAdopt(
+            f"the Deployment's rollout is paused: resume it first (kubectl --namespace {namespace} rollout resume "
+            f"deployment {name})"
+        )
 
 
 def _check_volumes(pod: Manifest, found: Surroundings) -> None:
@@ -266,9 +296,9 @@ def _check_volumes(pod: Manifest, found: Surroundings) -> None:
         shared = {"ReadWriteMany", "ReadOnlyMany", *(("ReadWriteOnce",) if on_one_node else ())}
         if claim in modes and not shared & set(modes[claim]):
             raise CannotAdopt(
-                f"only one of two pods can have its volume {volume['name']} (the claim {claim} is "
-                f"{', '.join(modes[claim])}): use one that is ReadWriteMany. Or leave the Deployment as it is, with "
-                "replicas: 1 and strategy: {type: Recreate}"
+                f"an adopted Deployment has two pods, but they may be unable to share the volume {volume['name']} "
+                f"(the PVC {claim} is {', '.join(modes[claim])}): use a ReadWriteMany volume, or skip the adoption "
+                f"and run the Deployment with replicas: 1 and strategy: {{type: Recreate}}"
             )
 
 
@@ -279,9 +309,9 @@ def _check_services(deployment: Manifest, services: Sequence[Manifest]) -> None:
         name, selector = service["metadata"]["name"], service["spec"].get("selector")
         if selector and selects({"matchLabels": selector}, labels or {}) and name not in led:
             raise CannotAdopt(
-                f"the Service {name} leads to its pods, and would lead to the one that waits, too: create a leader "
-                f"Service (raftq services create {name} --namespace {namespace} --apply), send the clients there, and "
-                "run this again"
+                f"the Service {name} selects the Deployment's pods, so it would also route to the standby pod, where "
+                f"the program does not run: create a leader Service (raftq services create {name} --namespace "
+                f"{namespace} --apply), point your clients at it, and run this command again"
             )
 
 
@@ -296,16 +326,19 @@ def _autoscalers_of(found: Surroundings) -> list[Manifest]:
 
 def _steps(patch: Manifest, scaler: str | None) -> Iterator[Step]:
     if scaler is None:
-        yield Step("Stop the program, and wait until its last pod has gone:", {"spec": {"replicas": 0}})
-        yield Step("Guard it, and start it again:", patch)
+        yield Step(
+            "Scale the Deployment to 0, and wait until all of its pods have terminated:", {"spec": {"replicas": 0}}
+        )
+        yield Step("Add raftq run to the Deployment, and scale it up again:", patch)
     else:
         pause = {"metadata": {"annotations": {_PAUSED_REPLICAS: "0"}}}
-        yield Step(f"Pause the ScaledObject {scaler}, and wait until the last pod has gone:", pause)
+        yield Step(f"Pause the ScaledObject {scaler}, and wait until all pods have terminated:", pause)
         kept = {field: value for field, value in patch["spec"].items() if field != "replicas"}
-        yield Step("Guard the Deployment:", {"spec": kept})
+        yield Step("Add raftq run to the Deployment:", {"spec": kept})
         resume = {"metadata": {"annotations": {_PAUSED_REPLICAS: None}}, "spec": {"minReplicaCount": 2}}
-        yield Step(f"Start it again by the ScaledObject {scaler}:", resume)
+        yield Step(f"Resume the ScaledObject {scaler} to start the pods again:", resume)
     yield Step(
-        "Run this command again. It deletes the ReplicaSets by which kubectl rollout undo would start it without the "
-        "guard. Never roll back there (helm rollback, git revert) to before these steps: the program would run twice."
+        "Run this command again to delete the old ReplicaSets, which kubectl rollout undo could start without raftq "
+        "run. Never roll back to a version from before these steps (helm rollback, git revert), because two "
+        "instances of the program would run."
     )

@@ -1,13 +1,16 @@
-"""The guard of a Deployment: `raftq run --election` before the command of one container, in two pods.
+"""Adds the `raftq run --election` wrapper to a Deployment, and removes it. Identifiers here call it the "guard".
 
-The wrapper comes from the image of the agents, by an init container that may do and use what the program's container
-may, so that no policy and no quota accepts one without the other. The pod that waits answers no probe. So there is none
-left at the program's container, and the wrapper itself asks a program that had a liveness probe (`--health-check`).
+An adopted Deployment has two pods, and the command of one container is prefixed with the wrapper. An init container
+copies the wrapper from the agents' image. It has the same resources and security context as the program's container, so
+that a policy or quota that accepts one also accepts the other. The standby pod does not run the program and would fail
+its probes. The container's probes are therefore removed, and the wrapper's `--health-check` replaces the liveness
+probe.
 
-What the guard replaces is kept in an annotation of the Deployment. There everybody who may change the Deployment finds
-it, from any laptop and without a right to ConfigMaps or Secrets; and only those can read it who can read the manifest,
-which may have a password. It is a patch and no copy of the manifest. So it takes little of the 256 KiB that all
-annotations of an object may have, and the way back keeps what was released since: image, variables, arguments.
+The original values are kept in an annotation of the Deployment. Anyone who may change the Deployment can read them
+there, from any machine and without access to ConfigMaps or Secrets. They may contain a password, and are visible only
+to those who can already read the manifest. The annotation holds a patch and not a copy of the manifest. It therefore
+uses little of the 256 KiB that an object's annotations may have in total, and undoing the adoption keeps later changes
+to the image, the environment variables and the arguments.
 """
 
 import posixpath
@@ -19,13 +22,13 @@ import msgspec
 from raftq_k8s.cli.adopt.patches import Manifest, inverse, merge
 
 RECORD: Final = "raftq.io/adopted"
-"""Annotation of a Deployment, with a `Record`."""
+"""Name of the Deployment annotation that holds the adoption `Record` as JSON."""
 PROBES: Final = ("livenessProbe", "readinessProbe", "startupProbe")
 _WRAPPER: Final = ("/raftq/raftq", "run")
 _STOP_TIMEOUT_S: Final = 30
-"""By default, of Kubernetes and of `raftq run`."""
+"""Default, in seconds, of both `terminationGracePeriodSeconds` and `raftq run --stop-timeout`."""
 _MIN_READY_S: Final = 5
-"""A new pod joins the election before an old one goes."""
+"""Lowest `minReadySeconds` of an adopted Deployment, so that a new pod joins the election before an old one stops."""
 _DEFAULT_STRATEGY: Final = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": "25%", "maxUnavailable": "25%"}}
 _STRATEGY: Final = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}}
 _TOKEN: Final = {
@@ -37,10 +40,10 @@ _TOKEN: Final = {
 
 
 class Agents(msgspec.Struct, frozen=True):
-    """What a guarded pod needs of the agents."""
+    """What the pods of an adopted Deployment need to know about the agents: their URL and their image."""
 
     server: str
-    """URL of their Service."""
+    """URL of the Service that routes to all agents."""
     image: str
     pull_policy: str | None = None
 
@@ -48,40 +51,43 @@ class Agents(msgspec.Struct, frozen=True):
 class Program(msgspec.Struct, frozen=True):
     container: str
     command: tuple[str, ...] = ()
-    """Given by a person, where the image runs its ENTRYPOINT. Empty: that of the manifest."""
+    """The command that the user passed after `--`. If it is empty, the container's command from the manifest is
+    used."""
 
 
 class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     program: Program
     patch: dict[str, Any]
-    """Takes the guard away. The command is in it only if that of `program` has replaced it."""
+    """The patch that undoes the adoption. It contains the original `command` only if `program.command` replaced it."""
     change: str = ""
-    """Names a step of a change that is not complete."""
+    """ID of the last step of an unfinished change, or an empty string if no change is in progress."""
 
 
 class InvalidRecord(ValueError):
-    """Somebody has edited the annotation."""
+    """The annotation `raftq.io/adopted` cannot be parsed, probably because it was edited by hand."""
 
 
 def read_record(deployment: Manifest) -> Record | None:
-    """Raises `InvalidRecord`."""
+    """Return a Deployment's adoption record, or `None` if it has none. Raises `InvalidRecord`."""
     text = (deployment["metadata"].get("annotations") or {}).get(RECORD)
     if text is None:
         return None
     try:
         return msgspec.json.decode(text, type=Record)
     except (msgspec.DecodeError, ValueError) as error:
-        raise InvalidRecord(f"its annotation {RECORD} was edited, and cannot be read: {error}") from None
+        raise InvalidRecord(
+            f"the Deployment's annotation {RECORD} cannot be parsed, probably because it was edited by hand: {error}"
+        ) from None
 
 
 def with_record(deployment: Manifest, record: Record | None) -> Manifest:
-    """Copy with this record, or without any."""
+    """Return a copy of the Deployment with this adoption record. If `record` is `None`, the annotation is removed."""
     text = None if record is None else msgspec.json.encode(record).decode()
     return merge(deployment, {"metadata": {"annotations": {RECORD: text}}})
 
 
 def guard_patch(deployment: Manifest, program: Program, agents: Agents) -> Manifest:
-    """What guards this program of a Deployment without a guard."""
+    """Return the patch that runs `program` under `raftq run --election`. The Deployment must not be adopted yet."""
     spec, pod = deployment["spec"], deployment["spec"]["template"]["spec"]
     container = find_container(deployment, program.container)
     options = ["--election", deployment["metadata"]["name"], "--server", agents.server]
@@ -117,7 +123,7 @@ def guard_patch(deployment: Manifest, program: Program, agents: Agents) -> Manif
 
 
 def add_guard(deployment: Manifest, program: Program, patch: Manifest) -> Manifest:
-    """`patch`: of `guard_patch`. The record of the result has its inverse."""
+    """Apply a patch from `guard_patch` to a copy of the Deployment, and store its inverse in the adoption record."""
     back = inverse(deployment, patch)
     (container,) = back["spec"]["template"]["spec"]["containers"]
     if not program.command:
@@ -126,7 +132,10 @@ def add_guard(deployment: Manifest, program: Program, patch: Manifest) -> Manife
 
 
 def remove_guard(deployment: Manifest, record: Record) -> Manifest:
-    """The Deployment as it would be without the guard, and without the record. Raises `KeyError`."""
+    """Return a copy of the Deployment without the wrapper and without the adoption record.
+
+    Raises `KeyError` if the adopted container no longer exists.
+    """
     container = find_container(deployment, record.program.container)
     patch = _container_patch(record)
     back = {field: change for field, change in patch.items() if field not in PROBES or field not in container}
@@ -136,7 +145,10 @@ def remove_guard(deployment: Manifest, record: Record) -> Manifest:
 
 
 def given_command(original: Manifest, record: Record) -> tuple[str, ...]:
-    """The command that a person has given, unless another one was released since. `original`: of `remove_guard`."""
+    """Return the command that the user passed to `raftq adopt`, or `()` if another command was deployed since.
+
+    `original` is the result of `remove_guard`.
+    """
     container = find_container(original, record.program.container)
     return record.program.command if container.get("command") == _container_patch(record).get("command") else ()
 
@@ -147,7 +159,7 @@ def _container_patch(record: Record) -> Manifest:
 
 
 def _unwrapped(container: Manifest, record: Record) -> tuple[list[str] | None, list[str] | None]:
-    """`command` and `args` by which a container runs the same without `raftq run`."""
+    """Return the `command` and `args` with which a container runs the same program without `raftq run`."""
     command, args = container.get("command"), container.get("args")
     words = [*(command or ()), *(args or ())]
     if not command or not is_wrapper(words):
@@ -162,7 +174,7 @@ def _unwrapped(container: Manifest, record: Record) -> tuple[list[str] | None, l
 
 
 def find_container(deployment: Manifest, name: str) -> Manifest:
-    """Raises `KeyError`."""
+    """Return the container with this name from the Deployment's pod template. Raises `KeyError` if there is none."""
     named = {each["name"]: each for each in deployment["spec"]["template"]["spec"]["containers"]}
     found: Manifest = named[name]
     return found
@@ -174,9 +186,9 @@ def is_wrapper(words: Iterable[str]) -> bool:
 
 
 def guard_of(template: Mapping[str, Any]) -> tuple[str, ...] | None:
-    """Election and agents by which pods of this template run a program once. `None` if nothing guards them.
+    """Return the `--election` and `--server` options of `raftq run` in a pod template, or `None` without a wrapper.
 
-    Pods with different guards know nothing of each other.
+    Pods with different values do not take part in the same election, so they could run the program at the same time.
     """
     for container in template["spec"]["containers"]:
         words = [*(container.get("command") or ()), *(container.get("args") or ())]
@@ -193,8 +205,11 @@ def _identity(options: list[str]) -> Iterator[str]:
 
 
 def health_check(container: Mapping[str, Any]) -> str | None:
-    """What `raftq run --health-check` asks instead of the liveness probe. `None` if there is none, or if only the
-    kubelet can ask it: a command, or a port of another host."""
+    """Return the target for `raftq run --health-check` that replaces a container's liveness probe.
+
+    Returns `None` if there is no liveness probe, or if the wrapper cannot perform it: the probe runs a command,
+    connects to another host, or uses an undeclared port name.
+    """
     probe = container.get("livenessProbe") or {}
     request = probe.get("httpGet") or {}
     asked = request or probe.get("tcpSocket") or probe.get("grpc")

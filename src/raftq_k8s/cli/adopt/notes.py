@@ -1,5 +1,5 @@
-"""What a person should know before a program runs in one of two pods: what else runs in both, and what to change.
-And what still counts on the guard when it is taken away."""
+"""Builds the notes that `raftq adopt` shows: side effects and follow-up changes when it adopts a Deployment, and what
+still depends on the election when it undoes an adoption."""
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
@@ -23,12 +23,12 @@ def describe_effects(
     autoscalers: Sequence[Manifest],
     budgets: Sequence[Manifest],
 ) -> Iterator[str]:
-    """`autoscalers`: of this Deployment."""
+    """Yield notes on the side effects of adopting a Deployment. `autoscalers` are those that target it."""
     replicas = original["spec"].get("replicas", 1)
     if replicas > 1:
-        yield f"It runs in {replicas} pods at once today, and in one from now on."
+        yield f"The program currently runs in {replicas} pods. After the adoption, it will run in only one at a time."
     elif replicas == 0:
-        yield "It is stopped today, and starts with the guard."
+        yield "The Deployment is currently scaled to 0. Adopting it will start the program."
     yield from _describe_pod(original, program)
     yield from _describe_probe(find_container(original, program.container))
     template = original["spec"]["template"]
@@ -42,8 +42,9 @@ def describe_effects(
                 if leads and FOLLOW_ANNOTATION not in (leader["metadata"].get("annotations") or {}):
                     leader_name = leader["metadata"]["name"]
                     yield (
-                        f"Once it is guarded, let the leader Service {leader_name} follow the program: kubectl "
-                        f"--namespace {namespace} annotate service {leader_name} {FOLLOW_ANNOTATION}=election/{name}"
+                        f"After the adoption, make the leader Service {leader_name} route to the pod that runs the "
+                        f"program: kubectl --namespace {namespace} annotate service {leader_name} "
+                        f"{FOLLOW_ANNOTATION}=election/{name}"
                     )
     yield from _describe_limits(labels, autoscalers, budgets)
 
@@ -51,17 +52,18 @@ def describe_effects(
 def describe_removal(
     original: Manifest, services: Sequence[Manifest], autoscalers: Sequence[Manifest]
 ) -> Iterator[str]:
-    """`autoscalers`: of this Deployment."""
+    """Yield notes on the side effects of undoing an adoption. `autoscalers` are those that target the Deployment."""
     namespace, election = original["metadata"]["namespace"], f"election/{original['metadata']['name']}"
     for each in autoscalers:
         if (most := each["spec"]["maxReplicas"]) > 1:
-            yield f"The autoscaler {each['metadata']['name']} may run it in {most} pods at once."
+            yield f"The autoscaler {each['metadata']['name']} may run {most} instances of the program at the same time."
     for service in services:
         name = service["metadata"]["name"]
         if (service["metadata"].get("annotations") or {}).get(FOLLOW_ANNOTATION, "").strip() == election:
             yield (
-                f"Without the election the leader Service {name} leads nowhere: kubectl --namespace {namespace} "
-                f"annotate service {name} {FOLLOW_ANNOTATION}-"
+                f"The leader Service {name} follows this singleton's election, so it will have no endpoint after the "
+                f"removal. To stop following the election, run: kubectl --namespace {namespace} annotate service "
+                f"{name} {FOLLOW_ANNOTATION}-"
             )
 
 
@@ -70,15 +72,21 @@ def _describe_pod(original: Manifest, program: Program) -> Iterator[str]:
     others = [each["name"] for each in pod["containers"] if each["name"] != program.container]
     others += [each["name"] for each in pod.get("initContainers") or ()]
     if others:
-        yield f"What else is in the pod runs in both of them: {', '.join(others)}."
+        yield f"These containers will run in both pods, including the standby: {', '.join(others)}."
     if container.get("lifecycle"):
-        yield "Its lifecycle hooks run in both pods."
+        yield "The container's lifecycle hooks will run in both pods, including the standby."
     for volume in pod.get("volumes") or ():
         if "hostPath" in volume:
-            yield f"Its volume {volume['name']} is a folder of the node, and the other pod may be on another one."
+            yield (
+                f"The volume {volume['name']} is a hostPath volume, so the standby pod will see different files if it "
+                "runs on another node."
+            )
     limit = ((container.get("resources") or {}).get("limits") or {}).get("memory")
     if (found := _SMALL_LIMIT.fullmatch(limit or "")) and int(found[1]) < _SMALL_LIMIT_MB:
-        yield f"raftq run takes {_WRAPPER_MB} MB of its memory limit of {limit}: raise that if it is tight."
+        yield (
+            f"raftq run uses about {_WRAPPER_MB} MB of the container's memory limit of {limit}. Raise the limit if "
+            "the remainder is not enough for the program."
+        )
 
 
 def _describe_probe(container: Manifest) -> Iterator[str]:
@@ -87,31 +95,35 @@ def _describe_probe(container: Manifest) -> Iterator[str]:
         return
     if health_check(container) is None:
         yield (
-            "Nothing replaces its liveness probe: if it hangs, it stays so. raftq run can ask an HTTP URL or a port of "
-            "the program (--health-check)."
+            "The liveness probe will be removed without a replacement, so the program will not be restarted if it "
+            "hangs. raftq run can only check a local HTTP URL or TCP port of the program (--health-check)."
         )
         return
     for variable in container.get("env") or ():
         if ((variable.get("valueFrom") or {}).get("fieldRef") or {}).get("fieldPath") == "status.podIP":
             yield (
-                f"raftq run asks it at localhost. If it listens only at {variable['name']}, let it listen at all "
-                "addresses first: otherwise it is replaced again and again."
+                "raftq run sends its health checks to localhost. If the program listens only on the pod's IP address "
+                f"({variable['name']}), make it listen on all addresses first. Otherwise, it will be restarted "
+                "repeatedly."
             )
     allowed_s, tolerated_s = INTERVAL_S * TRIES, _tolerance_s(probe)
     if tolerated_s > allowed_s:
-        yield f"It is replaced after {allowed_s:g} s without an answer. Its liveness probe allowed {tolerated_s} s."
+        yield (
+            f"raftq run will stop the program after {allowed_s:g} s of failed health checks. The current liveness "
+            f"probe allows {tolerated_s} s."
+        )
     probes = filter(None, (container.get("startupProbe"), probe))
     allowed_s = INTERVAL_S * FIRST_TRIES
     tolerated_s = sum(each.get("initialDelaySeconds", 0) + _tolerance_s(each) for each in probes)
     if tolerated_s > allowed_s:
         yield (
-            f"It is replaced if it has not answered {allowed_s:g} s after its start. Its probes allowed "
-            f"{tolerated_s} s."
+            f"raftq run will stop the program if it does not pass a health check within {allowed_s:g} s of starting. "
+            f"The current probes allow {tolerated_s} s."
         )
 
 
 def _tolerance_s(probe: Manifest) -> int:
-    """Time for which a probe may fail."""
+    """Return how many seconds a probe may keep failing before the kubelet restarts the container."""
     return int(probe.get("periodSeconds", 10) * probe.get("failureThreshold", 3))
 
 
@@ -120,19 +132,23 @@ def _describe_limits(
 ) -> Iterator[str]:
     for each in autoscalers:
         name, spec = each["metadata"]["name"], each["spec"]
-        advice = "so none waits: once it is guarded, set minReplicas"  # before, that starts a second program
+        # Raising the minimum before the adoption would start a second instance of the program.
+        advice = "which leaves no standby. After the adoption, and not before, set its minReplicas"
         if spec["maxReplicas"] < 2:
-            yield f"The autoscaler {name} allows one pod only, {advice} and maxReplicas to 2."
+            yield f"The autoscaler {name} allows only one pod, {advice} and maxReplicas to 2."
         elif (spec.get("minReplicas") or 1) < 2:
-            yield f"The autoscaler {name} may leave one pod only, {advice} to 2."
+            yield f"The autoscaler {name} may scale down to one pod, {advice} to 2."
     for each in budgets:
         if selects(each["spec"].get("selector") or {}, labels) and _evictable(each["spec"]) < 1:
             name = each["metadata"]["name"]
-            yield f"The PodDisruptionBudget {name} lets no pod go, so kubectl drain waits: set maxUnavailable to 1."
+            yield (
+                f"The PodDisruptionBudget {name} would allow neither of the two pods to be evicted, so kubectl drain "
+                "would hang. Change it to maxUnavailable: 1."
+            )
 
 
 def _evictable(budget: Mapping[str, Any], pods: int = 2) -> int:
-    """Pods that may go at the same time."""
+    """Return how many of `pods` pods a PodDisruptionBudget allows to be evicted at the same time."""
 
     def count(value: int | str) -> int:
         return ceil(int(value.rstrip("%")) * pods / 100) if isinstance(value, str) else value
@@ -143,7 +159,7 @@ def _evictable(budget: Mapping[str, Any], pods: int = 2) -> int:
 
 
 def selects(selector: Mapping[str, Any], labels: Mapping[str, str]) -> bool:
-    """Whether a LabelSelector matches. An empty one selects everything."""
+    """Return whether a Kubernetes label selector matches these labels. An empty selector matches everything."""
     matches = all(labels.get(name) == value for name, value in (selector.get("matchLabels") or {}).items())
     return matches and all(_holds(each, labels) for each in selector.get("matchExpressions") or ())
 

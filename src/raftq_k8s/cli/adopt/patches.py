@@ -1,9 +1,11 @@
-"""Strategic merge patches, as `kubectl patch` and Kustomize apply them: one form for what people read and commit, for
-what changes in the cluster, and for the way back.
+"""Strategic merge patches, as `kubectl patch` and Kustomize apply them.
 
-A patch has the fields that change, and `null` takes one away. Of a list of objects it has the elements that change:
-volumeMounts are recognised by their `mountPath`, all others by their `name`, and `$patch: delete` takes one away. Any
-other value is replaced. Manifests are as the API returns them, without empty lists and objects of their own accord.
+`raftq adopt` uses this one format for the changes that it shows, the changes that it applies, and undoing them.
+
+A patch contains the fields that change, and `null` removes a field. For a list of objects, it contains the elements
+that change. Elements of `volumeMounts` are matched by `mountPath` and all others by `name`, and `$patch: delete`
+removes an element. Any other value is replaced. Manifests are expected as the Kubernetes API returns them, which
+normally omits empty lists and objects.
 """
 
 from collections.abc import Iterator, Mapping
@@ -18,11 +20,11 @@ class Change(NamedTuple):
     field: str
     before: Any
     after: Any
-    """`None` if the field is, or was, not there."""
+    """The new value, or `None` if the patch removes the field. Likewise, `before` is `None` if it adds the field."""
 
 
 def merge(manifest: Mapping[str, Any], patch: Mapping[str, Any]) -> Manifest:
-    """Patched copy."""
+    """Return a copy of `manifest` with `patch` applied."""
     merged = dict(manifest)
     for field, change in patch.items():
         value = merged.get(field)
@@ -46,7 +48,7 @@ def _merge_elements(key: str, elements: Any, changes: list[Manifest]) -> list[Ma
 
 
 def inverse(manifest: Mapping[str, Any], patch: Mapping[str, Any]) -> Manifest:
-    """Patch that takes another one back."""
+    """Return the patch that restores `manifest` after `patch` has been applied to it."""
     back: Manifest = {}
     for field, change in patch.items():
         value = manifest.get(field)
@@ -66,7 +68,7 @@ def inverse(manifest: Mapping[str, Any], patch: Mapping[str, Any]) -> Manifest:
 
 
 def changes(manifest: Mapping[str, Any], patch: Mapping[str, Any], path: str = "") -> Iterator[Change]:
-    """What a patch changes, field by field."""
+    """Yield each field of `manifest` that `patch` changes, with its old and new value."""
     for field, change in patch.items():
         value = manifest.get(field)
         if isinstance(change, dict) and value is not None:

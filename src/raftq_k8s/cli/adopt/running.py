@@ -1,6 +1,6 @@
-"""Guards a program, and takes the guard away again if the program does not run.
+"""Applies an adoption, waits for the program to start, and restores the original Deployment if it does not.
 
-The agents say whether it runs, and its pods why it does not.
+The agents report whether the program runs. If it does not, the status of the pods shows why.
 """
 
 import asyncio
@@ -17,13 +17,19 @@ from raftq_k8s.client import ClientError
 from raftq_k8s.programs.election_status import ElectionList, ElectionStatus
 
 _STARTS: Final = "starts"
-"""Step in which nobody knows yet whether the program runs."""
+"""Value of `Record.change` while the adopted Deployment is starting and its program is not yet known to run."""
 _POLLS: Final = 600
-"""Time for images to be pulled. Counted, because a laptop may sleep."""
+"""Maximum number of polls while waiting for the program to start, which includes pulling the images.
+
+Polls are counted instead of measuring time, because the user's machine may be suspended during the wait.
+"""
 _IDLE_POLLS: Final = 180
-"""Time for a pod that runs to start the program. Agents without a memory of earlier programs wait for a minute."""
+"""Maximum number of polls during which a container runs but its program has not started.
+
+This allows for agents that have no record of earlier singletons, which wait for a minute before they start one.
+"""
 _STEADY_POLLS: Final = 6
-"""A program that has run for so long has not failed at once."""
+"""Number of consecutive polls for which the program must keep running before its start counts as successful."""
 _HOPELESS: Final = {
     "CrashLoopBackOff",
     "CreateContainerConfigError",
@@ -33,11 +39,11 @@ _HOPELESS: Final = {
     "InvalidImageName",
     "RunContainerError",
 }
-"""Reasons for which a container waits until somebody changes something."""
+"""Reasons of a waiting container that indicate that it will not start until someone fixes the cause."""
 
 
 class GuardRemoved(Exception):
-    """The program does not run with the guard. The Deployment is as it was."""
+    """The adoption failed, and the original Deployment has been restored. The message gives the reason."""
 
 
 async def guard_program(
@@ -46,8 +52,11 @@ async def guard_program(
     elections: Callable[[], Awaitable[ElectionList]],
     sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
 ) -> ElectionStatus:
-    """Returns when the program runs in one pod. Raises `GuardRemoved`, and the errors of `Changeover.change`:
-    `StepFailed` only if nothing was changed."""
+    """Apply an adoption, wait until the program runs in one pod, and return the status of its election.
+
+    Raises `GuardRemoved` after restoring the original Deployment. Also raises the errors of `Changeover.change`,
+    including `StepFailed` if nothing was changed or the restore itself failed.
+    """
     record = read_record(adoption.guarded)
     assert record is not None
     try:
@@ -68,7 +77,7 @@ async def _until_it_runs(
     elections: Callable[[], Awaitable[ElectionList]],
     sleep: Callable[[float], Awaitable[None]],
 ) -> ElectionStatus:
-    """Wait until the program of a Deployment runs in one of its pods. Raises `StepFailed`, and `KubernetesError`."""
+    """Wait until the Deployment's program runs in one of its pods. Raises `StepFailed` or `KubernetesError`."""
     metadata = changeover.current["metadata"]
     steady, idle, token = 0, 0, None
     for _ in range(_POLLS):
@@ -88,7 +97,7 @@ async def _until_it_runs(
             hopeless = next(iter(states.values()), None) if all(states.values()) else None
             if hopeless or idle >= _IDLE_POLLS:
                 log = await changeover.read_log(next(iter(pods), ""), container)
-                raise StepFailed(f"{hopeless or problem}{log and f'. The log of its container ends with: {log}'}")
+                raise StepFailed(f"{hopeless or problem}{log and f'. The container log ends with: {log}'}")
         await sleep(POLL_S)
     raise StepFailed(problem)
 
@@ -96,19 +105,22 @@ async def _until_it_runs(
 async def _find(
     elections: Callable[[], Awaitable[ElectionList]], namespace: str, name: str
 ) -> tuple[ElectionStatus | None, str]:
-    """The election, and why its program does not run."""
+    """Return the singleton's election (`None` if unknown), and the reason to report if its program does not run."""
     try:
         listed = (await elections()).elections
     except ClientError as error:
         return None, str(error)
     for each in listed:
         if (each.namespace, each.name) == (namespace, name):
-            return each, each.problem or "it does not start"
-    return None, "none of its pods has reached the agents"
+            return each, each.problem or "the program did not start"
+    return None, "none of the Deployment's pods has connected to the agents"
 
 
 def _describe_start(pod: Manifest, container: str) -> str | None:
-    """Why the guarded container of a pod does not start. Empty if it runs, and `None` if it may still do so."""
+    """Return why the adopted container of a pod cannot start.
+
+    Returns an empty string if the container is running, and `None` if it may still start.
+    """
     status: dict[str, Any] = pod.get("status") or {}
     of_container = [each for each in status.get("containerStatuses") or () if each["name"] == container]
     for each in [*(status.get("initContainerStatuses") or ()), *of_container]:
@@ -116,5 +128,8 @@ def _describe_start(pod: Manifest, container: str) -> str | None:
         if waiting.get("reason") in _HOPELESS:
             ended = (each.get("lastState") or {}).get("terminated") or {}
             detail = f"exit code {ended['exitCode']}" if ended else waiting.get("message", "")
-            return f"the container {each['name']} of {pod['metadata']['name']}: {waiting['reason']}, {detail}"
+            return (
+                f"the container {each['name']} in the pod {pod['metadata']['name']} cannot start: "
+                f"{waiting['reason']}, {detail}"
+            )
     return "" if any("running" in (each.get("state") or {}) for each in of_container) else None

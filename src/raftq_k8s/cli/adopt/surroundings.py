@@ -1,4 +1,4 @@
-"""What the Kubernetes API knows of a Deployment that is to be guarded, and of the agents that will do it."""
+"""Reads what `raftq adopt` needs from the Kubernetes API: the Deployment, related objects, and the agents."""
 
 from collections.abc import Mapping
 from http import HTTPStatus
@@ -12,11 +12,11 @@ from raftq_k8s.cli.kubernetes_api import KubernetesApi, RequestRefused
 
 _RELEASE: Final = "app.kubernetes.io/instance"
 _MEMBERS: Final = "app.kubernetes.io/name=raftq,app.kubernetes.io/component=members"
-"""The Service of all agents of a release."""
+"""Label selector for the Service that routes to all agents of a Helm release."""
 
 
 class Release(NamedTuple):
-    """A release of the agents."""
+    """A Helm release of raftq, with the URL and the image of its agents."""
 
     namespace: str
     name: str
@@ -24,7 +24,10 @@ class Release(NamedTuple):
 
 
 async def find_release(api: KubernetesApi, namespace: str | None, name: str | None) -> Release:
-    """The only one, if neither is given. Raises `KubernetesError`."""
+    """Find the Helm release of the agents, optionally restricted to a namespace and a release name.
+
+    Raises `KubernetesError` unless exactly one Helm release matches.
+    """
     selector = {"labelSelector": _MEMBERS + (f",{_RELEASE}={name}" if name else "")}
     folder = f"/api/v1/namespaces/{namespace}/services" if namespace else "/api/v1/services"
     try:
@@ -32,14 +35,19 @@ async def find_release(api: KubernetesApi, namespace: str | None, name: str | No
     except RequestRefused as error:
         if namespace or error.status != HTTPStatus.FORBIDDEN:
             raise
-        raise KubernetesError("name the namespace of the agents with --namespace: you may not search all") from error
+        raise KubernetesError(
+            "your account may not list Services in all namespaces: specify the agents' namespace with --namespace"
+        ) from error
     found = {f"{_namespace(each)}/{each['metadata']['labels'][_RELEASE]}": each for each in services}
     if not found:
         where = f"in the namespace {namespace}" if namespace else "in this cluster"
-        raise KubernetesError(f"there are no agents {where}: install them first, or choose with --namespace")
+        raise KubernetesError(
+            f"no raftq agents were found {where}: install raftq first, or select the agents with --namespace and "
+            "--release"
+        )
     if len(found) > 1:
         choice = "--release" if namespace else "--namespace"
-        raise KubernetesError(f"there are several releases of the agents, choose with {choice}: {', '.join(found)}")
+        raise KubernetesError(f"found several Helm releases of raftq, so select one with {choice}: {', '.join(found)}")
     (service,) = found.values()
     release = service["metadata"]["labels"][_RELEASE]
     return Release(_namespace(service), release, await _describe_agents(api, service, release))
@@ -51,7 +59,7 @@ async def _describe_agents(api: KubernetesApi, service: Manifest, release: str) 
     pods = (await api.read(f"/api/v1/namespaces/{namespace}/pods", selector)).get("items") or []
     containers = [each for pod in pods for each in pod["spec"]["containers"] if each["name"] == "agent"]
     if not containers:
-        raise KubernetesError(f"no agent runs in the namespace {namespace}")
+        raise KubernetesError(f"no agent pods were found in the namespace {namespace}")
     port = next(each["port"] for each in service["spec"]["ports"] if each.get("name") == "http")
     server = f"http://{service['metadata']['name']}.{namespace}:{port}"
     return Agents(server, containers[0]["image"], containers[0].get("imagePullPolicy"))
@@ -63,7 +71,7 @@ def _namespace(each: Mapping[str, Any]) -> str:
 
 
 async def read_surroundings(api: KubernetesApi, namespace: str, name: str) -> Surroundings:
-    """Raises `KubernetesError`."""
+    """Read a Deployment and the objects that affect whether it can be adopted. Raises `KubernetesError`."""
 
     async def items(group: str, kind: str) -> list[Manifest]:
         return (await api.read(f"{group}/namespaces/{namespace}/{kind}")).get("items") or []
@@ -74,7 +82,8 @@ async def read_surroundings(api: KubernetesApi, namespace: str, name: str) -> Su
         if error.status != HTTPStatus.NOT_FOUND:
             raise
         raise KubernetesError(
-            f"there is no Deployment {name} in the namespace {namespace}: write NAMESPACE/NAME"
+            f"there is no Deployment {name} in the namespace {namespace}: check the name, or specify the namespace as "
+            "NAMESPACE/NAME"
         ) from None
     try:
         nodes = len((await api.read("/api/v1/nodes")).get("items") or [])
@@ -91,7 +100,10 @@ async def read_surroundings(api: KubernetesApi, namespace: str, name: str) -> Su
 
 
 async def read_command(api: KubernetesApi, pods: list[Manifest], container: str) -> tuple[str, ...]:
-    """What runs as process 1 of a container, if this account may look: what its ENTRYPOINT has become."""
+    """Return the command line of a container's PID 1, from the first of `pods` in which it can be read.
+
+    Returns `()` if it cannot be read, for example because the user may not run commands in pods.
+    """
     for pod in pods:
         metadata = pod["metadata"]
         try:

@@ -1,9 +1,9 @@
-"""Who else writes a Deployment. Tools that keep it as their own source says would take a guard away again, and then the
-program would run in both pods.
+"""Detects tools that manage a Deployment, such as Helm, Argo CD and operators.
 
-They leave labels and annotations. Whoever leaves none of those known here is found by `managedFields`, where the API
-notes who has written each field: a program that has written the container goes on doing so, unless people use it by
-hand.
+Such a tool would remove the `raftq run` wrapper when it next reconciles, and the program would then run in both pods.
+Known tools are recognized by their labels and annotations. Others are found through `managedFields`, in which
+Kubernetes records who wrote each field. A field manager that wrote the container is assumed to write it again, unless
+it is an interactive tool such as kubectl.
 """
 
 import re
@@ -32,13 +32,13 @@ _BY_HAND: Final = re.compile(
     r"kubectl.*|oc|k9s|raftq|before-first-apply|Mozilla|node-fetch|curl|dashboard.*|GoogleCloudConsole|unknown",
     re.IGNORECASE,
 )
-"""Field managers of tools by which people change a Deployment once."""
+"""Matches the field managers of interactive tools, which make one-off changes and do not reconcile a Deployment."""
 _SCALED_OBJECT: Final = "scaledobject.keda.sh/name"
-"""Label of an autoscaler that KEDA has made."""
+"""Label that KEDA puts on the HorizontalPodAutoscalers that it creates."""
 
 
 def find_writer(deployment: Mapping[str, Any], container: str) -> str | None:
-    """Who writes this container again when somebody else has changed it; `None` for people."""
+    """Return the tool that would revert changes to this container, or `None` if the Deployment is managed by hand."""
     metadata = deployment["metadata"]
     for owner in metadata.get("ownerReferences") or ():
         return f"{owner['kind']} {owner['name']}"
@@ -56,16 +56,16 @@ def find_writer(deployment: Mapping[str, Any], container: str) -> str | None:
 
 
 def find_last_writer(deployment: Mapping[str, Any]) -> str:
-    """Who has changed it last, apart from its status."""
+    """Return the field manager that last changed the Deployment, ignoring status updates."""
     entries = [
         each for each in deployment["metadata"].get("managedFields") or () if each.get("subresource") != "status"
     ]
     latest: Mapping[str, Any] = max(entries, key=lambda each: str(each.get("time")), default={})
-    return str(latest.get("manager", "somebody else"))
+    return str(latest.get("manager", "another client"))
 
 
 def _managers_of(entries: Iterable[Mapping[str, Any]], container: str) -> Iterable[str]:
-    """Those that have written the container itself. Others have changed fields in it: an image, or a variable."""
+    """Yield the field managers that own the container itself, and not just a field in it such as the image."""
     path = ("f:spec", "f:template", "f:spec", "f:containers", f'k:{{"name":"{container}"}}')
     for entry in entries:
         fields: Any = entry.get("fieldsV1") or {}
@@ -76,8 +76,10 @@ def _managers_of(entries: Iterable[Mapping[str, Any]], container: str) -> Iterab
 
 
 def find_scaler(autoscalers: Iterable[Mapping[str, Any]]) -> str | None:
-    """The ScaledObject of KEDA, which starts pods of a Deployment that was scaled to 0. `autoscalers`: of this
-    Deployment."""
+    """Return the name of the KEDA ScaledObject behind one of a Deployment's autoscalers, or `None` if there is none.
+
+    KEDA needs special handling because it restarts a Deployment that was scaled to 0.
+    """
     for autoscaler in autoscalers:
         metadata = autoscaler["metadata"]
         owners = [each["name"] for each in metadata.get("ownerReferences") or () if each["kind"] == "ScaledObject"]
