@@ -27,16 +27,16 @@ HTTP_TIMEOUT_S = 3.0
 _MAX_CLOCK_DIFFERENCE_S = 2.0
 _MAX_LAG_ENTRIES = 10_000
 _QUORUM_LOST_AFTER_S = 60.0
-"""Missing voters are not given up before. A restart takes less."""
+"""Seconds without a leader before recovery from a lost quorum is suggested. A normal restart takes less time."""
 
 
 class MemberReport(NamedTuple):
-    """What only a request from here to the member shows."""
+    """Measurements of one member that require a direct HTTP request to it: its clock offset and its stall count."""
 
     clock_ahead_s: float
-    """Difference to the clock of this machine."""
+    """Seconds by which the member's clock is ahead of this machine's clock. The value is negative if it is behind."""
     stalls: int
-    """Stalls of the member's event loop."""
+    """Number of event loop stalls since the member's agent started."""
 
 
 async def fetch_view(client: Client) -> ClusterView | Finding:
@@ -44,13 +44,16 @@ async def fetch_view(client: Client) -> ClusterView | Finding:
     try:
         cluster = await fetch_cluster(client)
     except Unauthorized as error:
-        return Finding.error("cluster", str(error), "name the file with the token: --token-file FILE")
+        return Finding.error("cluster", str(error), "pass a valid API token with --token-file FILE")
     except ClientError as error:
-        advice = "check that an agent runs there (--server URL), and its log; on Kubernetes: raftq -n NAME doctor"
+        advice = (
+            "check that an agent is running at that address (set with --server URL), and read its log; on "
+            "Kubernetes, run: raftq --namespace NAMESPACE doctor"
+        )
         return Finding.error("cluster", str(error), advice)
     if cluster.cluster is None:
         found = f"{cluster.asked} does not belong to a cluster yet: {cluster.waiting_for}"
-        return Finding.error("cluster", found, "start what it waits for")
+        return Finding.error("cluster", found, "start the missing members, or fix the problem that the agent reports")
     return cluster
 
 
@@ -62,7 +65,7 @@ async def check_cluster(cluster: ClusterView, token_file: Path | None, place: Pl
 
 
 async def _fetch_report(http: HttpTransport, member: MemberView) -> MemberReport | None:
-    """`None` if the member cannot be reached from here."""
+    """Measure a member's clock offset and read its stall count. Return `None` if the member cannot be reached."""
     if member.http_address is None:
         return None
     server = f"http://{member.http_address}"
@@ -82,17 +85,21 @@ async def _fetch_report(http: HttpTransport, member: MemberView) -> MemberReport
 
 
 def clock_difference_s(date_s: float, began_s: float, ended_s: float) -> float:
-    """Minimum difference of a server's clock to ours. `date_s`, in whole seconds, was read between the other two."""
+    """Return the smallest offset of a server's clock, in seconds, that is consistent with an HTTP Date header.
+
+    `date_s` is the header's time, in whole seconds. `began_s` and `ended_s` are the local times at which the request
+    began and finished. The result is positive if the server's clock is ahead.
+    """
     return date_s - ended_s if date_s > ended_s else min(0.0, date_s + 1 - began_s)
 
 
 def check_members(
     cluster: ClusterView, reports: Mapping[MemberId, MemberReport], place: Place = NO_KUBECONFIG
 ) -> Iterator[Finding]:
-    """`reports`: of the members that can be reached from here."""
+    """Yield the findings about the cluster and its members. `reports` covers only the directly reachable members."""
     members = cluster.members
     yield _check_leader(cluster, reports)
-    yield _check_voters(cluster)
+    yield _check_voters(cluster, place)
     for member in members:
         if member.other_clusters:
             status = NodeStatus(member.name, cluster.cluster, other_clusters=member.other_clusters)
@@ -101,41 +108,53 @@ def check_members(
             )
     present = [member for member in members if member.role != "away"]
     if slow := [f"{member.name} by {member.lag:,}" for member in present if (member.lag or 0) > _MAX_LAG_ENTRIES]:
-        advice = "check for a slow disk or a throttled CPU; if the lag does not shrink, see the member's log"
-        yield Finding.warning("lag", f"behind the leader: {', '.join(slow)} entries", advice)
+        advice = "check these members for a slow disk or a throttled CPU; if the lag does not shrink, read their logs"
+        yield Finding.warning("lag", f"some members are behind the leader: {', '.join(slow)} log entries", advice)
     if unreachable := [member.name for member in present if member.name not in reports]:
         yield Finding.skipped(
-            "http", f"{', '.join(unreachable)} cannot be reached from here: clocks and stalls not checked"
+            "http",
+            f"cannot reach {', '.join(unreachable)} directly from this machine, so clocks and event loop stalls "
+            "were not checked there",
         )
     if reports:
         yield _check_clocks(reports)
     if full := [member.name for member in members if member.volume_full]:
-        advice = "enlarge the volumes: until then these members reject writes, and do not lead if another member can"
-        yield Finding.error("volumes", f"disk full: {', '.join(full)}", advice)
+        advice = (
+            "enlarge these volumes; until then, these members cannot store new writes, and leave leadership to "
+            "another member if possible"
+        )
+        yield Finding.error("volumes", f"the disk is full on {', '.join(full)}", advice)
     if slow_disks := {member.name: member.slow_sync_ms for member in members if member.slow_sync_ms}:
         advice = (
-            "use a faster storage class, or find out what else uses these disks: elections and writes wait for them"
+            "use a faster StorageClass, or find out what else uses these disks; slow disks delay writes and Raft "
+            "elections"
         )
-        yield Finding.warning("disks", f"slow: {describe_slow_disks(slow_disks)}", advice)
+        yield Finding.warning("disks", f"slow disks: {describe_slow_disks(slow_disks)}", advice)
     if stalled := [f"{name} ({each.stalls})" for name, each in reports.items() if each.stalls]:
-        found = f"event loop stalls of a quarter of the election timeout: {', '.join(stalled)}"
+        found = f"number of event loop stalls longer than 25% of the minimum election timeout: {', '.join(stalled)}"
         advice = (
-            "check for an overloaded or swapping node, and for throttling if the agent has a CPU limit; "
-            "or set profile to steady, which has longer timeouts"
+            "check whether the node is overloaded or swapping, and whether a CPU limit throttles the agent; or "
+            "switch to the steady profile, which has longer timeouts"
         )
         yield Finding.warning("stalls", found, advice)
     if cluster.label is not None:
         yield _check_labels(cluster, cluster.label)
     versions = sorted({describe_release(member.version, member.commit) for member in members if member.version})
     if len(versions) > 1:
-        yield Finding.warning("versions", f"members run {', '.join(versions)}", "complete the rollout")
+        yield Finding.warning(
+            "versions",
+            f"the members run different versions: {', '.join(versions)}",
+            "complete the rollout, so that all members run the same version",
+        )
     if cluster.paused is not None:
         reason = f": {cluster.paused}" if cluster.paused else ""
-        yield Finding.warning("pause", f"the cluster is paused{reason}", f"{place.raftq('resume')} ends it")
+        yield Finding.warning(
+            "pause", f"the cluster is paused{reason}", f"to end the pause, run: {place.raftq('resume')}"
+        )
 
 
 def _check_leader(cluster: ClusterView, reports: Mapping[MemberId, MemberReport]) -> Finding:
-    """Recovery is advised only if a quorum is really gone."""
+    """Check that the cluster has a leader. Suggest recovery only if no quorum of voters is reachable."""
     if cluster.leader is not None:
         return Finding.ok("leader", f"{cluster.leader}, term {cluster.term}")
     found = f"no leader for {format_seconds(cluster.leaderless_s)} (according to {cluster.asked})"
@@ -146,30 +165,44 @@ def _check_leader(cluster: ClusterView, reports: Mapping[MemberId, MemberReport]
     ]
     if 2 * len(missing) < cluster.voters:
         slow = any(member.slow_sync_ms for member in cluster.members)
-        advice = "most voters run, so wait for an election: "
-        advice += "it takes longer because of slow disks (see below)" if slow else "if none succeeds, see their logs"
+        advice = "a majority of the voters is running, so wait for them to elect a leader; "
+        advice += (
+            "this takes longer than usual because of slow disks (see below)"
+            if slow
+            else "if they do not, read their logs"
+        )
     elif cluster.leaderless_s < _QUORUM_LOST_AFTER_S:
-        advice = f"start {', '.join(missing)}: most voters are needed for an election"
+        advice = f"start {', '.join(missing)}: electing a leader requires a majority of the voters"
     else:
-        advice = f"start {', '.join(missing)}; if most voters are lost for good: raftq recover --help"
+        advice = (
+            f"start {', '.join(missing)}; if the quorum is permanently lost, see docs/recovery.md and raftq recover "
+            "--help"
+        )
     return Finding.error("leader", found, advice)
 
 
-def _check_voters(cluster: ClusterView) -> Finding:
+def _check_voters(cluster: ClusterView, place: Place) -> Finding:
     away = [member.name for member in cluster.members if (member.kind, member.role) == ("voter", "away")]
     spare, voters = cluster.tolerates, cluster.voters
     if away:
         tolerance = f"the cluster tolerates {spare or 'no'} further failure{'' if spare < 2 else 's'}"
         if spare < 0:
             tolerance = "there is no quorum, so writes fail"
-        advice = "check these pods; if one and its volume are lost for good: raftq members remove NAME"
+        advice = (
+            "check the pods of these voters; if a member and its volume are permanently lost, remove it with: "
+            f"{place.raftq('members remove NAME')}"
+        )
         found = f"{len(away)} of {voters} voters {'is' if len(away) == 1 else 'are'} unavailable: {', '.join(away)}"
         return Finding.error("voters", f"{found}; {tolerance}", advice)
     if voters > 1 and spare == 0:
         return Finding.warning(
-            "voters", f"{voters} voters tolerate no failure", "run an odd number of members, at least three"
+            "voters",
+            f"a cluster of {voters} voters cannot tolerate any failure",
+            "run an odd number of members, at least three",
         )
-    return Finding.ok("voters", f"all {voters} connected" if voters > 1 else "a single one")
+    return Finding.ok(
+        "voters", f"all {voters} voters are connected" if voters > 1 else "the cluster has a single voter"
+    )
 
 
 def _check_clocks(reports: Mapping[MemberId, MemberReport]) -> Finding:
@@ -179,19 +212,25 @@ def _check_clocks(reports: Mapping[MemberId, MemberReport]) -> Finding:
         if abs(each.clock_ahead_s) > _MAX_CLOCK_DIFFERENCE_S
     ]
     if not wrong:
-        return Finding.ok("clocks", "all agree with this machine")
-    advice = "run NTP on the nodes: Raft does not depend on it, but certificates, history and logs do"
-    return Finding.warning("clocks", f"compared with this machine: {', '.join(wrong)}", advice)
+        return Finding.ok("clocks", "the members' clocks agree with this machine's clock")
+    advice = (
+        "run NTP on the nodes; Raft does not need synchronized clocks, but certificates and the timestamps in the "
+        "history and the logs do"
+    )
+    return Finding.warning("clocks", f"these clocks differ from this machine's clock: {', '.join(wrong)}", advice)
 
 
 def _check_labels(cluster: ClusterView, label: LabelReport) -> Finding:
-    advice = "run raftq doctor in these pods and see their logs: the leader Service may have no endpoint"
+    advice = (
+        "run raftq doctor inside the affected pods, and read their logs; Services that select the leader label may "
+        "not route to the leader"
+    )
     if pending := [member.name for member in cluster.members if member.label == "pending"]:
         return Finding.error("label", f"{', '.join(pending)} could not update the leader label", advice)
     if label.labelled_leaders == 0 and cluster.leader is not None:
         advice = (
-            f"if an application runs beside {cluster.leader}, it does not serve: see its log, and GET /v1/application "
-            "there"
+            f"if the pod {cluster.leader} contains an application, it may not have started: read the application's "
+            "log, and request GET /v1/application from that pod's agent"
         )
     if label.labelled_leaders not in (1, None):
         return Finding.error("label", f"{label.labelled_leaders} pods have the leader label", advice)

@@ -1,8 +1,8 @@
-"""The command `raftq doctor`: chooses the checks that are possible from here, and runs them. No check changes anything.
+"""The command `raftq doctor`: runs all checks that are possible where it is invoked. The checks are read-only.
 
-In an agent's pod, the agent's settings are in the environment, so the checks of `environment.py` run too. Elsewhere
-only the cluster is checked, over HTTP (`cluster.py`, `routing.py` and `workloads.py`). If the cluster was chosen with a
-kubeconfig and has pods that are not ready, `stuck_release` first looks for the cause in Kubernetes.
+The cluster is always checked over HTTP (`cluster.py`, `routing.py` and `workloads.py`). In an agent's pod, the agent's
+settings are available as environment variables, so the checks in `environment.py` also run. If the cluster was selected
+with a kubeconfig and has pods that are not ready, `stuck_release` first looks for the cause in Kubernetes.
 """
 
 import asyncio
@@ -44,26 +44,31 @@ commands = typer.Typer()
 
 @commands.command(
     rich_help_panel=Panel.CLUSTER,
-    epilog="no agent runs:   [bold]raftq --namespace raftq doctor[/]\n\n"
-    "in a pod:        [bold]kubectl exec raftq-0 -- raftq doctor[/]\n\n"
-    "from elsewhere:  [bold]raftq doctor --server http://localhost:7480[/]\n\n"
-    "with settings:   [bold]raftq doctor -- --name raftq-0 --data /data --peers raftq-0=10.0.0.1:7400,…[/]",
+    epilog="With a kubeconfig:  [bold]raftq --namespace raftq doctor[/]\n\n"
+    "In an agent's pod:  [bold]kubectl --namespace raftq exec raftq-0 -- raftq doctor[/]\n\n"
+    "Over HTTP:          [bold]raftq doctor --server http://localhost:7480[/]\n\n"
+    "With settings:      [bold]raftq doctor -- --name raftq-0 --data /data --peers raftq-0=10.0.0.1:7400[/]",
 )
 def doctor(
     settings: Annotated[
         list[str] | None,
-        typer.Argument(metavar="-- --SETTING VALUE…", help="Settings of the agent that are not in the environment."),
+        typer.Argument(
+            metavar="-- --SETTING VALUE…",
+            help="Agent settings to check, in addition to those in the environment variables.",
+        ),
     ] = None,
     server: Servers = None,
     token_file: TokenFile = None,
     json: AsJson = False,
 ) -> None:
-    """Find problems and say how to solve them. Nothing is changed.
+    """Diagnose problems and suggest fixes, without changing anything.
 
-    In an agent's pod: settings, volume, DNS, peers, certificates, Kubernetes
-    permissions. Everywhere: leader, voters, clocks, labels, stalls, routing to the
-    leader, leader Services, Leases. With a kubeconfig: why pods do not start, and
-    your own Services. The exit code is 1 if there is an error.
+    The command checks the leader, the voters, clocks, the leader label, event
+    loop stalls, routing to the leader, leader Services and Kubernetes Leases. In
+    an agent's pod, it also checks the agent's settings, volume, DNS, peers,
+    certificates and RBAC permissions. With a kubeconfig, it also explains why
+    pods do not start, and checks your own Services that select the leader label.
+    The exit code is 1 if any check reports an error.
     """
     try:
         findings = asyncio.run(examine(server, token_file, settings or []))
@@ -74,7 +79,7 @@ def doctor(
 
 
 async def examine(servers: list[str] | None, token_file: Path | None, flags: Sequence[str]) -> tuple[Finding, ...]:
-    """All findings. `flags`: settings of the agent that are not in the environment."""
+    """Run all applicable checks and return their findings. `flags` are agent settings from the command line."""
     release = await diagnose_release()
     if release is not None and release.findings and not release.has_agents:
         return release.findings
@@ -95,7 +100,7 @@ async def examine(servers: list[str] | None, token_file: Path | None, flags: Seq
             of_release = tuple(each for each in of_release if each not in superseded)
         found = await asyncio.gather(*(_with_timeout(name, check) for name, check in checks))
     findings = [*of_release, finding, *(finding for findings in found for finding in findings)]
-    # An error of the release is the reason why the agents do not respond, or belong to no cluster yet.
+    # An error in the Helm release already explains why the agents do not respond or have not formed a cluster.
     if isinstance(view, Finding) and not any(each.state is Severity.ERROR for each in of_release):
         findings.append(view)
     return tuple(findings)
@@ -120,7 +125,7 @@ def _cluster_checks(
 ) -> Iterator[_Check]:
     yield "cluster", check_cluster(view, token_file, place)
     yield "routing", _check_routing(view, planned, known, place)
-    if view.version is not None:  # otherwise the view comes from Kubernetes alone, and no agent can be reached
+    if view.version is not None:  # without a version, no agent responded and the view comes from Kubernetes
         yield SERVICES, check_feature(SERVICES, client.services, check_services)
         yield LEASES, check_feature(LEASES, client.leases, check_leases)
 
@@ -128,7 +133,7 @@ def _cluster_checks(
 async def _check_routing(
     view: ClusterView, planned: ResolvedConfig | None, known: Sequence[PodFinding], place: Place
 ) -> list[Finding]:
-    """Check the routing. The agents' report is shown even if the EndpointSlices cannot be read."""
+    """Check the routing to the leader. Problems that the agents report are included even without EndpointSlices."""
     try:
         async with asyncio.timeout(_ENDPOINTS_TIMEOUT_S):
             services = await _read_endpoints(planned)
@@ -142,7 +147,10 @@ async def _check_routing(
 
 
 async def _read_endpoints(planned: ResolvedConfig | None) -> list[endpoints.ServiceEndpoints] | None:
-    """Return `None` without access to Kubernetes. Raises `EndpointsUnreadable`."""
+    """Read the EndpointSlices of the Services that select the leader label.
+
+    Returns `None` without access to Kubernetes. Raises `EndpointsUnreadable`.
+    """
     if (remote := chosen_cluster()) is not None:
         return await remote.read_endpoints()
     if planned is not None and planned.kubernetes:
@@ -151,7 +159,7 @@ async def _read_endpoints(planned: ResolvedConfig | None) -> list[endpoints.Serv
 
 
 def _servers_to_ask(given: list[str] | None, config: AgentConfig) -> list[str]:
-    """The agent of this pod, unless --server names another."""
+    """Return the URLs given with `--server`, or else the URL of the agent in this pod."""
     host = config.http_host or "127.0.0.1"
     return given or [f"http://{f'[{host}]' if ':' in host else host}:{config.http_port}"]
 
@@ -161,4 +169,10 @@ async def _with_timeout(name: str, check: Awaitable[Sequence[Finding]]) -> Seque
         async with asyncio.timeout(_CHECK_TIMEOUT_S):
             return await check
     except TimeoutError:
-        return [Finding.error(name, f"no result within {_CHECK_TIMEOUT_S:g} s", "check the node itself")]
+        return [
+            Finding.error(
+                name,
+                f"the check did not finish within {_CHECK_TIMEOUT_S:g} s",
+                "check this node for overload, a hung disk or network problems",
+            )
+        ]

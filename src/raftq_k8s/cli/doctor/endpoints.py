@@ -1,7 +1,7 @@
 """Compares the EndpointSlices of the Services that select the leader label with the leader that Raft has elected.
 
-The agents derive "no endpoint" from the labels and the readiness of their pods. That misses a Service whose selector or
-target port is wrong, and an EndpointSlice controller that is behind.
+The agents infer a missing endpoint only from the labels and the readiness of their pods. They cannot detect a Service
+with a wrong selector or target port, or an EndpointSlice controller that lags behind.
 """
 
 import asyncio
@@ -42,9 +42,9 @@ class ServiceEndpoints(NamedTuple):
     name: str
     slices: Sequence[EndpointSlice]
     ports: Mapping[str, int | str] = {}
-    """Target ports by the name of the Service's port. Empty if only the EndpointSlices were read."""
+    """The Service's target ports, keyed by port name. Empty if only the EndpointSlices were read."""
     mismatch: Mismatch | None = None
-    """Set if the Service selects no pod because of one value, and so is probably meant for the leader."""
+    """The single selector value that keeps the Service from selecting the leader, if the value looks like a mistake."""
 
     @property
     def targets(self) -> set[str]:
@@ -58,7 +58,7 @@ class ServiceEndpoints(NamedTuple):
 
     @property
     def unresolved_ports(self) -> list[int | str]:
-        """Target ports that Kubernetes has not found in the pod."""
+        """The Service's target ports that Kubernetes could not resolve to a container port of the pod."""
         resolved = {port.name for each in self.slices if each.endpoints for port in each.ports or ()}
         return [target for name, target in self.ports.items() if name not in resolved]
 
@@ -79,9 +79,9 @@ async def read_in_pod(service: str) -> list[ServiceEndpoints]:
 async def read_selecting_services(
     api: "KubernetesApi", label_key: str, pod_labels: Sequence[Mapping[str, str]]
 ) -> list[ServiceEndpoints]:
-    """Read all Services that select the leader among the pods with these labels, or fail to by one value.
+    """Read the Services that select the leader's pod, and those whose selector misses it by a single value.
 
-    Raises `KubernetesError`.
+    `pod_labels` contains the labels of each agent pod. Raises `KubernetesError`.
     """
     listed_services, listed_slices, listed_pods = await asyncio.gather(
         api.read(f"/api/v1/namespaces/{api.namespace}/services"),
@@ -113,10 +113,10 @@ async def read_selecting_services(
 def _find_mismatch(
     selector: Mapping[str, str], label_key: str, labels: Mapping[str, str], in_use: Sequence[Mapping[str, str]]
 ) -> Mismatch | None:
-    """Return the only value that keeps a selector from selecting the pod with these labels while that pod leads.
+    """Return the single selector value that would not match a pod with these labels if that pod were the leader.
 
-    `in_use` has the labels of all raftq releases in the namespace. A selector that names one of their values, names
-    the followers, or names no role is meant for other pods.
+    Returns `None` if the selector seems intended for other pods: it selects followers, has no role label, or uses a
+    value from `in_use`, which contains the labels of all raftq Helm releases in the namespace.
     """
     leading = {**labels, label_key: LEADER}
     wrong = [key for key, value in selector.items() if leading.get(key) != value]
@@ -129,10 +129,10 @@ def _find_mismatch(
 
 
 def selects_leader(selector: Mapping[str, str], label_key: str, labels: Mapping[str, str]) -> bool:
-    """Return whether a selector is meant for the pod with these labels while that pod leads.
+    """Return whether a selector is intended to select a pod with these labels when that pod is the leader.
 
-    A selector with both labels of the Helm release counts even if another label does not match. That is a mistake which
-    the check should find.
+    A selector that has the Helm release's name and instance labels counts even if another label does not match, because
+    that is a mistake that the check should report.
     """
     if selector.get(label_key) != LEADER:
         return False
@@ -152,7 +152,10 @@ def check_endpoints(
     If `is_outage_explained`, another finding gives the reason why Services have no endpoint, and it is not repeated.
     """
     if not services:
-        advice = "create one as in docs/route-to-leader.md, or restore the chart's Service with helm upgrade"
+        advice = (
+            "create a Service as described in docs/route-to-leader.md, or restore the chart's Service by upgrading "
+            "the Helm release"
+        )
         yield Finding.warning(CHECK, "no Service that selects the leader label was found", advice)
     working = []
     for service in services:
@@ -161,19 +164,19 @@ def check_endpoints(
         if service.mismatch is not None:
             key, selected, actual = service.mismatch
             found = f"the Service {name} selects no pod: its selector has {key}={selected}"
-            advice = f"if it is meant for the leader, change that to {key}={actual}:"
+            advice = f"if the Service should route to the leader, change that label in its selector to {key}={actual}:"
             yield Finding.warning(CHECK, found, with_commands(advice, [place.kubectl(f"edit service {name}")]))
         elif not targets:
             if not is_outage_explained:
                 advice = (
-                    f"compare its selector with the labels of {leader}: {describe}; "
-                    "if they match and this persists, check kube-controller-manager"
+                    f"compare the Service's selector with the labels of {leader} ({describe}); if they match and the "
+                    "problem persists, check kube-controller-manager"
                 )
                 yield Finding.error(CHECK, f"the Service {name} has no ready endpoint", advice)
         elif leader is not None and (others := sorted(targets - {leader})):
             advice = (
                 "this is normal for a moment after a failover; if it persists, check that the selector matches only "
-                f"the pods of this release: {describe}"
+                f"the pods of this Helm release: {describe}"
             )
             found = f"the Service {name} routes to {', '.join(others)}, but the leader is {leader}"
             yield Finding.error(CHECK, found, advice)

@@ -36,17 +36,23 @@ _CPU_STATISTICS = Path("/sys/fs/cgroup/cpu.stat")
 
 
 def check_settings(flags: Sequence[str]) -> tuple[ResolvedConfig | None, Finding]:
-    """Resolved settings of an agent here, `None` if they are not valid."""
+    """Load and check the agent's settings from `flags` and the environment.
+
+    Returns the resolved settings and a finding. The settings are `None` if they are missing or invalid.
+    """
     try:
         loaded = load_config(list(flags), os.environ)
         if not (loaded.peers or loaded.service):
-            found = "none here, so only the cluster is checked (in a pod: kubectl exec POD -- raftq doctor)"
+            found = (
+                "no agent settings were found, so only the cluster is checked; to check an agent's environment, run: "
+                "kubectl --namespace NAMESPACE exec POD -- raftq doctor"
+            )
             return None, Finding.skipped("settings", found)
         planned = resolve(loaded)
     except ConfigError as error:
-        unset = "" if flags else ", or unset the variables RAFTQ_… if no agent is meant to run here"
+        unset = "" if flags else ", or unset the RAFTQ_* environment variables if no agent should run here"
         return None, Finding.error("settings", str(error), f"correct the setting{unset}")
-    members = f"{planned.name}, one of {len(planned.bootstrap_rule.expected)} members"
+    members = f"this agent is {planned.name}, one of {len(planned.bootstrap_rule.expected)} members"
     if planned.warnings:
         return planned, Finding.warning("settings", f"{members}; {'; '.join(planned.warnings)}")
     return planned, Finding.ok("settings", members)
@@ -57,24 +63,30 @@ def check_volume(folder: Path) -> list[Finding]:
         usage = shutil.disk_usage(folder)
         write_ms = _measure_write_ms(folder)
     except OSError as error:
-        advice = "check that the volume is mounted there and writable for this user (fsGroup)"
+        advice = "check that the volume is mounted at this path and writable by the agent's user (see fsGroup)"
         return [Finding.error("volume", f"{folder}: {(error.strerror or str(error)).lower()}", advice)]
     found = f"{folder}: {usage.free / (1 << 30):.1f} of {usage.total / (1 << 30):.1f} GiB free"
     space = Finding.ok("volume", found)
     if usage.free < min(_MIN_FREE_BYTES, _MIN_FREE_SHARE * usage.total):
-        space = Finding.error("volume", found, "enlarge the volume: if it is full, writes fail")
+        space = Finding.error(
+            "volume", found, "enlarge the volume, because this member cannot store writes once it is full"
+        )
     found = f"a synced write takes {format_milliseconds(write_ms)}"
     speed = Finding.ok("disk", found)
     if write_ms > _SLOW_WRITE_MS:
-        speed = Finding.warning("disk", found, "use a faster storage class: each write waits for two of these in a row")
+        speed = Finding.warning(
+            "disk",
+            found,
+            "use a faster StorageClass, because each write to the cluster waits for two synced writes in a row",
+        )
     return [space, speed]
 
 
-_sync = getattr(os, "fdatasync", os.fsync)  # macOS lacks the first one
+_sync = getattr(os, "fdatasync", os.fsync)  # macOS has no fdatasync
 
 
 def _measure_write_ms(folder: Path) -> float:
-    """Median time until a small write is on disk. The file has no name and disappears with this process."""
+    """Return the median time in milliseconds to write and sync 4 KiB in `folder`, using an unnamed temporary file."""
     durations = []
     with tempfile.TemporaryFile(dir=folder) as file:
         for _ in range(_TEST_WRITES):
@@ -94,14 +106,14 @@ def check_cpu() -> list[Finding]:
 
 
 def check_throttling(statistics: str) -> list[Finding]:
-    """`statistics`: content of a control group's `cpu.stat`. Nothing is found without a CPU limit."""
+    """Check for CPU throttling, given the content of a cgroup's `cpu.stat`. Return no finding without a CPU limit."""
     counts = {name: int(count) for name, _, count in (line.partition(" ") for line in statistics.splitlines())}
     periods, throttled = counts.get("nr_periods", 0), counts.get("nr_throttled", 0)
     if not periods:
         return []
-    found = f"throttled in {throttled / periods:.1%} of the periods"
+    found = f"the container was throttled in {throttled / periods:.1%} of its CPU scheduling periods"
     if throttled > _MAX_THROTTLED_SHARE * periods:
-        advice = "remove the CPU limit: a leader that is throttled for an election timeout is replaced"
+        advice = "remove the CPU limit, because a leader that is throttled for an election timeout loses leadership"
         return [Finding.warning("cpu", found, advice)]
     return [Finding.ok("cpu", found)]
 
@@ -110,7 +122,7 @@ async def check_dns(planned: ResolvedConfig) -> list[Finding]:
     settings = planned.config
     if planned.peers:
         missing = await _unresolved(planned)
-        advice = "correct the setting peers, or DNS"
+        advice = "correct the host names in the peers setting, or their DNS records"
     else:
         dns = DnsSource(
             settings.service,
@@ -123,10 +135,13 @@ async def check_dns(planned: ResolvedConfig) -> list[Finding]:
             missing = sorted(set(planned.bootstrap_rule.expected) - {peer.member for peer in await dns.discover()})
         except DiscoveryFailed as error:
             return [Finding.error("DNS", str(error), "check /etc/resolv.conf and the cluster's DNS")]
-        advice = f"check that the pods exist, and that {settings.service} is headless with publishNotReadyAddresses"
+        advice = (
+            f"check that these pods exist, and that the Service {settings.service} is headless and sets "
+            "publishNotReadyAddresses"
+        )
     if missing:
-        return [Finding.error("DNS", f"no address for {', '.join(missing)}", advice)]
-    return [Finding.ok("DNS", "all members have addresses")]
+        return [Finding.error("DNS", f"DNS has no address for {', '.join(missing)}", advice)]
+    return [Finding.ok("DNS", "the addresses of all members resolve")]
 
 
 async def _unresolved(planned: ResolvedConfig) -> list[str]:
@@ -141,7 +156,7 @@ async def _unresolved(planned: ResolvedConfig) -> list[str]:
 
 
 async def check_peers(planned: ResolvedConfig) -> list[Finding]:
-    """Whether the Raft ports of the other members accept connections."""
+    """Check that the Raft ports of the other members accept TCP connections."""
     if planned.peers:
         addresses = {member: (at.host, at.port) for member, at in planned.peers.items()}
     else:
@@ -154,7 +169,7 @@ async def check_peers(planned: ResolvedConfig) -> list[Finding]:
     errors = await asyncio.gather(*(_connection_error(host, port) for host, port in others.values()))
     failed = [f"{member}: {error}" for member, error in zip(others, errors, strict=True) if error]
     if failed:
-        advice = "check that the agents run there, and that NetworkPolicies allow the Raft port"
+        advice = "check that these agents are running, and that your NetworkPolicies allow traffic to the Raft port"
         return [Finding.error("peers", "; ".join(failed), advice)]
     return [Finding.ok("peers", f"the Raft ports of {', '.join(others)} accept connections")]
 
@@ -164,7 +179,7 @@ async def _connection_error(host: str, port: int) -> str | None:
         async with asyncio.timeout(_CONNECT_TIMEOUT_S):
             _, writer = await asyncio.open_connection(host, port)
     except TimeoutError:
-        return f"no connection to {host}:{port} within {_CONNECT_TIMEOUT_S:g} s"
+        return f"could not connect to {host}:{port} within {_CONNECT_TIMEOUT_S:g} s"
     except OSError as error:
         return f"{host}:{port}: {os.strerror(error.errno).lower() if error.errno and error.errno > 0 else error}"
     writer.close()
@@ -176,25 +191,27 @@ async def check_certificates(planned: ResolvedConfig) -> list[Finding]:
     if not settings.tls_cert:
         if settings.peer_secret_file:
             return [Finding.skipped("certificates", "members authenticate with a shared secret")]
-        advice = "create certificates (raftq certs), or restrict the Raft port with a NetworkPolicy"
+        advice = (
+            "create certificates (see raftq certs --help), or restrict access to the Raft port with a NetworkPolicy"
+        )
         return [Finding.warning("certificates", "members do not authenticate each other", advice)]
     files = TlsFiles(Path(settings.tls_cert), Path(settings.tls_key), Path(settings.tls_ca))
     zone = ServiceZone(settings.service, settings.namespace) if settings.service else ServiceZone()
     try:
         expires_at = PeerTls(files, planned.name, zone).expires_at
     except (UnusableFile, OSError) as error:
-        advice = "issue a new certificate with the authority that all members trust"
+        advice = "issue a new certificate from the certificate authority (CA) that all members trust"
         return [Finding.error("certificates", str(error), advice)]
     return [check_expiry(expires_at, time.time())]
 
 
 def check_expiry(expires_at: float, now_s: float) -> Finding:
-    """Both arguments in seconds since the epoch."""
+    """Check whether a certificate has expired or expires soon. Both arguments are in seconds since the epoch."""
     remaining_s = expires_at - now_s
-    renew = "renew it: agents load the new file without a restart"
+    renew = "renew the certificate; the agents load the new file without a restart"
     if remaining_s <= 0:
-        return Finding.error("certificates", f"expired {format_seconds(-remaining_s)} ago", renew)
-    found = f"valid for {format_seconds(remaining_s)}"
+        return Finding.error("certificates", f"the certificate expired {format_seconds(-remaining_s)} ago", renew)
+    found = f"the certificate expires in {format_seconds(remaining_s)}"
     if remaining_s < _RENEW_BEFORE_S:
         return Finding.warning("certificates", found, renew)
     return Finding.ok("certificates", found)
@@ -202,11 +219,22 @@ def check_expiry(expires_at: float, now_s: float) -> Finding:
 
 async def check_kubernetes(planned: ResolvedConfig) -> list[Finding]:
     if not planned.kubernetes:
-        return [Finding.skipped("kubernetes", "no pods are labelled (setting kubernetes)")]
+        return [
+            Finding.skipped(
+                "kubernetes",
+                "not checked, because this agent does not use the Kubernetes API (see the kubernetes setting)",
+            )
+        ]
     try:
         api = KubeClient(KubeClientConfig.in_cluster())
     except NotInCluster as error:
-        return [Finding.error("kubernetes", str(error), "mount a service account, or set kubernetes to off")]
+        return [
+            Finding.error(
+                "kubernetes",
+                str(error),
+                "mount a service account token in the pod, or change the kubernetes setting to off",
+            )
+        ]
     try:
         found = [await check_rights(api, planned), await check_bootstrap_record(api, planned)]
         return found if planned.direct_route is None else [*found, await check_direct_route(api, planned.direct_route)]
@@ -215,7 +243,10 @@ async def check_kubernetes(planned: ResolvedConfig) -> list[Finding]:
 
 
 async def check_rights(api: KubeClient, planned: ResolvedConfig) -> Finding:
-    """Asks the API itself (SelfSubjectAccessReview), so it does not matter which Role grants a right."""
+    """Check that the agent's service account has the RBAC permissions that it needs.
+
+    The check uses SelfSubjectAccessReview, so it does not matter which Role grants a permission.
+    """
     needed = [
         *((verb, "pods", "") for verb in ("list", "watch")),
         *((verb, "pods", name) for name in planned.bootstrap_rule.expected for verb in ("get", "patch")),
@@ -227,39 +258,61 @@ async def check_rights(api: KubeClient, planned: ResolvedConfig) -> Finding:
     try:
         granted = [await api.is_allowed(*right) for right in needed]
     except KubeError as error:
-        advice = "check NetworkPolicies and the token: elections continue, but the leader label does not move"
+        advice = (
+            "check your NetworkPolicies and the service account token; without the Kubernetes API, Raft elections "
+            "continue, but the leader label does not move"
+        )
         return Finding.error("kubernetes", str(error), advice)
     if missing := [" ".join(right).strip() for right, may in zip(needed, granted, strict=True) if not may]:
-        advice = "bind the chart's Role (rbac.create): without it the label cannot move, and no cluster starts"
-        return Finding.error("kubernetes", f"missing rights: {', '.join(missing)}", advice)
-    return Finding.ok("kubernetes", "the service account has all rights")
+        advice = (
+            "bind the chart's Role to the service account (Helm value rbac.create); without it, the leader label "
+            "cannot move, and a new cluster cannot be bootstrapped"
+        )
+        return Finding.error(
+            "kubernetes", f"the service account lacks these RBAC permissions: {', '.join(missing)}", advice
+        )
+    return Finding.ok("kubernetes", "the service account has all required RBAC permissions")
 
 
 async def check_direct_route(api: KubeClient, route: OwnRoute) -> Finding:
-    """Whether this member could write its address into the EndpointSlices."""
+    """Check that this member is allowed to write the EndpointSlices of the direct route."""
     names = [each.slice_name for each in route.endpoints]
-    advice = f"bind the chart's Role {route.service}, or set directRoute.enabled=false: the route by label remains"
+    advice = (
+        f"bind the chart's Role {route.service} to the service account, or set directRoute.enabled=false; routing by "
+        "the leader label works in either case"
+    )
     try:
         for name in names:
             for verb in ("create", "patch"):
                 if not await api.is_allowed(verb, "endpointslices.discovery.k8s.io", name):
-                    return Finding.warning("direct route", f"missing right: {verb} endpointslices {name}", advice)
+                    return Finding.warning(
+                        "direct route",
+                        f"the service account lacks this RBAC permission: {verb} endpointslices {name}",
+                        advice,
+                    )
     except KubeError as error:
-        return Finding.warning("direct route", str(error), "check NetworkPolicies and the token")
-    return Finding.ok("direct route", f"this member may write {' and '.join(names)}")
+        return Finding.warning("direct route", str(error), "check your NetworkPolicies and the service account token")
+    return Finding.ok("direct route", f"this member is allowed to write {' and '.join(names)}")
 
 
 async def check_bootstrap_record(api: KubeClient, planned: ResolvedConfig) -> Finding:
-    """Whether the ConfigMap exists that decides which cluster is bootstrapped."""
+    """Check that the bootstrap ConfigMap, which records the ID of the cluster, exists and is valid."""
     name = object_names.bootstrap_record(planned.name_prefix)
     try:
         found = parse_config_map(await api.get_config_map(name))
     except KubeNotFound:
-        advice = "create it, for example by `helm upgrade`: without it a new cluster is not bootstrapped"
+        advice = (
+            "create the ConfigMap, for example by upgrading the Helm release; a new cluster cannot be bootstrapped "
+            "without it"
+        )
         return Finding.error("bootstrap", f"ConfigMap {name} does not exist", advice)
     except KubeError as error:
         return Finding.skipped("bootstrap", f"cannot read ConfigMap {name}: {error}")
     if found.invalid is not None:
-        return Finding.error("bootstrap", f"ConfigMap {name}: {found.invalid}", "remove its data")
+        return Finding.error(
+            "bootstrap",
+            f"ConfigMap {name}: {found.invalid}",
+            "remove all data from the ConfigMap, but keep the ConfigMap itself",
+        )
     cluster = "no cluster yet" if found.record is None else f"cluster {found.record.cluster}"
-    return Finding.ok("bootstrap", f"ConfigMap {name} names {cluster}")
+    return Finding.ok("bootstrap", f"ConfigMap {name} records {cluster}")

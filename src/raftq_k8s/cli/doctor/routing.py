@@ -1,6 +1,6 @@
-"""Checks whether traffic reaches a working application on the leader, and whether another pod could take over.
+"""Checks whether traffic reaches a healthy application on the leader, and whether another pod could take over.
 
-Several sources see the same outage: the agents, the EndpointSlices, and `stuck_release`. Each fact is reported once.
+The agents, the EndpointSlices and `stuck_release` can all reveal the same outage. This module reports it only once.
 """
 
 from collections.abc import Iterator, Sequence
@@ -29,10 +29,10 @@ def check_routing(
     known: Sequence[PodFinding] = (),
     place: Place = NO_KUBECONFIG,
 ) -> Iterator[Finding]:
-    """Yield the findings `routing`, `endpoints` and `standby`.
+    """Yield the findings of the checks `routing`, `endpoints` and `standby`.
 
-    `services` is `None` if the EndpointSlices were not read. `known` has the findings of `stuck_release`, of which the
-    caller shows those that are not superseded.
+    `services` is `None` if the EndpointSlices were not read. `known` contains the findings of `stuck_release`. The
+    caller shows those for which `is_superseded` is false.
     """
     diagnosed = {pod for each in known if not is_superseded(each, cluster) for pod in each.pods}
     # The checks `leader` and `label` report these causes.
@@ -62,25 +62,25 @@ def _advise(cluster: ClusterView, known: Sequence[PodFinding], place: Place, *, 
     match problem.code:
         case routing_health.POD_NOT_READY:
             if is_diagnosed:
-                return "\n".join([f"fix the problem of {leader} that is reported above", *handover])
+                return "\n".join([f"fix the problem with {leader} that is reported above", *handover])
             return "\n".join(
                 [with_commands("find out why the pod is not ready:", _inspect(leader, known, place)), *handover]
             )
         case routing_health.APPLICATION_UNHEALTHY:
             advice = (
-                f"check the application's log in {leader}, and the value applicationHealthCheck; the leader hands over "
-                "to a healthy pod after applicationHealthCheckToleranceSeconds"
+                f"check the application's log in {leader}, and the Helm value applicationHealthCheck; the leader "
+                "hands over to a healthy pod after applicationHealthCheckToleranceSeconds"
             )
             return "\n".join([advice, *handover])
         case routing_health.NO_ENDPOINT:
             advice = f"if this persists, check that {leader} is ready and has the leader label (see {_GUIDE})"
             return with_commands(advice, [place.kubectl("get pods --show-labels")])
-        case _:  # a code from a later release
+        case _:  # a problem code from a newer version of raftq
             return f"see {_GUIDE}"
 
 
 def _advise_handover(cluster: ClusterView, blocked: str | None, place: Place) -> Iterator[str]:
-    """Yield the ways to move the traffic away from an unhealthy leader."""
+    """Yield advice on how to move the traffic from an unhealthy leader to another pod."""
     for each in cluster.members:
         if each.role == "follower" and not each.is_unhealthy:
             yield with_commands("to move the traffic now, run:", [place.raftq(f"transfer {each.name}")])
@@ -88,7 +88,7 @@ def _advise_handover(cluster: ClusterView, blocked: str | None, place: Place) ->
     if blocked == StayReason.PAUSED:
         yield with_commands("to let the leader hand over automatically, end the pause:", [place.raftq("resume")])
     elif blocked == StayReason.DISABLED:
-        yield "to let the leader hand over automatically, set the value followPodReadiness to true"
+        yield "to let the leader hand over automatically, set the Helm value followPodReadiness to true"
 
 
 def _inspect(pod: str, known: Sequence[PodFinding], place: Place) -> Iterator[str]:
@@ -115,6 +115,6 @@ def _check_standbys(
     consequence = f"only {', '.join(standbys)} can" if standbys else "no standby can"
     advice = "fix the application in these pods, so that they can serve traffic after a failover"
     if any(each.application_healthy is False for each in reported):
-        advice += "; also check the value applicationHealthCheck"
+        advice += "; also check the Helm value applicationHealthCheck"
     commands = [line for each in reported if each.pod_ready is False for line in _inspect(each.name, known, place)]
     yield Finding.warning("standby", f"{', '.join(states)}; {consequence} take over", with_commands(advice, commands))

@@ -1,7 +1,7 @@
 """Checks of the leader Services and the Kubernetes Leases that the agents manage for other workloads.
 
-A feature that is disabled or unused has no finding. What is an error here also makes `raftq services` or `raftq leases`
-exit with code 1.
+A feature that is disabled or unused produces no finding. Every problem that is an error here also makes `raftq
+services` or `raftq leases` exit with code 1.
 """
 
 from collections.abc import Awaitable, Callable, Iterator
@@ -33,11 +33,18 @@ async def check_feature(
 
 def check_services(found: ServiceList) -> Iterator[Finding]:
     for namespace, problem in found.problems.items():
-        yield Finding.error(SERVICES, f"namespace {namespace}: {problem}", "raftq services lists what is affected")
+        yield Finding.error(
+            SERVICES,
+            f"namespace {namespace}: {problem}",
+            "the command raftq services lists the affected leader Services",
+        )
     working = 0
     for each in found.services:
         name, described = f"{each.namespace}/{each.name}", describe_problem(each)
-        advice = f"see raftq services, and kubectl --namespace {each.namespace} describe service {each.name}"
+        advice = (
+            f"for details, use the command raftq services, or run: kubectl --namespace {each.namespace} describe "
+            f"service {each.name}"
+        )
         if described is None and each.advice is None:
             working += 1
         elif described is None:
@@ -49,7 +56,10 @@ def check_services(found: ServiceList) -> Iterator[Finding]:
 
 
 def check_leases(found: LeaseList) -> Iterator[Finding]:
-    advice = "see raftq leases; until this is fixed, a standby may have to wait for the Lease to expire"
+    advice = (
+        "the command raftq leases shows details; until this is fixed, a standby may have to wait for the Lease to "
+        "expire after a crash"
+    )
     working = 0
     for each in found.leases:
         if each.problem is not None:
@@ -59,4 +69,6 @@ def check_leases(found: LeaseList) -> Iterator[Finding]:
         else:
             working += 1
     if working:
-        yield Finding.ok(LEASES, f"Leases that can be released after a crash: {working} of {len(found.leases)}")
+        yield Finding.ok(
+            LEASES, f"Kubernetes Leases that raftq can release after a crash: {working} of {len(found.leases)}"
+        )

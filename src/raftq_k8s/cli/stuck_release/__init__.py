@@ -1,1 +1,1 @@
-"""Why the pods of a release do not become ready, from what Kubernetes knows of them."""
+"""Diagnoses why the pods of a raftq Helm release do not become ready, using only the Kubernetes API."""

@@ -1,7 +1,7 @@
-"""Containers that do not start, do not stay, or do not become ready.
+"""Diagnoses containers that do not start, crash, or do not become ready.
 
-Before the first process the kubelet says what is missing. Afterwards the process itself knows best: an agent that
-cannot run, or waits, says so in its log, and what to do.
+Until a container has started, the kubelet reports what is missing. After that, the container's log is the best source,
+because an agent that cannot run or is waiting logs the cause and the remedy.
 """
 
 import re
@@ -19,18 +19,24 @@ _EXIT_UNUSABLE = 2
 """Exit code of an agent that cannot run as configured (`agent/main.py`)."""
 
 _STARTING = {"", "ContainerCreating", "PodInitializing"}
-_MISSING = "create it, or correct the value that names it (what the chart creates, helm upgrade creates again)"
+_MISSING = (
+    "create the missing object, or correct the Helm value that refers to it; if the chart created the object, "
+    "upgrading the Helm release restores it"
+)
 _OBSTACLES = {
     "FailedMount": _MISSING,
-    "FailedAttachVolume": "wait until the other node releases the volume; if that node is lost, see docs/failures.md",
-    "FailedCreatePodSandBox": "this is a problem of the node or of its network: ask who runs the cluster",
+    "FailedAttachVolume": "wait for the volume to detach from its old node; if that node is lost, see docs/failures.md",
+    "FailedCreatePodSandBox": "this is a problem with the node or its network, so contact your cluster administrator",
 }
-"""Advice by the reason of events from before the first process."""
+"""Advice for Kubernetes Events that prevent a container from starting, keyed by the reason of the Event."""
 
 
 def check_container(container: ContainerStatus, events: Sequence[Event], log: str) -> Trouble:
-    """`container`: one that is not ready, and has its image. `events`: of the pod, the latest first. `log`: last lines
-    of the container, empty if they are unknown."""
+    """Diagnose a container that is not ready although its image is available.
+
+    `events` are the pod's Events, newest first. `log` contains the container's last log lines, or is empty if they
+    could not be read.
+    """
     name, state = container.name, container.state
     before = container.last_state.terminated
     if state.terminated is not None:
@@ -43,69 +49,86 @@ def check_container(container: ContainerStatus, events: Sequence[Event], log: st
 
 
 def _describe_waiting(name: str, waiting: Waiting, events: Sequence[Event]) -> Trouble:
-    """No process has started yet."""
+    """Diagnose a container that has never started."""
     if waiting.reason == "CreateContainerConfigError":
-        return Trouble("container", f"{name} cannot start: {_without_names(waiting.message)}", _MISSING)
+        return Trouble("container", f"the {name} container cannot start: {_without_names(waiting.message)}", _MISSING)
     if waiting.reason not in _STARTING:
-        found = f"{name} cannot start: {_without_names(waiting.message) or waiting.reason}"
-        return Trouble("container", found, "correct its image, or its command")
-    lasting = (event for event in events if "failed to sync" not in event.message)  # the kubelet has just begun
+        found = f"the {name} container cannot start: {_without_names(waiting.message) or waiting.reason}"
+        return Trouble("container", found, "correct the container's image or command")
+    lasting = (event for event in events if "failed to sync" not in event.message)  # transient while a pod starts
     if obstacle := next((event for event in lasting if event.reason in _OBSTACLES), None):
-        found = f"{name} cannot start: {_without_names(obstacle.message)}"
+        found = f"the {name} container cannot start: {_without_names(obstacle.message)}"
         return Trouble("container", found, _OBSTACLES[obstacle.reason])
-    doing = "pulls its image" if events and events[0].reason == "Pulling" else "is being created"
-    return Trouble(WAITS, f"{name} {doing}", "wait", severity=Severity.WARNING)
+    doing = "is waiting for its image to be pulled" if events and events[0].reason == "Pulling" else "is being created"
+    return Trouble(
+        WAITS, f"the {name} container {doing}", "wait a moment, and run raftq doctor again", severity=Severity.WARNING
+    )
 
 
 def _without_names(message: str) -> str:
-    """Without what is different in each pod."""
+    """Remove volume and pod names from a kubelet message, so that pods with the same problem can be grouped."""
     return quote(re.sub(r'^MountVolume\.SetUp failed for volume "[^"]*" : | \(pod: .*\)$', "", message))
 
 
 def _describe_crash(name: str, crash: Terminated, said: "LogMessage | None") -> Trouble:
     if crash.reason == "OOMKilled":
-        found = f"{name} was killed because it needs more memory than its limit"
+        found = f"the {name} container was killed because it ran out of memory (OOMKilled)"
         if name == AGENT:
-            return Trouble("container", found, "raise resources.limits.memory", ("resources.limits.memory=1Gi",))
-        return Trouble("container", found, "raise resources.limits.memory of this container")
+            return Trouble(
+                "container", found, "raise the Helm value resources.limits.memory", ("resources.limits.memory=1Gi",)
+            )
+        return Trouble("container", found, "raise resources.limits.memory for this container")
     last = quote(said.text if said else crash.message)
-    found = f"{name} ends with exit code {crash.exit_code}{f': {last}' if last else ''}"
+    found = f"the {name} container exited with code {crash.exit_code}{f': {last}' if last else ''}"
     if known := _explain(found, last):
         return known
     if name == AGENT and crash.exit_code == _EXIT_UNUSABLE:
-        return Trouble("container", found, "correct that by the values of the chart (settings: extraEnv and extraArgs)")
-    return Trouble("container", found, f"see the rest of its log: kubectl logs POD --previous --container {name}")
+        return Trouble(
+            "container",
+            found,
+            "correct the agent's configuration in your Helm values, including any settings in extraEnv and extraArgs",
+        )
+    return Trouble("container", found, f"read the full log: kubectl logs POD --previous --container {name}")
 
 
 def _describe_running(name: str, events: Sequence[Event], said: "LogMessage | None") -> Trouble:
-    """The process runs, but its readiness probe fails, or cannot be tried."""
+    """Diagnose a running container whose readiness probe fails or cannot be performed."""
     if events and events[0].reason == "NodeNotReady":
-        return Trouble("node", "its node does not answer", "see kubectl get nodes: the pod comes back with its node")
+        return Trouble(
+            "node",
+            "the pod's node is not ready",
+            "check the node (kubectl get nodes); the pod recovers when the node does",
+        )
     if said is None or name != AGENT:
-        advice = f"see its log: kubectl logs POD --container {name}"
-        return Trouble(WAITS, f"{name} runs, but is not ready", advice, unready_container="" if name == AGENT else name)
+        advice = f"read the container's log: kubectl logs POD --container {name}"
+        return Trouble(
+            WAITS,
+            f"the {name} container is running but not ready",
+            advice,
+            unready_container="" if name == AGENT else name,
+        )
     if said.text == log_markers.NO_PEERS:
-        advice = "wait a minute; if it stays so, check the cluster's DNS, and the value clusterDomain"
-        return Trouble(WAITS, f"{name} runs, but finds no other pod by DNS", advice)
-    found = f"{name} runs, but is not ready: {quote(said.text)}"
+        advice = "wait a minute; if the problem persists, check the cluster's DNS and the Helm value clusterDomain"
+        return Trouble(WAITS, f"the {name} is running but has not found any peers through DNS", advice)
+    found = f"the {name} is running but not ready: {quote(said.text)}"
     if known := _explain(found, said.text):
         return known
     if not said.is_problem:
-        return Trouble(WAITS, found, "wait", severity=Severity.WARNING)
-    return Trouble(WAITS, found, "see docs/troubleshooting.md, No leader appears")
+        return Trouble(WAITS, found, "wait a moment, and run raftq doctor again", severity=Severity.WARNING)
+    return Trouble(WAITS, found, "see docs/troubleshooting.md#no-leader-appears")
 
 
 _CAUSES = (
     (
         rf"{log_markers.ROLE_MISSING}|\b403\b",
         "rights",
-        "let the chart create the Role, or bind one like it",
+        "let the chart create the agents' Role, or bind an equivalent Role to their service account",
         ("rbac.create=true",),
     ),
-    (log_markers.DISCOVERY_FAILED, "DNS", "check the pods of the cluster's DNS in kube-system, and clusterDomain", ()),
-    (r"exec format error", "image", "build the image for the processors of the nodes, too", ()),
+    (log_markers.DISCOVERY_FAILED, "DNS", "check the DNS pods in kube-system, and the Helm value clusterDomain", ()),
+    (r"exec format error", "image", "build the image for the CPU architecture of your nodes", ()),
 )
-"""Check, advice and values by what the log says."""
+"""Known causes in a container's log. Each has a pattern, a check name, advice, and the Helm values that fix it."""
 
 
 def _explain(found: str, said: str) -> Trouble | None:
@@ -118,11 +141,11 @@ def _explain(found: str, said: str) -> Trouble | None:
 class LogMessage(NamedTuple):
     text: str
     is_problem: bool
-    """Not only information."""
+    """Whether the message is a warning, an error, or a line that is not in the agent's log format."""
 
 
 class _Line(msgspec.Struct, frozen=True):
-    """Of an agent with `log.format=json`."""
+    """A log line of an agent that runs with `log.format=json`."""
 
     message: str
     level: str = ""
@@ -131,11 +154,11 @@ class _Line(msgspec.Struct, frozen=True):
 _TEXT_LINE = re.compile(r"[\d:.]{12} (?P<level>[A-Z]+) +.*? · (?P<message>.*)")
 _INFORMATION = {"DEBUG", "INFO"}
 _REQUEST = re.compile(r": (?:GET|PATCH|POST) https?://.*")
-"""What the Kubernetes API has answered to whom: the text before it says the same."""
+"""Matches the Kubernetes API request at the end of a log message. It is removed, as it repeats the text before it."""
 
 
 def read_message(log: str) -> LogMessage | None:
-    """The last problem in a log, or else its last line. `None` if it is empty."""
+    """Return the last warning or error in a log, or else its last message. Return `None` if there is no message."""
     messages = [message for line in log.splitlines() if line.strip() and (message := _parse(line))]
     return next((each for each in reversed(messages) if each.is_problem), messages[-1] if messages else None)
 
@@ -145,7 +168,7 @@ def _parse(line: str) -> LogMessage | None:
         entry = msgspec.json.decode(line, type=_Line)
     except msgspec.MsgspecError:
         if (text := _TEXT_LINE.match(line)) is None:
-            return LogMessage(line, is_problem=True)  # of another program, or of an agent that cannot run
+            return LogMessage(line, is_problem=True)  # from another program, or an agent that failed to start
         entry = _Line(text["message"], text["level"])
     if entry.message.startswith(log_markers.LOOP_STALLED):  # a stall never keeps an agent from being ready
         return None

@@ -1,7 +1,7 @@
-"""From what Kubernetes knows of the releases to findings: each cause once, and no consequence of another one.
+"""Turns the Kubernetes objects of Helm releases into findings. Each cause is reported once, without its consequences.
 
-A new cluster begins when all its pods run, so the agents of the others wait for one that is stuck. A pod without a
-volume finds no node. In both cases only the first one is a cause.
+For example, a new cluster is bootstrapped only when all of its pods run, so one stuck pod makes the other agents wait.
+Likewise, a pod without a volume cannot be scheduled. Only the stuck pod and the missing volume are reported.
 """
 
 from collections.abc import Iterator, Sequence
@@ -22,17 +22,17 @@ _MAX_NAMES = 5
 
 class Diagnosis(NamedTuple):
     findings: tuple[Finding, ...]
-    """None if all pods are ready, and Helm has not failed."""
+    """The problems that were found. Empty if all pods are ready and no Helm operation has failed."""
     has_agents: bool
-    """Whether one runs that can tell more."""
+    """Whether at least one agent is running, so that it can be queried for more information."""
     pod_findings: tuple[PodFinding, ...] = ()
-    """Those of `findings` that explain why pods are not ready."""
+    """The entries of `findings` that explain why pods are not ready, each with the names of the affected objects."""
     place: Place = NO_KUBECONFIG
-    """Where the commands that other checks suggest must go."""
+    """The context, namespace and Helm release to put into the commands that other checks suggest."""
 
 
 def diagnose(seen: Seen, place: Place, release: str | None = None) -> Diagnosis:
-    """`release`: the one that was asked for."""
+    """Explain why the pods of the Helm releases in `seen` are not ready. `release` is the value of `--release`."""
     of_pods = tuple(found for each in seen.releases if not each.is_ready for found in _check_release(each, place))
     findings = [each.finding for each in of_pods]
     is_running = bool(seen.releases) and not findings
@@ -40,17 +40,28 @@ def diagnose(seen: Seen, place: Place, release: str | None = None) -> Diagnosis:
     for record in _relevant_records(seen, release, has_cause=has_cause):
         findings.append(check_record(record, place, is_running=is_running))
     if seen.denied:
-        found = f"your account may not {', '.join(seen.denied)} in the namespace {place.namespace}"
+        found = f"your account is not allowed to {', '.join(seen.denied)} in the namespace {place.namespace}"
         severity = Severity.WARNING if seen.releases else Severity.ERROR
-        findings.append(Finding(severity, "rights", found, "ask for the ClusterRole view there: more may be wrong"))
+        findings.append(
+            Finding(
+                severity,
+                "rights",
+                found,
+                "the diagnosis may be incomplete; ask an administrator to grant you the ClusterRole view in this "
+                "namespace",
+            )
+        )
     if not findings and not seen.releases:
         findings.append(_describe_absence(seen, place, release))
     return Diagnosis(tuple(findings), seen.has_agents, of_pods, replace(place, release=release or ""))
 
 
 def _relevant_records(seen: Seen, release: str | None, *, has_cause: bool) -> Iterator[HelmRecord]:
-    """`has_cause`: Kubernetes tells why pods are not ready. Then it does not matter that Helm has given up, but a Helm
-    that still waits is in the way of the cure."""
+    """Yield the failed or pending Helm revisions that are worth reporting.
+
+    `has_cause` means that another finding explains why pods are not ready. A failed revision then adds nothing, but a
+    pending one is reported because it blocks the `helm upgrade` that would fix the cause.
+    """
     installed = {each.helm_release for each in seen.releases}
     for record in seen.helm:
         is_ours = record.name in installed or (record.chart.metadata.name == CHART and release in (None, record.name))
@@ -59,9 +70,15 @@ def _relevant_records(seen: Seen, release: str | None, *, has_cause: bool) -> It
 
 
 def _describe_absence(seen: Seen, place: Place, release: str | None) -> Finding:
-    found = f"there is no {f'release {release}' if release else 'raftq'} in the namespace {place.namespace}"
+    found = (
+        f"there is no {f'Helm release {release}' if release else 'raftq installation'} in the namespace "
+        f"{place.namespace}"
+    )
     if seen.elsewhere:
-        advice = with_commands("look where it is:", [f"raftq --namespace {each} doctor" for each in seen.elsewhere])
+        advice = with_commands(
+            "raftq is installed in another namespace, so run the diagnosis there:",
+            [f"raftq --namespace {each} doctor" for each in seen.elsewhere],
+        )
     else:
         command = place.helm(f"install {release or CHART} CHART --create-namespace --wait")
         remedy = (
@@ -85,18 +102,20 @@ def _check_release(release: ReleaseObjects, place: Place) -> Iterator[PodFinding
                 commands = _replace_claims(release, place, names)
             else:
                 commands = _cure(release, place, names, trouble.values)
-            advice = with_commands(trouble.advice, commands)
+            advice = with_commands(
+                trouble.advice.replace("kubectl ", place.kubectl("")).replace("POD", names[0]), commands
+            )
             finding = Finding(trouble.severity, trouble.check, found, advice)
             yield PodFinding(finding, tuple(names), trouble.unready_container)
 
 
 def _rank(trouble: Trouble) -> tuple[bool, ...]:
-    """Causes are the least, and what only takes its time is the greatest."""
+    """Return a sort key that puts root causes before possible consequences, and errors before warnings."""
     return trouble.check == WAITS, trouble.severity is Severity.WARNING
 
 
 def _find_troubles(release: ReleaseObjects) -> Iterator[tuple[str, Trouble]]:
-    """With the name of the object."""
+    """Yield each problem of a Helm release, together with the name of the affected object."""
     for claim in release.claims:
         if trouble := check_claim(claim, release.events.of(claim.metadata), release.storage_classes):
             yield claim.metadata.name, trouble
@@ -108,19 +127,22 @@ def _find_troubles(release: ReleaseObjects) -> Iterator[tuple[str, Trouble]]:
             yield name, check_creation(release.events.of(release.statefulset.metadata))
         if not release.wanted_pods:
             name = release.statefulset.metadata.name
-            advice = f"start them: kubectl scale statefulset {name} --replicas=3"
-            yield name, Trouble("pods", "there are no pods, because it is scaled to 0", advice)
+            advice = f"scale the StatefulSet up: kubectl scale statefulset {name} --replicas=3"
+            yield name, Trouble("pods", "the StatefulSet has no pods, because it is scaled to 0", advice)
 
 
 def _check_pod(release: ReleaseObjects, pod: Pod) -> Iterator[Trouble]:
     if pod.metadata.deletion_timestamp is not None:
-        advice = "wait; if its node is lost, see docs/failures.md"
-        yield Trouble(WAITS, "the pod is ending", advice, severity=Severity.WARNING)
+        advice = "wait for the pod to terminate; if its node is lost, see docs/failures.md"
+        yield Trouble(WAITS, "the pod is terminating", advice, severity=Severity.WARNING)
     elif unscheduled := check_scheduling(pod):
         yield unscheduled
     elif not pod.status.container_statuses:
         yield Trouble(
-            WAITS, "its node has not started it yet", "wait, or see kubectl get nodes", severity=Severity.WARNING
+            WAITS,
+            "the kubelet has not started the pod yet",
+            "wait a moment, or check the pod's node: kubectl get nodes",
+            severity=Severity.WARNING,
         )
     else:
         events = release.events.of(pod.metadata)
@@ -130,7 +152,7 @@ def _check_pod(release: ReleaseObjects, pod: Pod) -> Iterator[Trouble]:
 
 
 def _replace_claims(release: ReleaseObjects, place: Place, unbound: Sequence[str]) -> Iterator[str]:
-    """Yield the commands that create these claims again. They go last, so that the corrected template is used."""
+    """Yield the commands that recreate unbound PVCs. They are deleted last, so that the corrected template is used."""
     if release.statefulset is not None:
         yield place.kubectl(f"delete statefulset {release.statefulset.metadata.name} --cascade=orphan")
     yield f"{place.upgrade(release.helm_release or 'RELEASE')} --values FILE"
@@ -138,14 +160,15 @@ def _replace_claims(release: ReleaseObjects, place: Place, unbound: Sequence[str
 
 
 def _cure(release: ReleaseObjects, place: Place, names: Sequence[str], values: Sequence[str]) -> Iterator[str]:
-    """Commands that set the values, and replace what was made without them and never worked.
+    """Yield the commands that set the Helm values and replace the pods and PVCs that never worked without them.
 
-    A rolling update would wait for the first new pod, which waits for the others. It deletes the last pod itself, so
-    that one may be gone. A pod that is still being created has the same values, but does not show their fault yet.
-    Other claims need a new StatefulSet: pods that run go on without one.
+    The pods must be deleted explicitly, because a rolling update would wait for the first new pod, which in turn waits
+    for the others. The rolling update deletes the pod with the highest ordinal, so that pod may already be gone. Pods
+    that are still being created are also deleted, because they have the same faulty values. Changing the PVC template
+    requires a new StatefulSet. The old one is deleted with `--cascade=orphan`, so running pods keep running.
     """
     if not values or release.statefulset is None or release.helm_release != release.statefulset.metadata.name:
-        return  # not installed by Helm, or a part of another chart, where the values have other names
+        return  # not installed by Helm, or installed as a subchart, whose values have different paths
     claims = [f"pvc/{each.metadata.name}" for each in release.claims if each.metadata.name in names]
     needs_claims = values[0].startswith("persistence.")
     pods = [

@@ -1,7 +1,7 @@
-"""What Helm has recorded of an installation that did not end: the state of the release, and why it failed.
+"""Reads Helm's record of a failed or unfinished operation: the status of the Helm release, and why it failed.
 
-Helm keeps each revision in a Secret: JSON, compressed by gzip, and encoded by Base64 once more than Kubernetes does
-(`pkg/storage/driver`). Its labels have the name and the state.
+Helm stores each revision in a Secret as gzipped JSON, with its own Base64 encoding in addition to that of Kubernetes
+(see `pkg/storage/driver` in Helm). The Secret's labels contain the name and the status of the Helm release.
 """
 
 import gzip
@@ -34,7 +34,7 @@ class _Chart(msgspec.Struct, frozen=True):
 
 
 class HelmRecord(msgspec.Struct, frozen=True):
-    """Latest revision of a release. Values and templates are not read: they may contain secrets."""
+    """The latest revision of a Helm release. Its values and templates are not decoded, as they may contain secrets."""
 
     name: str
     info: _Info = _Info()
@@ -46,7 +46,7 @@ class HelmRecord(msgspec.Struct, frozen=True):
 
 
 def decode_record(data: str) -> HelmRecord:
-    """`data`: the key `release` of the Secret. Raises `ValueError`."""
+    """Decode the value of the key `release` in a Helm Secret. Raises `ValueError` if it has an unknown format."""
     try:
         return go_json.decode(gzip.decompress(b64decode(b64decode(data))), HelmRecord)
     except (OSError, EOFError, zlib.error) as error:
@@ -54,7 +54,7 @@ def decode_record(data: str) -> HelmRecord:
 
 
 def unfinished_secrets(secrets: Iterable[ObjectMeta]) -> list[str]:
-    """Names of the Secrets of releases whose latest revision is not installed."""
+    """Return the Secret name of each Helm release's latest revision, if that revision is failed or pending."""
     latest: dict[str, ObjectMeta] = {}
     for secret in sorted(secrets, key=lambda each: int(each.labels.get("version", 0))):
         latest[secret.labels.get("name", "")] = secret
@@ -62,18 +62,27 @@ def unfinished_secrets(secrets: Iterable[ObjectMeta]) -> list[str]:
 
 
 def check_record(record: HelmRecord, place: Place, *, is_running: bool) -> Finding:
-    """`record`: of a release that Helm has not installed to the end. `is_running`: all of its pods are ready."""
+    """Return the finding for a failed or pending Helm revision. `is_running` means that all of its pods are ready."""
     name, info = record.name, record.info
     if record.is_pending:
-        found = f"the release {name} is {info.status}: a helm still waits, or was killed"
+        found = f"the Helm release {name} is in the state {info.status}: a helm command is still running, or was killed"
         undo = f"uninstall {name}" if info.status == "pending-install" else f"rollback {name}"
-        advice = "before other helm commands, end the one that waits by Ctrl-C; if there is none:"
+        advice = (
+            "stop the running helm command with Ctrl-C before you run another one; if none is running, undo the "
+            "unfinished operation:"
+        )
         return Finding(Severity.WARNING, "helm", found, f"{advice}\n  {place.helm(undo)}")
-    found = f"the release {name} has failed: {quote(info.description)}"
+    found = f"the Helm release {name} has failed: {quote(info.description)}"
     if "endpointslices" in info.description:
-        advice = "your account may not grant this right, so do without it:"
+        advice = (
+            "your account may not grant the EndpointSlice permissions that the direct route needs, so disable the "
+            "direct route (replace CHART with the chart's location):"
+        )
         command = place.upgrade(name, ["directRoute.enabled=false"])
     else:
-        advice, command = "solve that, and repeat:", place.upgrade(name)
+        advice, command = (
+            "fix that error, and run Helm again (replace CHART with the chart's location):",
+            place.upgrade(name),
+        )
     severity = Severity.WARNING if is_running else Severity.ERROR
     return Finding(severity, "helm", found, with_commands(advice, [command]))

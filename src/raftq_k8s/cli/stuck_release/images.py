@@ -1,7 +1,7 @@
-"""Images that a node cannot get.
+"""Diagnoses images that a node cannot pull.
 
-The kubelet says why in the state of the container. While it waits for the next attempt (ImagePullBackOff), only
-Kubernetes 1.32 and later repeat the answer of the registry there. Before, the last event of the pod has it.
+The kubelet reports the reason in the container's status. While it waits to retry (ImagePullBackOff), only Kubernetes
+1.32 and later repeat the registry's response there. On older versions, the response is in the pod's Events.
 """
 
 import re
@@ -20,7 +20,7 @@ _PREFIX = re.compile(
     r"|unable to pull image or OCI artifact: |pull image err: |initializing source \w+://\S+: "
     r"|[\w.-]+(?::\d+)?/\S+: )"
 )
-"""What the kubelet, containerd, CRI-O and Docker write before the answer of the registry."""
+"""Matches the prefixes that the kubelet, containerd, CRI-O and Docker put before the registry's response."""
 
 
 class _Cure(NamedTuple):
@@ -33,32 +33,47 @@ _REGISTRY = _NAME[:1]
 _LOGIN = ("imagePullSecrets[0].name=SECRET",)
 
 _CURES = {
-    r"no match for platform": _Cure("build the image for the processors of the nodes, too"),
-    r"toomanyrequests|\b429\b": _Cure("wait, or name a Secret for this registry in imagePullSecrets", _LOGIN),
+    r"no match for platform": _Cure("build the image for the CPU architecture of your nodes"),
+    r"toomanyrequests|\b429\b": _Cure(
+        "wait until the registry's rate limit resets, or add a Secret with credentials to imagePullSecrets", _LOGIN
+    ),
     r"x509|certificate|HTTP response to HTTPS client": _Cure(
-        "let the container runtime of the nodes trust this registry, or set image.repository to another one", _REGISTRY
+        "configure the nodes' container runtime to trust this registry, or set image.repository to another registry",
+        _REGISTRY,
     ),
     r"no such host|connection refused|timeout|no route to host|deadline exceeded|connection reset|EOF": _Cure(
-        "set image.repository to a registry that the nodes reach", _REGISTRY
+        "set image.repository to a registry that the nodes can reach", _REGISTRY
     ),
     r"authoriz|authentication|denied|forbidden|\b40[13]\b": _Cure(
-        "check image.repository, and name a Secret for this registry in imagePullSecrets", _LOGIN
+        "check image.repository, and add a Secret with credentials for this registry to imagePullSecrets", _LOGIN
     ),
-    r"not found|unknown|\b404\b": _Cure("set image.repository and image.tag to an image that the registry has", _NAME),
+    r"not found|unknown|\b404\b": _Cure(
+        "set image.repository and image.tag to an image that exists in the registry", _NAME
+    ),
 }
-"""By what is in the registry's answer. The first that fits counts: many say "denied" also of what does not exist."""
+"""Advice, keyed by a pattern in the registry's response. The first match wins.
+
+Many registries also respond with "denied" for an image that does not exist, so that advice covers both causes.
+"""
 _OTHERWISE = _Cure("check image.repository and image.tag", _NAME)
-_LOCAL = _Cure("load it into each node (kind load docker-image), or push it to a registry and set its name", _NAME)
-"""For `localhost/…`, as `make image` names it: no registry has it."""
+_LOCAL = _Cure(
+    "load the image into every node (with kind, use its load docker-image command), or push it to a registry and set "
+    "image.repository and image.tag",
+    _NAME,
+)
+"""Advice for an image that is in no registry, such as the `localhost/…` image that `make image` builds."""
 
 
 def check_image(container: ContainerStatus, events: Sequence[Event]) -> Trouble | None:
-    """`events`: of the pod, the latest first."""
+    """Return why a container's image is unavailable, or `None` if the image is not the problem.
+
+    `events` are the pod's Events, newest first.
+    """
     waiting, image = container.state.waiting, container.image
     if waiting is None:
         return None
     if waiting.reason == "InvalidImageName":
-        found, cure = f"{image!r} is no name of an image", _Cure("correct image.repository and image.tag", _NAME)
+        found, cure = f"{image!r} is not a valid image name", _Cure("correct image.repository and image.tag", _NAME)
     elif waiting.reason == "ErrImageNeverPull":
         found, cure = f"the image {image} is not on the node, and image.pullPolicy is Never", _LOCAL
     elif waiting.reason in _PULL_FAILED:
@@ -71,11 +86,13 @@ def check_image(container: ContainerStatus, events: Sequence[Event]) -> Trouble 
         return None
     if container.name == AGENT:
         return Trouble("image", found, *cure)
-    return Trouble("image", found, f"correct the container {container.name} in your values, or its imagePullSecrets")
+    return Trouble(
+        "image", found, f"in your Helm values, correct the image of the container {container.name}, or imagePullSecrets"
+    )
 
 
 def _shorten(message: str) -> str:
-    """What the registry says, without what others write before it. Empty if there is nothing else."""
+    """Extract the registry's response from an image pull error. Return an empty string if it contains none."""
     while message != (rest := _PREFIX.sub("", message, count=1)):
         message = rest
     return quote(message)

@@ -1,4 +1,4 @@
-"""Objects of a release as the Kubernetes API describes them, with the fields that tell why its pods do not run.
+"""The Kubernetes objects of a Helm release, reduced to the fields that explain why its pods do not run.
 
 https://kubernetes.io/docs/reference/kubernetes-api/
 """
@@ -11,7 +11,7 @@ from raftq_k8s.cli.stuck_release.helm_record import HelmRecord
 from raftq_k8s.kube.client import ObjectMeta, StatefulSet
 
 AGENT = "agent"
-"""The container that the chart adds. Others are the user's own."""
+"""Name of the agent's container in the chart's pods. All other containers belong to the user."""
 _HELM_RELEASE = "meta.helm.sh/release-name"
 
 
@@ -31,7 +31,7 @@ class Terminated(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class ContainerState(msgspec.Struct, frozen=True):
-    """One of the three. None of them while the kubelet has not seen the pod."""
+    """The state of a container. At most one field is set, and none is set until the kubelet has seen the pod."""
 
     waiting: Waiting | None = None
     running: Running | None = None
@@ -44,7 +44,7 @@ class ContainerStatus(msgspec.Struct, frozen=True, rename="camel"):
     ready: bool = False
     state: ContainerState = ContainerState()
     last_state: ContainerState = ContainerState()
-    """Of the process before."""
+    """The state in which the container's previous run finished, if the container has restarted."""
 
     @property
     def has_run(self) -> bool:
@@ -83,7 +83,7 @@ class Pod(msgspec.Struct, frozen=True):
 
     @property
     def unready_containers(self) -> Iterator[ContainerStatus]:
-        """In the order in which they start. An init container that is done is ready."""
+        """The containers that are not ready, in startup order. A completed init container counts as ready."""
         for each in (*self.status.init_container_statuses, *self.status.container_statuses):
             if not each.ready:
                 yield each
@@ -91,16 +91,16 @@ class Pod(msgspec.Struct, frozen=True):
 
 class ClaimSpec(msgspec.Struct, frozen=True, rename="camel"):
     storage_class_name: str | None = None
-    """Empty: no StorageClass, not even the default one."""
+    """Name of the requested StorageClass. An empty string requests no class, and `None` requests the default class."""
 
 
 class ClaimStatus(msgspec.Struct, frozen=True):
     phase: str = ""
-    """Pending, Bound or Lost."""
+    """The phase of the PVC: Pending, Bound or Lost."""
 
 
 class Claim(msgspec.Struct, frozen=True):
-    """PersistentVolumeClaim."""
+    """A PersistentVolumeClaim (PVC), with the fields that show why it is not bound."""
 
     metadata: ObjectMeta
     spec: ClaimSpec = ClaimSpec()
@@ -119,7 +119,7 @@ class Event(msgspec.Struct, frozen=True, rename="camel"):
     metadata: ObjectMeta
     involved_object: EventSubject = EventSubject()
     type: str = ""
-    """Normal or Warning."""
+    """The type of the Event: Normal or Warning."""
     reason: str = ""
     message: str = ""
     last_timestamp: str = ""
@@ -128,7 +128,7 @@ class Event(msgspec.Struct, frozen=True, rename="camel"):
 
     @property
     def last_seen_at(self) -> str:
-        """In RFC 3339, so that texts compare as times do, but for fractions of a second."""
+        """The time at which the Event last occurred, in RFC 3339. These strings sort by time, to within a second."""
         return max(self.last_timestamp, self.series.last_observed_time, self.event_time)
 
 
@@ -141,33 +141,34 @@ class StorageClass(msgspec.Struct, frozen=True):
 
 
 class Events:
-    """Of all objects, the latest first."""
+    """The Kubernetes Events of all objects in a namespace, newest first."""
 
     def __init__(self, events: Sequence[Event]) -> None:
         self._events = sorted(events, key=lambda event: event.last_seen_at, reverse=True)
 
     def of(self, subject: ObjectMeta) -> list[Event]:
-        """By its uid: an earlier object may have had the same name."""
+        """Return the Events of an object. They are matched by UID, because an earlier object may have had the same
+        name."""
         return [event for event in self._events if event.involved_object.uid == subject.uid]
 
 
 class ReleaseObjects(msgspec.Struct, frozen=True, kw_only=True):
-    """One StatefulSet with what belongs to it. Lists are empty if the account may not read them."""
+    """The StatefulSet of one Helm release and its related objects. Lists that the user may not read are empty."""
 
     name: str
-    """Label `app.kubernetes.io/instance` of all of them."""
+    """Value of the label `app.kubernetes.io/instance` that the objects of the Helm release share."""
     statefulset: StatefulSet | None = None
     pods: tuple[Pod, ...] = ()
     claims: tuple[Claim, ...] = ()
     events: Events = Events(())
     storage_classes: tuple[StorageClass, ...] | None = None
-    """`None` if the account may not read them."""
+    """The StorageClasses of the Kubernetes cluster, or `None` if they were not read or the user may not list them."""
     logs: Mapping[tuple[str, str], str] = {}
-    """Last lines of containers that are not ready, by the names of pod and container."""
+    """The last log lines of each container that is not ready, keyed by pod name and container name."""
 
     @property
     def helm_release(self) -> str:
-        """Empty if it was not installed by Helm."""
+        """The name of the Helm release that owns the StatefulSet, or an empty string if Helm did not install it."""
         return "" if self.statefulset is None else self.statefulset.metadata.annotations.get(_HELM_RELEASE, "")
 
     @property
@@ -190,17 +191,20 @@ class ReleaseObjects(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Seen(msgspec.Struct, frozen=True, kw_only=True):
-    """Everything is empty that is not needed, because all pods are ready, or that the account may not read."""
+    """Everything that `ReleaseReader` read from Kubernetes.
+
+    A field is empty if the user may not read it, or if it was not needed because all pods are ready.
+    """
 
     releases: tuple[ReleaseObjects, ...] = ()
     helm: tuple[HelmRecord, ...] = ()
-    """Of all charts: releases that are not installed to the end."""
+    """The Helm releases in the namespace, of any chart, whose latest revision is failed or pending."""
     elsewhere: tuple[str, ...] = ()
-    """Other namespaces with raftq, if there is none in this one."""
+    """Other namespaces in which raftq is installed. They are only searched if this namespace has no installation."""
     denied: tuple[str, ...] = ()
-    """Rights in the namespace that the account lacks, such as `list events`."""
+    """RBAC permissions that the user lacks in the namespace, such as `list events`."""
 
     @property
     def has_agents(self) -> bool:
-        """Whether a process runs that can be asked."""
+        """Whether at least one agent container is running."""
         return any(pod.runs_agent for release in self.releases for pod in release.pods)

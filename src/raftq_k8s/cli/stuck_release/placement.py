@@ -1,12 +1,14 @@
-"""Pods that do not get to a node: the StatefulSet cannot create them, they have no volume, or no node fits.
+"""Diagnoses pods that never reach a node: they cannot be created, have no volume, or cannot be scheduled.
 
-Three parts of Kubernetes say why, each in a place of its own:
+Kubernetes reports each of these causes in a different place:
 
-- the API server rejects a pod or its claim, and the StatefulSet's controller writes that into an event: `create Pod
-  raftq-0 in StatefulSet raftq failed error: pods "raftq-0" is forbidden: …`;
-- the PersistentVolume controller and the storage drivers write events of the claim. Facts of the claim itself count
-  first: events disappear after an hour;
-- the scheduler writes into the pod's condition PodScheduled, with a reason for each node: `0/3 nodes are available: 1
+- If the API server rejects a pod or its PVC, the StatefulSet controller records an Event: `create Pod raftq-0 in
+  StatefulSet raftq failed error: pods "raftq-0" is forbidden: …`.
+
+- The PersistentVolume controller and the storage drivers record Events on the PVC. The PVC's own fields take
+  precedence, because Events expire after an hour.
+
+- The scheduler sets the pod's PodScheduled condition, with a reason for each node: `0/3 nodes are available: 1
   Insufficient cpu, 2 node(s) had untolerated taint(s). preemption: …`.
 """
 
@@ -22,47 +24,72 @@ _REJECTED = re.compile(
 
 
 def check_creation(events: Sequence[Event]) -> Trouble:
-    """Why pods are missing. `events`: of the StatefulSet, the latest first."""
+    """Return why a StatefulSet has not created its pods. `events` are the StatefulSet's Events, newest first."""
     message = next((each.message for each in events if each.reason == "FailedCreate"), None)
     if message is None:
-        return Trouble("pods", "not created yet, and no event says why", "wait, or see kubectl describe statefulset")
+        return Trouble(
+            "pods",
+            "the pod has not been created yet, and no Event explains why",
+            "wait a moment, or inspect the StatefulSet: kubectl describe statefulset",
+        )
     answer = _REJECTED.sub("", quote(message.partition("failed error: ")[2] or message))
     if quota := re.search(r"exceeded quota: (\S+), requested: (\S+), used: (\S+), limited: (\S+)", answer):
         name, requested, used, limit = quota.groups()
-        found = f"the quota {name} of the namespace is exceeded (limit {limit}, used {used}, requested {requested})"
+        found = f"the ResourceQuota {name} would be exceeded (limit {limit}, used {used}, requested {requested})"
         if "requests.storage" in requested:
-            advice = f"raise the quota {name}, or lower persistence.size"
+            advice = f"raise the ResourceQuota {name}, or lower the Helm value persistence.size"
             return Trouble("volume", found, advice, ("persistence.size=SIZE",))
-        return Trouble("pods", found, f"raise the quota {name}, or delete what others do not need")
+        return Trouble("pods", found, f"raise the ResourceQuota {name}, or delete unused workloads in the namespace")
     if quota := re.search(r"failed quota: (\S+): must specify (.+)", answer):
-        found = f"the quota {quota[1]} of the namespace demands a value that the pod lacks: {quota[2]}"
+        found = (
+            f"the ResourceQuota {quota[1]} requires a resource request or limit that the pod does not set: {quota[2]}"
+        )
         if "limits.cpu" in quota[2]:
-            advice = "set resources.limits.cpu, and generously: a leader that is throttled is replaced"
+            advice = "set a generous resources.limits.cpu, because a leader whose CPU is throttled can lose leadership"
             return Trouble("pods", found, advice, ("resources.limits.cpu=1",))
-        return Trouble("pods", found, "set it in resources")
+        return Trouble(
+            "pods", found, "add the missing request or limit to the container's resources in your Helm values"
+        )
     if violated := re.search(r'violates PodSecurity "([^"]+)": (.+)', answer):
         found = f"the namespace enforces the Pod Security Standard {violated[1]}: {violated[2]}"
-        return Trouble("pods", found, "the chart's defaults satisfy it: correct your values and your own containers")
+        return Trouble(
+            "pods",
+            found,
+            "the chart's defaults meet this standard, so correct the security settings in your Helm values and your "
+            "own containers",
+        )
     if account := re.search(r'service ?account "?(?:\S+/)?([^\s":]+).* not found', answer):
         found = f"the ServiceAccount {account[1]} does not exist"
-        advice = f"create it (kubectl create serviceaccount {account[1]}), or let the chart do it"
+        advice = f"create the ServiceAccount (kubectl create serviceaccount {account[1]}), or let the chart create it"
         return Trouble("pods", found, advice, ("serviceAccount.create=true",))
     if webhook := re.search(r'failed calling webhook "([^"]+)"', answer):
-        found = f"the admission webhook {webhook[1]} does not answer: {answer}"
-        return Trouble("pods", found, "start its pods, or ask who runs it")
+        found = f"the call to the admission webhook {webhook[1]} failed: {answer}"
+        return Trouble("pods", found, "check that the webhook's pods are running, or contact its administrator")
     if "denied the request" in answer or "denied request" in answer:
-        return Trouble("pods", f"a policy of the cluster rejects it: {answer}", "change that by values of the chart")
-    return Trouble("pods", f"Kubernetes rejects it: {answer}", "solve that: the StatefulSet tries again by itself")
+        return Trouble(
+            "pods",
+            f"an admission policy rejected the pod: {answer}",
+            "change your Helm values so that the pod complies with the policy",
+        )
+    return Trouble(
+        "pods",
+        f"Kubernetes refused to create the pod: {answer}",
+        "fix that error; the StatefulSet controller retries automatically",
+    )
 
 
 def check_claim(claim: Claim, events: Sequence[Event], classes: Sequence[StorageClass] | None) -> Trouble | None:
-    """Return why a claim has no volume. `events` are the claim's, the latest first. `classes` is `None` if unknown."""
+    """Return why a PVC has no volume, or `None` if it is bound or no problem is known.
+
+    `events` are the PVC's Events, newest first. `classes` is `None` if the StorageClasses could not be read.
+    """
     trouble = _check_binding(claim, events, classes)
     if trouble is None or not trouble.values or claim.metadata.labels.get("raftq.io/volume") != "application":
         return trouble
     advice = (
-        "correct storageClassName in extraVolumeClaimTemplates in your values FILE, then replace the StatefulSet and "
-        "the unbound claims; this stops no pod, and the pending pods then start by themselves:"
+        "correct storageClassName under extraVolumeClaimTemplates in your values file (FILE below), and then replace "
+        "the StatefulSet and the unbound PVCs; running pods are not stopped, and the pending pods start "
+        "automatically:"
     )
     return Trouble(trouble.check, trouble.found, advice, replaces_claim=True)
 
@@ -71,28 +98,39 @@ def _check_binding(claim: Claim, events: Sequence[Event], classes: Sequence[Stor
     if claim.status.phase == "Bound":
         return None
     if claim.status.phase == "Lost":
-        return Trouble("volume", "its volume does not exist any more", "see docs/failures.md, One volume is lost")
+        return Trouble(
+            "volume", "the PVC's PersistentVolume no longer exists", "see docs/recovery.md#one-volume-is-lost"
+        )
     wanted = claim.spec.storage_class_name
     event = next(iter(events), None)
     message = "" if event is None else event.message
     if wanted == "":
-        advice = "create a PersistentVolume without storageClassName for each claim, or name a class"
-        return Trouble("volume", "no volume is free, and the claim asks for no StorageClass", advice, _choose(classes))
+        advice = "create a PersistentVolume without storageClassName for each PVC, or specify a StorageClass"
+        return Trouble(
+            "volume",
+            "the PVC requests no StorageClass, and no matching PersistentVolume is available",
+            advice,
+            _choose(classes),
+        )
     if wanted is None:
         if classes is not None and any(each.is_default for each in classes):
-            return None  # the controller writes it into the claim within seconds
+            return None  # Kubernetes assigns the default StorageClass to the PVC within seconds
         return Trouble("volume", "the cluster has no default StorageClass", _advise(classes), _choose(classes))
     is_unknown = classes is not None and all(each.metadata.name != wanted for each in classes)
     if is_unknown or re.search(r"storageclass\S* \S+ not found", message):
         return Trouble("volume", f"there is no StorageClass {wanted}", _advise(classes), _choose(classes))
     if event is None or event.reason == "WaitForFirstConsumer":
-        return None  # the scheduler has to choose a node first, or says why it cannot
+        return None  # the scheduler must choose a node first, and reports the reason if it cannot
     if provisioner := re.search(r"external provisioner ['\"]([^'\"]+)", message):
         found = f"the storage driver {provisioner[1]} has not created the volume yet"
-        return Trouble("volume", found, "wait; if it stays so, check that the pods of this driver run")
+        return Trouble(
+            "volume", found, "wait a moment; if the problem persists, check that the storage driver's pods are running"
+        )
     if event.type == "Warning":
-        found = f"StorageClass {wanted} creates no volume: {quote(message)}"
-        return Trouble("volume", found, "solve that in the storage, or choose another class", _choose(classes))
+        found = f"the StorageClass {wanted} cannot provision a volume: {quote(message)}"
+        return Trouble(
+            "volume", found, "fix that error in your storage system, or choose another StorageClass", _choose(classes)
+        )
     return None
 
 
@@ -102,9 +140,9 @@ def _names(classes: Sequence[StorageClass] | None) -> list[str]:
 
 def _advise(classes: Sequence[StorageClass] | None) -> str:
     if classes is not None and not classes:
-        return "install a storage driver with a StorageClass: the cluster has none"
+        return "the cluster has no StorageClass at all, so install a storage driver that provides one"
     choice = f" to {' or '.join(_names(classes))}" if classes else " to a class that `kubectl get storageclass` lists"
-    return f"set persistence.storageClass{choice}"
+    return f"set the Helm value persistence.storageClass{choice}"
 
 
 def _choose(classes: Sequence[StorageClass] | None) -> tuple[str, ...]:
@@ -115,18 +153,31 @@ def _choose(classes: Sequence[StorageClass] | None) -> tuple[str, ...]:
 
 
 _CURES = (
-    (r"Insufficient (?:cpu|memory)", "free these resources, add nodes, or lower resources.requests"),
-    (r"Too many pods|were unschedulable", "add nodes, or allow pods on those that there are (kubectl uncordon)"),
-    (r"pod (?:anti-)?affinity", "allow several pods on a node in the value affinity, add nodes, or lower replicaCount"),
+    (
+        r"Insufficient (?:cpu|memory)",
+        "free up CPU or memory on the nodes, add nodes, or lower the Helm value resources.requests",
+    ),
+    (r"Too many pods|were unschedulable", "add nodes, or uncordon any cordoned nodes (kubectl uncordon NODE)"),
+    (
+        r"pod (?:anti-)?affinity",
+        "change the Helm value affinity to allow several pods on one node, add nodes, or lower replicaCount",
+    ),
     (r"topology spread", "set whenUnsatisfiable: ScheduleAnyway in topologySpreadConstraints, or add nodes"),
-    (r"node affinity/selector", "correct nodeSelector and affinity, or label the nodes"),
+    (
+        r"node affinity/selector",
+        "correct the Helm values nodeSelector and affinity, or add the required labels to the nodes",
+    ),
     (
         r"volume node affinity|PersistentVolume's node affinity|persistent volumes to bind|enough free storage",
-        "no node that fits can have its volume: add a node in the volume's zone, or a volume where there are nodes",
+        "no eligible node can use the pod's volume, so add a node in the volume's zone, or provide a volume in a "
+        "zone that has nodes",
     ),
-    (r"taint", "add tolerations for these taints, or nodes without them"),
+    (r"taint", "add tolerations for these taints, or add nodes that do not have them"),
 )
-"""Advice, by what is in a reason. Nearly every cluster has tainted nodes for its control plane, so taints come last."""
+"""Advice, keyed by a pattern in the scheduler's reasons. The first match wins.
+
+Taints come last, because almost every cluster has tainted control plane nodes.
+"""
 
 
 def check_scheduling(pod: Pod) -> Trouble | None:
@@ -134,16 +185,25 @@ def check_scheduling(pod: Pod) -> Trouble | None:
     if scheduled is None or scheduled.status == "True":
         return None
     if scheduled.reason == "SchedulingGated":
-        return Trouble("node", "a scheduling gate holds it back", "see who has set it: kubectl describe pod")
+        return Trouble(
+            "node",
+            "a scheduling gate prevents the pod from being scheduled",
+            "find out which controller added the gate: kubectl get pod POD --output yaml",
+        )
     if re.search(r"persistentvolumeclaim|binding volumes", scheduled.message, re.IGNORECASE):
-        return Trouble(WAITS, "it waits for its volume", "see why it has none: kubectl describe pvc")
+        return Trouble(
+            WAITS, "the pod is waiting for its volume", "find out why its PVC is not bound: kubectl describe pvc"
+        )
     reasons = _reasons(scheduled.message)
-    advice = next((cure for pattern, cure in _CURES if re.search(pattern, reasons)), "see kubectl describe pod")
-    return Trouble("node", f"no node can run it: {reasons}", advice)
+    advice = next(
+        (cure for pattern, cure in _CURES if re.search(pattern, reasons)),
+        "inspect the pod's Events: kubectl describe pod POD",
+    )
+    return Trouble("node", f"the pod cannot be scheduled on any node: {reasons}", advice)
 
 
 def _reasons(message: str) -> str:
-    """Each once and without the number of nodes, so that pods with the same trouble say the same."""
+    """Return the scheduler's distinct reasons without node counts, so that equal problems can be grouped."""
     of_nodes = re.sub(r"^\d+/\d+ nodes are available: ", "", message)
     of_nodes = re.split(r"[.,]? (?:preemption: |no new claims to deallocate)", of_nodes, maxsplit=1)[0].rstrip(". ")
     return quote(", ".join(sorted({re.sub(r"^\d+ ", "", each) for each in re.split(r", (?=\d+ )", of_nodes)})))

@@ -1,6 +1,7 @@
-"""Reads what Kubernetes knows of the releases in a namespace, as far as the account may.
+"""Reads the Kubernetes objects of the raftq Helm releases in a namespace, as far as the user's permissions allow.
 
-A missing right makes the picture smaller, and is named. If all pods are ready, three requests are enough.
+A missing RBAC permission is not an error. It is reported, and the diagnosis uses the remaining objects. If all pods are
+ready, only three requests are needed.
 """
 
 import asyncio
@@ -30,13 +31,13 @@ def _release_of(metadata: ObjectMeta) -> str:
 
 class ReleaseReader:
     def __init__(self, api: KubernetesApi, release: str | None) -> None:
-        """`release`: `None` for all in the namespace."""
+        """Prepare to read the Helm release `release`, or all raftq Helm releases in the namespace if it is `None`."""
         self._api = api
         self._release = release
         self._denied: list[str] = []
 
     async def read(self) -> Seen:
-        """Raises `KubernetesError` if the API does not answer."""
+        """Read the objects that the diagnosis needs. Raises `KubernetesError` if the Kubernetes API is unavailable."""
         selector = {"labelSelector": "app.kubernetes.io/name=raftq"}
         if self._release:
             selector["labelSelector"] += f",{_RELEASE}={self._release}"
@@ -60,11 +61,12 @@ class ReleaseReader:
         elif not all(release.is_ready for release in releases):
             releases = await self._look_closer(releases, selector)
         else:
-            self._denied.clear()  # nothing more had to be known
+            self._denied.clear()  # all pods are ready, so missing permissions do not matter
         return Seen(releases=tuple(releases), helm=helm, elsewhere=elsewhere, denied=tuple(dict.fromkeys(self._denied)))
 
     async def _look_closer(self, releases: list[ReleaseObjects], selector: dict[str, str]) -> list[ReleaseObjects]:
-        """With all that tells why pods are not ready."""
+        """Add the PVCs, Events, StorageClasses and logs that can explain why the pods of these releases are not
+        ready."""
         claims, events, classes = await asyncio.gather(
             self._list("/api/v1", Claim, "persistentvolumeclaims", selector),
             self._list("/api/v1", Event, "events"),
@@ -82,7 +84,8 @@ class ReleaseReader:
         ]
 
     async def _list(self, api: str, kind: type[T], name: str, query: dict[str, str] | None = None) -> tuple[T, ...]:
-        """Of the namespace. Nothing without the right to it."""
+        """List the objects of one kind in the namespace. If that is forbidden, record the permission and return
+        `()`."""
         try:
             found = await self._api.read(f"{api}/namespaces/{self._api.namespace}/{name}", query)
         except AccessDenied:
@@ -91,7 +94,7 @@ class ReleaseReader:
         return tuple(go_json.convert(each, kind) for each in found.get("items") or ())
 
     async def _list_storage_classes(self) -> tuple[StorageClass, ...] | None:
-        """They belong to no namespace, and few accounts may read them."""
+        """List the StorageClasses, or return `None` if that is forbidden, as it often is for cluster-scoped objects."""
         try:
             items = (await self._api.read("/apis/storage.k8s.io/v1/storageclasses")).get("items") or ()
         except AccessDenied:
@@ -99,7 +102,7 @@ class ReleaseReader:
         return tuple(go_json.convert(each, StorageClass) for each in items)
 
     async def _read_logs(self, pods: tuple[Pod, ...]) -> dict[tuple[str, str], str]:
-        """Of the containers that are not ready, and have run."""
+        """Read the last log lines of each container that has started at least once and is not ready."""
         places = [
             (pod.metadata.name, container.name)
             for pod in pods
@@ -111,7 +114,7 @@ class ReleaseReader:
         return dict(zip(places, logs, strict=True))
 
     async def _read_log(self, pod: str, container: str) -> str:
-        """Empty if it cannot be read: its node may be away."""
+        """Read a container's last log lines. Return an empty string on failure, for example if its node is down."""
         try:
             return await self._api.read_log(pod, container, _LOG_LINES)
         except AccessDenied:
@@ -121,7 +124,10 @@ class ReleaseReader:
         return ""
 
     async def _read_helm_records(self) -> tuple[HelmRecord, ...]:
-        """Few accounts may read Secrets, and Helm is not the only way to install: then there are none."""
+        """Read the failed and pending Helm revisions in the namespace.
+
+        Returns no records if the user may not read Secrets, which is common, or if Helm was not used.
+        """
         path = f"/api/v1/namespaces/{self._api.namespace}/secrets"
         records = []
         with suppress(AccessDenied):
@@ -129,7 +135,7 @@ class ReleaseReader:
             listed = [go_json.convert(each, PartialObjectMetadata).metadata for each in found.get("items") or ()]
             for name in unfinished_secrets(listed):
                 secret = await self._api.read(f"{path}/{name}")
-                with suppress(ValueError):  # of another version of Helm
+                with suppress(ValueError):  # the record may use the format of another Helm version
                     records.append(decode_record(secret["data"]["release"]))
         return tuple(records)
 

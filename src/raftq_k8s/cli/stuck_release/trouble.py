@@ -1,7 +1,7 @@
-"""What is wrong with one object of a release, in words that are equal for all objects with the same cause.
+"""Types that describe a problem with one object of a Helm release, and helpers that build the suggested commands.
 
-Rules look at one object each, and know neither the others nor the cluster. `diagnosis.py` groups their answers, and
-adds the commands that carry out the advice.
+Each check examines a single object, and uses the same wording for all objects with the same cause. `diagnosis.py`
+groups identical results, and adds the commands that carry out the advice.
 """
 
 import re
@@ -13,7 +13,7 @@ import msgspec
 from raftq_k8s.cli.findings import Finding, Severity
 
 WAITS = "ready"
-"""Check of troubles that may be the consequence of another one."""
+"""Check name for problems that may only be the consequence of another problem."""
 
 _MAX_QUOTE = 400
 
@@ -21,15 +21,16 @@ _MAX_QUOTE = 400
 class Trouble(NamedTuple):
     check: str
     found: str
-    """What is wrong, without the name of the object."""
+    """Description of the problem. It omits the object's name, so that identical problems can be grouped."""
     advice: str
+    """The remedy. `diagnosis.py` adds the namespace and context to `kubectl`, and replaces `POD` with a pod's name."""
     values: tuple[str, ...] = ()
-    """Values of the chart that cure it, as for `helm upgrade --set`."""
+    """Helm values that fix the problem, in the syntax of `helm upgrade --set`."""
     severity: Severity = Severity.ERROR
     unready_container: str = ""
     """Name of the application's container, if all that is known is that it runs and is not ready."""
     replaces_claim: bool = False
-    """Whether the object is an unbound claim of the application that must be created again from a new template."""
+    """Whether the object is an unbound PVC of the application that must be recreated from a corrected template."""
 
 
 class PodFinding(NamedTuple):
@@ -38,16 +39,17 @@ class PodFinding(NamedTuple):
     finding: Finding
     pods: tuple[str, ...]
     unready_container: str = ""
-    """As in `Trouble`."""
+    """Name of the application's container, if all that is known is that it runs and is not ready."""
 
 
 class Place(msgspec.Struct, frozen=True):
-    """Where commands must go, so that they reach no other cluster."""
+    """The context, namespace and Helm release to put into suggested commands, so that they reach the right cluster."""
 
     namespace: str = ""
-    """Empty if the cluster was not chosen with a kubeconfig. Commands then have no options."""
+    """The namespace of the agents. It is empty if no kubeconfig was used, and suggested commands then have no
+    options."""
     context: str = ""
-    """If another one than the current context of the kubeconfig was chosen."""
+    """The kubeconfig context that the user selected, or an empty string for the current context."""
     release: str = ""
     """Value of the option `--release`, if it was given."""
 
@@ -66,7 +68,7 @@ class Place(msgspec.Struct, frozen=True):
         return "".join(f" {name} {value}" for name, value in options.items() if value)
 
     def upgrade(self, release: str, values: Iterable[str] = ()) -> str:
-        """CHART is left to the reader, who knows where it came from."""
+        """Return a `helm upgrade` command that sets `values`. The user must replace CHART with the chart's location."""
         chosen = ",".join(values)
         option = f" --set '{chosen}'" if "[" in chosen else f" --set {chosen}" if chosen else ""
         return self.helm(f"upgrade {release} CHART --reuse-values{option}")
@@ -76,11 +78,11 @@ NO_KUBECONFIG = Place()
 
 
 def with_commands(advice: str, commands: Iterable[str]) -> str:
-    """Each command on a line of its own, to be copied."""
+    """Append commands to a piece of advice, each on its own indented line so that it is easy to copy."""
     return "\n".join([advice, *(f"  {command}" for command in commands)])
 
 
 def quote(message: str) -> str:
-    """A message of Kubernetes on one line, without its end if it is very long."""
+    """Return a Kubernetes message as a single line, truncated to `_MAX_QUOTE` characters."""
     line = re.sub(r"\s+", " ", message).strip()
     return line if len(line) <= _MAX_QUOTE else f"{line[:_MAX_QUOTE]}…"

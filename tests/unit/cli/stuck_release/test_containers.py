@@ -193,4 +193,4 @@ def test_container_that_is_being_created_is_no_error(snapshot):
 
 def test_lost_node_is_named():
     events = [event("raftq-0", "NodeNotReady", "Node is not ready")]
-    assert re.match("node: raftq-0: .*kubectl get nodes", container_finding(RUNNING, events=events))
+    assert re.match("node: raftq-0: .*kubectl --namespace shop get nodes", container_finding(RUNNING, events=events))

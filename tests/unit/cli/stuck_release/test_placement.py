@@ -37,7 +37,7 @@ def creation_finding(error, what="create Pod raftq-0 in StatefulSet raftq"):
         (
             'pods "raftq-0" is forbidden: error looking up service account shop/agents: serviceaccount "agents" not '
             "found",
-            ["kubectl create serviceaccount agents"],
+            ["kubectl --namespace shop create serviceaccount agents"],
         ),
         (
             'pods "raftq-0" is forbidden: no PriorityClass with name urgent was found',
@@ -73,7 +73,7 @@ def test_pods_that_are_missing_without_a_word_are_named(snapshot):
 
 
 def test_statefulset_without_pods_has_to_be_scaled():
-    assert only(findings(replicas=0)).endswith("kubectl scale statefulset raftq --replicas=3")
+    assert only(findings(replicas=0)).endswith("kubectl --namespace shop scale statefulset raftq --replicas=3")
 
 
 UNBOUND = "0/3 nodes are available: pod has unbound immediate PersistentVolumeClaims. not found"
@@ -223,7 +223,11 @@ PREEMPTION = "preemption: 0/3 nodes are available: 3 Preemption is not helpful f
             "",
         ),
         (f"0/1 nodes are available: 1 Too many pods. {PREEMPTION}", "Too many pods", ""),
-        ("no nodes available to schedule pods", "no nodes available to schedule pods", "kubectl describe pod"),
+        (
+            "no nodes available to schedule pods",
+            "no nodes available to schedule pods",
+            "kubectl --namespace shop describe pod raftq-0",
+        ),
     ],
     ids=["cpu", "memory", "taints", "anti-affinity", "selector", "spread", "volume", "full", "no nodes"],
 )
@@ -247,7 +251,9 @@ def test_pods_with_the_same_reasons_are_named_together(snapshot):
 
 def test_unbound_claims_that_may_not_be_read_are_still_named():
     message = "0/3 nodes are available: pod has unbound immediate PersistentVolumeClaims. not found"
-    assert re.match("ready: raftq-0: .*kubectl describe pvc", only(findings([unscheduled_pod(0, message)])))
+    assert re.match(
+        "ready: raftq-0: .*kubectl --namespace shop describe pvc", only(findings([unscheduled_pod(0, message)]))
+    )
 
 
 def test_scheduling_gate_is_named(snapshot):
