@@ -45,259 +45,385 @@ def _doc(text: str, *, ge: float | None = None, le: float | None = None) -> Meta
 
 class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     name: Annotated[
-        str, _doc("member name, ending in an ordinal: NAME-0, NAME-1, … (default: name of the pod or host)")
+        str,
+        _doc("name of this member, which must end in an ordinal, such as raftq-0 (default: the pod name or host name)"),
     ] = ""
-    data: Annotated[str, _doc("directory for votes, log and snapshots; must survive a restart of the process")] = (
-        "/data"
-    )
+    data: Annotated[
+        str,
+        _doc(
+            "data directory, which stores the Raft log, votes and snapshots. Its content must survive restarts of the "
+            "agent"
+        ),
+    ] = "/data"
     reserve_bytes: Annotated[
         int,
-        _doc("disk space reserved on that volume, so that votes and compaction work when it is full", ge=0, le=1 << 40),
+        _doc(
+            "bytes of disk space that the agent reserves in the data directory, so that it can still vote and compact "
+            "its log when the disk is full",
+            ge=0,
+            le=1 << 40,
+        ),
     ] = 16 << 20
 
-    raft_host: Annotated[str, _doc("bind address for Raft traffic; empty: all addresses")] = ""
-    raft_port: Annotated[int, _doc("port for Raft traffic", ge=1, le=65535)] = 7400
-    http_host: Annotated[str, _doc("bind address of the HTTP API (data, probes, metrics); empty: all addresses")] = ""
-    http_port: Annotated[int, _doc("port of the HTTP API", ge=1, le=65535)] = 7480
+    raft_host: Annotated[
+        str, _doc("address on which the agent listens for Raft traffic from other members (default: all addresses)")
+    ] = ""
+    raft_port: Annotated[
+        int, _doc("port on which the agent listens for Raft traffic from other members", ge=1, le=65535)
+    ] = 7400
+    http_host: Annotated[
+        str,
+        _doc("address on which the agent serves the HTTP API, including probes and metrics (default: all addresses)"),
+    ] = ""
+    http_port: Annotated[int, _doc("port on which the agent serves the HTTP API", ge=1, le=65535)] = 7480
     advertise_http: Annotated[
-        str, _doc("HOST:PORT of this member's HTTP API for clients (default: from peers or service)")
+        str,
+        _doc(
+            "HOST:PORT at which clients and other members reach this member's HTTP API (default: derived from the "
+            "setting peers or service, with http_port)"
+        ),
     ] = ""
 
     peers: Annotated[
-        str, _doc("Raft addresses of all members, this one included: NAME-0=HOST:PORT,NAME-1=HOST:PORT,…")
+        str,
+        _doc(
+            "comma-separated Raft addresses of all members, including this one, each in the form NAME-0=HOST:PORT. "
+            "Set either peers or service"
+        ),
     ] = ""
-    service: Annotated[str, _doc("headless Service whose DNS records list the members; instead of peers")] = ""
-    namespace: Annotated[str, _doc("Kubernetes namespace of the pods (default: that of the service account)")] = ""
+    service: Annotated[
+        str,
+        _doc(
+            "name of the headless Service through whose DNS records the members discover each other. Set either "
+            "service or peers"
+        ),
+    ] = ""
+    namespace: Annotated[str, _doc("Kubernetes namespace of the agents' pods (default: the namespace of this pod)")] = (
+        ""
+    )
     cluster_domain: Annotated[
-        str, _doc("DNS domain of the Kubernetes cluster (default: from /etc/resolv.conf, else cluster.local)")
+        str,
+        _doc(
+            "DNS domain of the Kubernetes cluster (default: read from /etc/resolv.conf, or cluster.local if it is not "
+            "found there)"
+        ),
     ] = ""
     initial_cluster_size: Annotated[
         int | None,
         _doc(
-            "number of members that bootstrap a new cluster, the one with the lowest ordinal first; others "
-            "join it later (default: number of peers, else 3)"
+            "number of members that must be present to bootstrap a new cluster. The members with the lowest ordinals "
+            "create the cluster, and any others join it later (default: the number of entries in peers, or 3 if peers "
+            "is not set)"
         ),
     ] = None
     first_ordinal: Annotated[
-        int, _doc("lowest ordinal of these members: spec.ordinals.start of the StatefulSet", ge=0, le=99999)
+        int,
+        _doc(
+            "ordinal of the first member. On Kubernetes, it must equal spec.ordinals.start of the StatefulSet",
+            ge=0,
+            le=99999,
+        ),
     ] = 0
     nofailover: Annotated[
         Literal["off", "on"],
-        _doc("on: this member votes and replicates, but never leads; not for a majority of the members"),
+        _doc(
+            "whether this member is excluded from becoming the leader. It still votes and replicates data. Do not "
+            "turn this on for a majority of the members"
+        ),
     ] = "off"
     leader_priority: Annotated[
         str,
         _doc(
-            "priorities of the members as leader, by ordinal: 0=10,1=5 (default: 0 for each). Leadership moves to a "
-            "healthy member with a higher one. Must be the same on all members"
+            "leader priority of each member as comma-separated ORDINAL=PRIORITY pairs, such as 0=10,1=5. Unlisted "
+            "members have priority 0. The leader transfers leadership to a healthy member with a higher priority. Use "
+            "the same value on all members"
         ),
     ] = ""
     leader_zone: Annotated[
         str,
         _doc(
-            "zone of the Kubernetes nodes on which the leader should run, if priorities are equal. Must be the same on "
-            "all members"
+            "preferred availability zone for the leader. Among members with equal leader_priority, a member whose "
+            "node is in this zone is preferred. Use the same value on all members"
         ),
     ] = ""
     follow_pod_readiness: Annotated[
         Switch,
         _doc(
-            "on: a leader whose pod is not Ready hands over to a Ready pod, and planned transfers prefer Ready pods "
-            "(auto: on, unless the agent starts the application)"
+            "whether a leader whose pod is not Ready hands leadership over to a Ready pod, and planned leadership "
+            "transfers prefer Ready pods. The value auto turns this on unless the agent starts and stops the "
+            "application"
         ),
     ] = "auto"
-    max_voters: Annotated[int, _doc("maximum number of voters; further members are learners (non-voting)", ge=1)] = 5
+    max_voters: Annotated[
+        int,
+        _doc(
+            "maximum number of voting members. Any additional members are learners, which replicate data but do not "
+            "vote",
+            ge=1,
+        ),
+    ] = 5
     replace_dead_after_s: Annotated[
         Annotated[float, Meta(ge=1, le=1 << 31)] | None,
-        _doc("seconds without a response after which a learner replaces a voter (default: never)"),
+        _doc("number of seconds after which an unresponsive voter is replaced by a learner (default: never)"),
     ] = None
 
     lease_reads: Annotated[
         Literal["off", "on"],
         _doc(
-            "on: reads with consistency=lease need no round trip, but replacing a crashed leader takes an election "
-            "timeout instead of milliseconds"
+            "whether the leader holds a leader lease, so that it can serve reads with consistency=lease without "
+            "contacting other members. With a leader lease, failover after a crash takes an election timeout instead "
+            "of milliseconds"
         ),
     ] = "off"
 
     profile: Annotated[
         Profile,
         _doc(
-            "default timeouts: fast (heartbeat 100 ms, election 400-800 ms), for an agent alone in its pod, "
-            "or steady (250 ms, 1000-2000 ms), beside an application"
+            "preset for the Raft timeouts. Use fast (heartbeat 100 ms, election timeout 400-800 ms) if the agent is "
+            "alone in its pod, and steady (heartbeat 250 ms, election timeout 1000-2000 ms) if it shares the pod with "
+            "an application"
         ),
     ] = "fast"
-    heartbeat_ms: Annotated[_Timeout | None, _doc("heartbeat interval in ms (default: from the profile)")] = None
+    heartbeat_ms: Annotated[
+        _Timeout | None, _doc("interval between the leader's heartbeats, in milliseconds (default: set by the profile)")
+    ] = None
     minimum_election_timeout_ms: Annotated[
-        _Timeout | None, _doc("minimum election timeout in ms (default: from the profile)")
+        _Timeout | None,
+        _doc("lower bound of the randomized election timeout, in milliseconds (default: set by the profile)"),
     ] = None
     maximum_election_timeout_ms: Annotated[
-        _Timeout | None, _doc("maximum election timeout in ms (default: from the profile)")
+        _Timeout | None,
+        _doc("upper bound of the randomized election timeout, in milliseconds (default: set by the profile)"),
     ] = None
 
     body_limit_bytes: Annotated[
-        int, _doc("maximum size of a request body of the HTTP API", ge=1024, le=MAX_BODY_LIMIT_BYTES)
+        int, _doc("maximum size of an HTTP request body, in bytes", ge=1024, le=MAX_BODY_LIMIT_BYTES)
     ] = 1 << 20
     connection_limit: Annotated[
-        int, _doc("maximum number of connections to the HTTP API; half of them may be event streams", ge=16, le=65536)
+        int,
+        _doc(
+            "maximum number of concurrent connections to the HTTP API. Up to half of them can be event streams",
+            ge=16,
+            le=65536,
+        ),
     ] = 2048
 
     token_file: Annotated[
         str,
         _doc(
-            "file with the bearer tokens that changes need, one per line; reloaded when it changes. Without "
-            "it an agent accepts changes only if it listens on loopback alone (http_host)"
+            "file that contains the API tokens, one per line. Clients must send one of them as a bearer token to "
+            "write data or administer the cluster. The file is reloaded when it changes. Without this file, the agent "
+            "is read-only unless http_host is a loopback address or auth_writes is off"
         ),
     ] = ""
-    auth_reads: Annotated[Literal["off", "on"], _doc("on: reads need the token too, except probes and metrics")] = "off"
+    auth_reads: Annotated[
+        Literal["off", "on"],
+        _doc("whether read requests also require the API token. Probes and metrics never require it"),
+    ] = "off"
     auth_writes: Annotated[
-        Literal["on", "off"], _doc("off: anyone may change the document without a token; administration still needs it")
+        Literal["on", "off"],
+        _doc(
+            "whether writes to the replicated data require the API token. If off, any client can write, but "
+            "administrative requests still require the token"
+        ),
     ] = "on"
     ui: Annotated[
-        Literal["on", "off"], _doc("on: serve the live page /ui, which shows what clients may read anyway")
+        Literal["on", "off"],
+        _doc(
+            "whether to serve the web UI at /ui. The web UI shows only information that clients can also read through "
+            "the HTTP API"
+        ),
     ] = "on"
     auth_secret: Annotated[
         str,
         _doc(
-            "directory where the Secret NAME-auth is mounted. The agents fill that Secret once, and copy its values to "
-            "the files raftq.secret (for peer_secret_file) and raftq.token (for token_file) in data"
+            "directory in which the Secret NAME-auth is mounted. If that Secret is empty, the agents generate a "
+            "shared secret and an API token and store them in it. Each agent copies them to the files raftq.secret "
+            "and raftq.token in its data directory, for use as peer_secret_file and token_file"
         ),
     ] = ""
     tls_cert: Annotated[
         str,
         _doc(
-            "PEM file with this member's certificate; enables mutual TLS 1.3 between members (with "
-            "tls_key and tls_ca). Reloaded when it changes"
+            "PEM file that contains this member's certificate. Set it together with tls_key and tls_ca to enable "
+            "mutual TLS 1.3 between members. The file is reloaded when it changes"
         ),
     ] = ""
-    tls_key: Annotated[str, _doc("PEM file with the private key of tls_cert, without a passphrase")] = ""
+    tls_key: Annotated[str, _doc("PEM file that contains the unencrypted private key for tls_cert")] = ""
     tls_ca: Annotated[
-        str, _doc("PEM file with the CA certificates that must have signed every member's certificate")
+        str, _doc("PEM file that contains the CA certificates used to verify the certificates of the members")
     ] = ""
     peer_secret_file: Annotated[
         str,
         _doc(
-            "file with a secret shared by all members, which authenticates them to each other. A second "
-            "line is accepted from others, for rotation. Reloaded when it changes"
+            "file that contains the shared secret with which members authenticate each other. To allow rotation, the "
+            "agent also accepts a secret on the second line from other members. The file is reloaded when it changes"
         ),
     ] = ""
 
     kubernetes: Annotated[
         Switch,
         _doc(
-            "on: label the pods, and keep the bootstrap record in a ConfigMap, by the Kubernetes API. Must "
-            "be the same on all members (auto: on if a service account token is mounted)"
+            "whether the agent uses the Kubernetes API to label the pods and to record the cluster's creation in a "
+            "ConfigMap. The value auto turns this on if a service account token is mounted. Use the same value on all "
+            "members"
         ),
     ] = "auto"
     pod_uid: Annotated[
-        str, _doc("uid of this pod, from the downward API; no other pod of its name is labelled as leader")
+        str,
+        _doc(
+            "UID of this pod, from the downward API. It prevents the agent from putting the leader label on a "
+            "replacement pod that has the same name"
+        ),
     ] = ""
-    label_key: Annotated[str, _doc("key of the pod label with the value leader or follower")] = "role"
+    label_key: Annotated[str, _doc("key of the pod label that the agents set to leader or follower")] = "role"
     pod_selector: Annotated[
-        str, _doc("label selector of this cluster's pods (default: app.kubernetes.io/instance=NAME)")
+        str,
+        _doc(
+            "label selector that matches the agents' pods (default: app.kubernetes.io/instance=NAME, where NAME is "
+            "the member name without its ordinal)"
+        ),
     ] = ""
-    pod_ips: Annotated[str, _doc("addresses of this pod, separated by commas, from the downward API")] = ""
-    node_name: Annotated[str, _doc("Kubernetes node of this pod, from the downward API; shown by raftq status")] = ""
+    pod_ips: Annotated[str, _doc("comma-separated IP addresses of this pod, from the downward API")] = ""
+    node_name: Annotated[
+        str,
+        _doc("name of the Kubernetes node that runs this pod, from the downward API. It is displayed by raftq status"),
+    ] = ""
     direct_route: Annotated[
         str,
         _doc(
-            "Service whose EndpointSlices the leader writes itself, so that traffic follows it faster than by the "
-            "label; needs pod_uid, pod_ips and the right to write them"
+            "name of a Service whose EndpointSlices the leader writes directly, so that traffic reaches a new leader "
+            "sooner than with the leader label. Requires pod_uid, pod_ips and RBAC permission to write the "
+            "EndpointSlices"
         ),
     ] = ""
     direct_route_ports: Annotated[
-        str, _doc("ports of that Service: NAME=PORT,…, or NAME=PORT/UDP, with the ports in the pod (default: http)")
+        str,
+        _doc(
+            "comma-separated ports of the direct_route Service, each in the form NAME=PORT or NAME=PORT/UDP, where "
+            "PORT is the port in the pod (default: one port named http, for the HTTP API)"
+        ),
     ] = ""
 
     leader_services: Annotated[
         str,
         _doc(
-            "namespaces, by commas, where Services with the label raftq.io/leader-of lead to one working pod; "
-            "needs the right to write EndpointSlices there"
+            "comma-separated namespaces in which the agents manage leader Services, that is, route each Service "
+            "labelled raftq.io/leader-of to one healthy pod. Requires RBAC permission to write EndpointSlices in "
+            "those namespaces"
         ),
     ] = ""
 
     release_leases: Annotated[
         str,
         _doc(
-            "Leases of other programs, by commas, released as soon as their holder has crashed: NAMESPACE/LEASE, and "
-            "after a space pods=NAMESPACE if its pods are elsewhere, or container=NAME for the only container that can "
-            "hold it; needs the right to read these pods and to patch these Leases"
+            "comma-separated Kubernetes Leases of other workloads, each in the form NAMESPACE/LEASE. The agents "
+            "release such a Lease as soon as its holder crashes. After an entry, add a space and pods=NAMESPACE if "
+            "the workload's pods are in another namespace, or container=NAME if only that container can hold the "
+            "Lease. Requires RBAC permission to read the pods and patch the Leases"
         ),
     ] = ""
 
     quorum_wait_ms: Annotated[
         _Wait | None,
         _doc(
-            "longest time that a shutdown waits for other voters if the rest would have no quorum "
-            "(default: 10000 in a pod, else 0)"
+            "maximum time in milliseconds for which the agent delays its shutdown if stopping would leave the cluster "
+            "without a quorum, so that a missing voter can return (default: 10000 on Kubernetes, otherwise 0)"
         ),
     ] = None
     endpoint_settle_ms: Annotated[
         _Wait | None,
         _doc(
-            "time for which a stopping member forwards requests, until Services no longer route to it "
-            "(default: 3000 in a pod, else 0)"
+            "time in milliseconds for which the agent keeps forwarding requests during shutdown, so that Services "
+            "have time to stop routing to it (default: 3000 on Kubernetes, otherwise 0)"
         ),
     ] = None
 
     application_mode: Annotated[
         Literal["auto", "off", "exclusive", "fenced"],
         _doc(
-            "run an application where the leader is. exclusive: a new leader waits until the previous "
-            "application has stopped; fenced: it does not wait, because the application has the term checked on each "
-            "access (auto: exclusive if there is a hook)"
+            "how the agent starts the application when this member becomes the leader. With exclusive, it waits until "
+            "the previous leader's application has stopped. With fenced, it does not wait, so every resource that the "
+            "application uses must check the fencing token (the Raft term). With off, the agent does not manage an "
+            "application. The value auto means exclusive if an application hook is configured, and otherwise off"
         ),
     ] = "auto"
     application_exec: Annotated[
-        str, _doc("command run at each change of role, with RAFTQ_ROLE, RAFTQ_TERM and RAFTQ_LEADER set")
+        str,
+        _doc(
+            "command that the agent runs whenever the application's role changes, with the environment variables "
+            "RAFTQ_ROLE, RAFTQ_TERM and RAFTQ_LEADER set"
+        ),
     ] = ""
-    application_webhook: Annotated[str, _doc("URL to which each change of role is posted as JSON")] = ""
+    application_webhook: Annotated[
+        str, _doc("URL to which the agent sends a JSON POST request whenever the application's role changes")
+    ] = ""
     application_file: Annotated[
-        str, _doc("file with the current leader, and the time until which the application may rely on it")
+        str,
+        _doc(
+            "file to which the agent writes the current leader and the time until which the application may rely on "
+            "that information"
+        ),
     ] = ""
     application_status_source: Annotated[
         Literal["hook", "put"],
         _doc(
-            "what shows that the application serves as the leader or has stopped: the result of its hook, "
-            "or its own report by PUT /v1/application"
+            "how the agent learns that the application has started as the leader or has stopped. With hook, it uses "
+            "the result of the application hook. With put, the application reports its state with PUT /v1/application"
         ),
     ] = "hook"
     application_stop_timeout_ms: Annotated[
         float,
         _doc(
-            "time after an election within which the previous application must have stopped; at least four "
-            "times minimum_election_timeout_ms",
+            "time in milliseconds after a Raft election within which the previous leader's application must have "
+            "stopped. It must be at least four times minimum_election_timeout_ms",
             ge=100,
             le=3600000,
         ),
     ] = 10000
     application_start_timeout_ms: Annotated[
-        float, _doc("time to start the application, after which leadership is transferred", ge=100, le=3600000)
+        float,
+        _doc(
+            "maximum time in milliseconds that the application may take to start. If it takes longer, the agent "
+            "transfers leadership to another member",
+            ge=100,
+            le=3600000,
+        ),
     ] = 60000
     application_unhealthy_after_ms: Annotated[
         float,
         _doc(
-            "time for which an unhealthy application is tolerated before leadership is transferred", ge=100, le=3600000
+            "time in milliseconds for which the leader's application may be unhealthy before the agent transfers "
+            "leadership to another member",
+            ge=100,
+            le=3600000,
         ),
     ] = 30000
     application_health_check: Annotated[
         str,
         _doc(
-            "URL or HOST:PORT of an application in this pod, on localhost. Leadership moves to another member when a "
-            "GET does not give a status from 200 to 399, or the port accepts no connection, for "
-            "application_unhealthy_after_ms"
+            "health check for the application in this pod, as a URL or HOST:PORT on localhost. A URL must respond to "
+            "GET with a status from 200 to 399, and a port must accept TCP connections. If the check keeps failing "
+            "for application_unhealthy_after_ms, the agent transfers leadership to another member"
         ),
     ] = ""
-    application_watchdog: Annotated[_Descriptor | None, _doc("socket of the watchdog; set by raftq run")] = None
+    application_watchdog: Annotated[
+        _Descriptor | None,
+        _doc(
+            "file descriptor of the socket that connects the agent to its watchdog process. This setting is internal, "
+            "and is set by raftq run"
+        ),
+    ] = None
 
-    log_format: Annotated[LogFormat, _doc("text, or one JSON object per line")] = "plain"
-    log_level: Annotated[LogLevel, _doc("lowest severity that is logged")] = "info"
+    log_format: Annotated[
+        LogFormat, _doc("format of the log: plain for text, or json for one JSON object per line")
+    ] = "plain"
+    log_level: Annotated[LogLevel, _doc("minimum severity of the messages that are logged")] = "info"
     trace: Annotated[
         str,
         _doc(
-            "file that records all inputs of Raft, data included, up to 256 MiB, for python -m simulator "
-            "--replay FILE (default: none)"
+            "file to which the agent records all inputs of its Raft node, up to 256 MiB, for debugging with python -m "
+            "simulator --replay FILE. The recording includes the replicated data (default: no recording)"
         ),
     ] = ""
 
@@ -415,7 +541,7 @@ class ResolvedConfig(NamedTuple):
     warnings: tuple[str, ...]
 
 
-_RUN_ONCE = "; to run a program in one place at a time: raftq run --election NAME --server URL -- COMMAND"
+_RUN_ONCE = "; to run a singleton instead of a cluster member, use: raftq run --election NAME --server URL -- COMMAND"
 """Hint for a user who may have forgotten `--election`, without which `raftq run` starts a cluster member."""
 
 
@@ -436,19 +562,22 @@ def resolve(config: AgentConfig) -> ResolvedConfig:
     _check_security(config)
     members = _initial_members(config, name_prefix, peers)
     if peers and name not in peers:
-        raise ConfigError(f"peers names {', '.join(sorted(peers))}, but not this member, {name}")
+        raise ConfigError(
+            f"the peers setting must include this member ({name}), but lists only {', '.join(sorted(peers))}"
+        )
     kubernetes = config.kubernetes == "on" or (config.kubernetes == "auto" and (SERVICE_ACCOUNT / "token").is_file())
     if config.auth_secret and not kubernetes:
-        raise ConfigError("auth_secret is filled by the Kubernetes API: set kubernetes to on, or remove it")
+        raise ConfigError("auth_secret requires the Kubernetes API: set kubernetes to on, or remove auth_secret")
     warnings = list(config.warnings)
     if len(members) % 2 == 0:
         warnings.append(
-            f"{len(members)} members tolerate no more failures than {len(members) - 1}: prefer an odd number"
+            f"a cluster of {len(members)} members tolerates no more failures than a cluster of {len(members) - 1}: "
+            "use an odd number of members"
         )
     if peers and peers[name].port != config.raft_port:
         warnings.append(
-            f"peers names port {peers[name].port} for {name}, but raft_port is {config.raft_port}: this works only if "
-            "the port is translated in between"
+            f"the peers setting lists port {peers[name].port} for {name}, but raft_port is {config.raft_port}: other "
+            "members can connect only if the first port is forwarded to the second"
         )
     return ResolvedConfig(
         config=config,
@@ -476,24 +605,32 @@ _HOST = "[A-Za-z0-9_]([-A-Za-z0-9_.]{0,251}[A-Za-z0-9_.])?"
 
 def _check_cluster(config: AgentConfig, peers: Mapping[MemberId, HostPort]) -> None:
     if peers and config.service:
-        raise ConfigError("peers and service are both set: use one of them to name the members")
+        raise ConfigError("peers and service are both set: set only one of them")
     if not peers and not config.service:
-        raise ConfigError("no other members: set peers (NAME-0=HOST:PORT,…) or service (the headless Service)")
+        raise ConfigError(
+            "the agent cannot discover the members: set either peers (NAME-0=HOST:PORT,…) or service (the name of the "
+            "headless Service)"
+        )
     if config.leader_zone and not config.service:
-        raise ConfigError("leader_zone needs service as well: the zones are read from its EndpointSlices")
+        raise ConfigError(
+            "leader_zone requires the service setting, because zones are read from that Service's EndpointSlices"
+        )
     if config.service and not config.namespace:
-        raise ConfigError("service needs namespace as well outside of a pod: DNS names contain both")
+        raise ConfigError(
+            "service requires the namespace setting when the agent runs outside of a pod, because the members' DNS "
+            "names include the namespace"
+        )
 
 
 def _check_formats(config: AgentConfig) -> None:
     if not config.data:
-        raise ConfigError("data is empty: set a directory that survives restarts")
+        raise ConfigError("the data setting is empty: set it to a directory whose content survives restarts")
     for setting, text, form, what in (
-        ("service", config.service, f"({_DNS_LABEL})?", "name of a Service"),
-        ("namespace", config.namespace, f"({_DNS_LABEL})?", "name of a namespace"),
+        ("service", config.service, f"({_DNS_LABEL})?", "Service name"),
+        ("namespace", config.namespace, f"({_DNS_LABEL})?", "namespace name"),
         ("cluster_domain", config.cluster_domain, rf"({_DNS_LABEL}(\.{_DNS_LABEL})*)?", "DNS domain"),
         ("label_key", config.label_key, _LABEL_KEY, "label key"),
-        ("direct_route", config.direct_route, f"({_DNS_LABEL})?", "name of a Service"),
+        ("direct_route", config.direct_route, f"({_DNS_LABEL})?", "Service name"),
     ):
         if not re.fullmatch(form, text):
             raise ConfigError(f"{setting} {text!r} is not a valid {what}")
@@ -503,16 +640,19 @@ def _check_security(config: AgentConfig) -> None:
     if any((config.tls_cert, config.tls_key, config.tls_ca)):
         missing = [key for key in ("tls_cert", "tls_key", "tls_ca") if not getattr(config, key)]
         if missing:
-            raise ConfigError(f"TLS between members needs {' and '.join(missing)} as well")
+            raise ConfigError(f"TLS between members also requires {' and '.join(missing)}")
     if config.auth_reads == "on" and not config.token_file:
-        raise ConfigError("auth_reads needs token_file as well")
+        raise ConfigError("auth_reads requires token_file: set token_file, or set auth_reads to off")
     if config.auth_reads == "on" and config.auth_writes == "off":
-        raise ConfigError("with auth_writes off and auth_reads on, anyone could change what only some may read")
+        raise ConfigError(
+            "auth_reads is on but auth_writes is off, so clients without the API token could write data that they "
+            "cannot read: set auth_writes to on, or auth_reads to off"
+        )
 
 
 def _own_route(config: AgentConfig, name: MemberId) -> OwnRoute:
     if not (config.pod_uid and config.pod_ips and config.namespace):
-        raise ConfigError("direct_route needs pod_uid, pod_ips and namespace as well, from the downward API")
+        raise ConfigError("direct_route requires pod_uid, pod_ips and namespace: set them from the downward API")
     ports = tuple(map(_parse_port, (config.direct_route_ports or f"http={config.http_port}").split(",")))
     pod = PodReference(name, config.pod_uid, config.namespace)
     try:
@@ -525,7 +665,7 @@ def _parse_namespaces(text: str) -> tuple[str, ...]:
     names = tuple(dict.fromkeys(name.strip() for name in text.split(",") if name.strip()))
     for name in names:
         if not re.fullmatch(_DNS_LABEL, name):
-            raise ConfigError(f"leader_services: {name!r} is not a valid name of a namespace")
+            raise ConfigError(f"leader_services: {name!r} is not a valid namespace name")
     return names
 
 
@@ -539,7 +679,7 @@ def _parse_leases(text: str) -> tuple[ReleasedLease, ...]:
 def _parse_port(text: str) -> EndpointPort:
     match = re.fullmatch(r"(?P<name>[a-z0-9-]+)=(?P<port>[0-9]{1,5})(/(?P<protocol>TCP|UDP|SCTP))?", text.strip())
     if match is None or not 1 <= int(match["port"]) <= 65535:
-        raise ConfigError(f"direct_route_ports: {text!r} is not NAME=PORT or NAME=PORT/UDP")
+        raise ConfigError(f"direct_route_ports: {text!r} must have the form NAME=PORT or NAME=PORT/UDP")
     return EndpointPort(match["name"], int(match["port"]), match["protocol"] or "TCP")
 
 
@@ -547,7 +687,7 @@ def split_member_name(name: str) -> tuple[str, int]:
     """Split a member name into its prefix and ordinal. Raise `ConfigError` if it does not have the form `NAME-0`."""
     match = _NAME.fullmatch(name)
     if match is None:
-        raise ConfigError(f"name {name!r} does not end in an ordinal: members are called NAME-0, NAME-1, …")
+        raise ConfigError(f"member name {name!r} does not end in an ordinal: use names such as NAME-0 and NAME-1")
     return match["prefix"], int(match["ordinal"])
 
 
@@ -556,10 +696,10 @@ def _parse_peers(text: str) -> dict[MemberId, HostPort]:
     for item in filter(None, (part.strip() for part in text.split(","))):
         name, equals, address = (part.strip() for part in item.partition("="))
         if not equals:
-            raise ConfigError(f"peers: {item!r} is not NAME-0=HOST:PORT")
+            raise ConfigError(f"peers: {item!r} must have the form NAME-0=HOST:PORT")
         split_member_name(name)
         if name in peers:
-            raise ConfigError(f"peers: {name} is named twice")
+            raise ConfigError(f"peers: {name} is listed twice")
         peers[MemberId(name)] = parse_address("peers", address)
     return peers
 
@@ -568,7 +708,7 @@ def _parse_priorities(text: str) -> dict[int, int]:
     priorities: dict[int, int] = {}
     for item in filter(None, (part.strip() for part in text.split(","))):
         if not re.fullmatch("[0-9]{1,5}=-?[0-9]{1,9}", item):
-            raise ConfigError(f"leader_priority: {item!r} is not ORDINAL=PRIORITY")
+            raise ConfigError(f"leader_priority: {item!r} must have the form ORDINAL=PRIORITY")
         ordinal, _, priority = item.partition("=")
         priorities[int(ordinal)] = int(priority)
     return priorities
@@ -580,7 +720,7 @@ def parse_address(setting: str, text: str) -> HostPort:
     host = _without_brackets(given)
     valid = _is_ipv6(host) if host != given else re.fullmatch(_HOST, host)
     if not valid or not re.fullmatch("[0-9]{1,5}", port) or not 1 <= int(port) <= 65535:
-        raise ConfigError(f"{setting}: {text!r} is not HOST:PORT")
+        raise ConfigError(f"{setting}: {text!r} must have the form HOST:PORT")
     return HostPort(host, int(port))
 
 
@@ -601,15 +741,15 @@ def _initial_members(config: AgentConfig, name_prefix: str, peers: Mapping[Membe
     """Return the members that bootstrap a new cluster, lowest ordinal first."""
     size = config.initial_cluster_size if config.initial_cluster_size is not None else len(peers) or 3
     if not 1 <= size <= _MAX_MEMBERS:
-        raise ConfigError(f"initial_cluster_size {size}: a cluster has 1 to {_MAX_MEMBERS} members")
+        raise ConfigError(f"initial_cluster_size is {size}, but must be between 1 and {_MAX_MEMBERS}")
     ordinals = range(config.first_ordinal, config.first_ordinal + size)
     members = tuple(MemberId(f"{name_prefix}-{ordinal}") for ordinal in ordinals)
     if peers and not (
         peers.keys() >= set(members) and all(split_member_name(peer)[0] == name_prefix for peer in peers)
     ):
         raise ConfigError(
-            f"peers names {', '.join(sorted(peers))}, but a cluster of {size} is {', '.join(members)}: "
-            "name all members, this one included"
+            f"the peers setting lists {', '.join(sorted(peers))}, but an initial cluster of {size} consists of "
+            f"{', '.join(members)}: list all of these members, and use the same name prefix for every member"
         )
     return members
 
@@ -625,13 +765,13 @@ def _resolve_timings(config: AgentConfig) -> RaftTimings:
     timings = RaftTimings(config.heartbeat_ms or min(profile.heartbeat, minimum / 4), minimum, maximum)
     if timings.minimum_election < 2 * timings.heartbeat:
         raise ConfigError(
-            f"minimum_election_timeout_ms {timings.minimum_election:g} must be at least twice heartbeat_ms "
-            f"{timings.heartbeat:g}: a single lost heartbeat must not cause an election"
+            f"minimum_election_timeout_ms ({timings.minimum_election:g}) must be at least twice heartbeat_ms "
+            f"({timings.heartbeat:g}), so that a single lost heartbeat does not cause an election"
         )
     if timings.maximum_election <= timings.minimum_election:
         raise ConfigError(
-            f"maximum_election_timeout_ms {timings.maximum_election:g} must exceed minimum_election_timeout_ms "
-            f"{timings.minimum_election:g}: members that campaign at the same time split the vote"
+            f"maximum_election_timeout_ms ({timings.maximum_election:g}) must exceed minimum_election_timeout_ms "
+            f"({timings.minimum_election:g}), so that members do not start elections simultaneously and split the vote"
         )
     return timings
 

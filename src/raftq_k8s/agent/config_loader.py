@@ -82,7 +82,7 @@ class SettingInfo(msgspec.Struct, frozen=True):
         if self.choices:
             return "one of " + ", ".join(self.choices)
         if not {int, float} & set(_parts(self.type)):
-            return "a text"
+            return "a string"
         number = "a number" if float in _parts(self.type) else "a whole number"
         bounds = next(
             (part for part in _parts(self.type) if isinstance(part, msgspec.Meta) and part.ge is not None), None
@@ -146,16 +146,23 @@ def _parse_options(arguments: Sequence[str]) -> dict[str, Any]:
 def build_parser() -> argparse.ArgumentParser:
     parser = _OneLineParser(
         prog="raftq agent",
-        description="Run one member of a cluster: it elects a leader with its peers, replicates the document, and "
-        "labels its pod.",
-        epilog="Each setting is also a variable (--raft-port: RAFTQ_RAFT_PORT) and a key of the TOML file (raft_port). "
-        "An option overrides a variable, and a variable overrides the file.",
+        description=(
+            "Run one member of a raftq cluster. The members elect a leader, replicate a JSON document and, on "
+            "Kubernetes, label the leader's pod."
+        ),
+        epilog=(
+            "Every setting can also be given as an environment variable or as a key in the TOML file. For example, "
+            "--raft-port corresponds to RAFTQ_RAFT_PORT and raft_port. Options override environment variables, which "
+            "override the file."
+        ),
         allow_abbrev=False,
         argument_default=argparse.SUPPRESS,
         formatter_class=lambda prog: argparse.HelpFormatter(prog, max_help_position=32, width=_help_width()),
         usage="raftq agent [--config FILE] [--SETTING VALUE]…",
     )
-    parser.add_argument("--config", metavar="FILE", help=f"TOML file with settings (variable {CONFIG})")
+    parser.add_argument(
+        "--config", metavar="FILE", help=f"TOML file from which to read settings (environment variable: {CONFIG})"
+    )
     settings = all_settings()
     for title, keys in SECTIONS.items():
         section = parser.add_argument_group(title)
@@ -195,7 +202,7 @@ def _from_file(path: Path) -> dict[str, Any]:
     try:
         table = tomllib.loads(read_text(path))
     except OSError as error:
-        raise ConfigError(f"settings file {path}: {error.strerror}") from error
+        raise ConfigError(f"cannot read the settings file {path}: {error.strerror}") from error
     except ValueError as error:
         raise ConfigError(f"settings file {path} is not valid TOML: {error}") from error
     for key in table:

@@ -37,8 +37,11 @@ def use_current_names(given: Mapping[str, Any]) -> tuple[dict[str, Any], list[st
             continue
         value = values.pop(earlier)
         if values.setdefault(key, value) != value:
-            raise ConfigError(f"{earlier} {value} is the earlier name of {key} {values[key]}: remove {earlier}")
-        warnings.append(f"the setting {earlier} is now called {key}")
+            raise ConfigError(
+                f"{earlier} is a deprecated name for {key}, and the two have different values ({value} and "
+                f"{values[key]}): remove {earlier}"
+            )
+        warnings.append(f"the setting {earlier} is deprecated: use {key} instead")
     return values, warnings
 
 
@@ -53,9 +56,12 @@ def replace_birth(values: dict[str, Any]) -> list[str]:
         case None:
             return []
         case "witness" if values.get("kubernetes") == "off":
-            raise ConfigError("birth witness needs the Kubernetes API, but kubernetes is off: remove one of them")
+            raise ConfigError(
+                "the deprecated setting birth=witness requires the Kubernetes API, but kubernetes is off: remove one "
+                "of the two settings"
+            )
         case "witness":
             values["kubernetes"] = "on"
-            return ["the setting birth is replaced by kubernetes: set kubernetes on instead of birth witness"]
+            return ["the setting birth is deprecated: replace birth=witness with kubernetes=on"]
         case _:
-            return ["the setting birth is replaced by kubernetes: remove birth lowest, which has no effect any more"]
+            return ["the setting birth is deprecated: remove birth=lowest, which has no effect"]

@@ -107,7 +107,7 @@ class FailoverLog:
         except FileNotFoundError:
             return Remembered()
         except (OSError, ValueError, RecursionError) as error:  # `ValueError` covers msgspec's errors
-            log.warning("the earlier failovers in %s cannot be read, and are forgotten: %s", self._path, error)
+            log.warning("ignoring the failover history in %s, because it cannot be read: %s", self._path, error)
             return Remembered()
 
     def _write(self, remembered: Remembered) -> None:
@@ -123,7 +123,7 @@ class FailoverLog:
                 finally:
                     new.unlink(missing_ok=True)
             except OSError as error:
-                self._loop.report(f"the failovers cannot be kept in {self._path}", error.strerror)
+                self._loop.report(f"cannot save the failover history to {self._path}", error.strerror)
             else:
                 self._written = remembered
 
@@ -141,5 +141,5 @@ def _read_file(path: Path) -> bytes:
     with os.fdopen(descriptor, "rb") as file:
         found = os.fstat(descriptor)
         if not stat.S_ISREG(found.st_mode) or found.st_size > MAX_BYTES:
-            raise ValueError("another program has written it")
+            raise ValueError("it is too large or is not a regular file")
         return file.read(MAX_BYTES)

@@ -97,7 +97,7 @@ class HandoverController:
         return PeerHealth(healthy, self._may_lead(), tuple(now - at for at in self._handovers))
 
     async def ready_successor(self) -> MemberId | None:
-        """Choose a Ready pod for a transfer that names no target. Return `None` if readiness makes no difference."""
+        """Choose a Ready pod for a transfer without a given target. Return `None` if readiness makes no difference."""
         candidates = successor_candidates(self._member, self._node.members.statuses())
         if self._pods is None or self._pods.unready().isdisjoint(each.name for each in candidates):
             return None

@@ -152,9 +152,9 @@ class PreferenceController:
         try:
             self._zones = zones_of_pods(await self._kube.list_endpoint_slices(self._service))
         except KubeError as error:
-            self._loop.report("cannot read the zones of the pods", error)
+            self._loop.report("cannot read the pods' availability zones, which leader_zone requires", error)
         else:
-            self._loop.resolved("zones of the pods are known")
+            self._loop.resolved("the pods' availability zones can be read again")
 
     async def _transfer(self, target: MemberId) -> None:
         suspended: AbstractAsyncContextManager[None] = (
@@ -165,6 +165,6 @@ class PreferenceController:
                 await self._node.transfer_leadership(target, _TRANSFER_TIMEOUT_S, cause=TransferCause.PREFERENCE)
         except (NotLeader, NotStarted, TransferFailed, InvalidTransferTarget) as error:
             self._failed_transfers += 1
-            log.warning("%s should lead, but leadership was not transferred: %s", target, error)
+            log.warning("could not transfer leadership to the preferred leader %s: %s", target, error)
         else:
-            log.info("transferred leadership to %s, which is preferred", target)
+            log.info("transferred leadership to %s, which is the preferred leader", target)

@@ -58,7 +58,11 @@ class LoopMonitor:
         if now < self._next_log:
             self._not_logged += 1
             return
-        cause = "a blocking operation" if cpu_s > lag_s / 2 else "the process was frozen, throttled or starved"
+        cause = (
+            "caused by a blocking operation in the agent"
+            if cpu_s > lag_s / 2
+            else "the process was frozen, throttled or starved of CPU"
+        )
         more = f"; {self._not_logged} more stalls since the last message" if self._not_logged else ""
         log.warning(
             "%s for %.0f ms (%.0f ms CPU time): %s%s", log_markers.LOOP_STALLED, lag_s * 1000, cpu_s * 1000, cause, more

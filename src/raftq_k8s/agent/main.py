@@ -164,7 +164,7 @@ class _Signals:
         self.hurry = asyncio.Event()
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, self._received)
-        asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, logger.info, "SIGHUP received: nothing to do")
+        asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, logger.info, "SIGHUP received and ignored")
 
     def _received(self) -> None:
         (self.hurry if self.stop.is_set() else self.stop).set()

@@ -99,7 +99,7 @@ class PodControllers:
         self.leases = ReleasedLeases(client, raftq, resolved.released_leases) if resolved.released_leases else None
         self._auth_secret = _auth_secret(resolved, client) if config.auth_secret else None
         self.tokens = PodTokens(client)
-        self._election_events = EventQueue("where the program of an election starts")
+        self._election_events = EventQueue("the start of a singleton")
 
     async def run(self) -> None:
         """Run all controllers until cancelled."""
@@ -129,7 +129,7 @@ class PodControllers:
         pod, _, container = start.container.partition("/")
         if namespace and container:
             subject = EventSubject("Pod", start.pod, Uid(pod))
-            message = f"runs the program of the election {name}, with token {start.token}"
+            message = f"this pod runs the singleton {name} with fencing token {start.token}"
             self._election_events.create(self.client.in_namespace(namespace), subject, "ProgramStarted", message)
         if self.leader_services is not None:
             self.leader_services.election_changed(namespace)
@@ -205,7 +205,9 @@ def _create_client(resolved: ResolvedConfig) -> KubeClient:
     try:
         return KubeClient(KubeClientConfig.in_cluster())
     except NotInCluster as error:
-        raise ConfigError(f"kubernetes {resolved.config.kubernetes}: {error}") from error
+        raise ConfigError(
+            f"the kubernetes setting is {resolved.config.kubernetes}, but the Kubernetes API cannot be used: {error}"
+        ) from error
 
 
 def _auth_secret(resolved: ResolvedConfig, client: KubeClient) -> AuthSecret:

@@ -205,7 +205,7 @@ def run_work(work: RestartWork) -> None:
     try:
         work()
     except Exception:  # the restart must happen even if the work fails
-        log.exception("the volume was left unchanged")
+        log.exception("could not change the volume for the recovery; restarting with the volume unchanged")
 
 
 def exec_again() -> NoReturn:

@@ -80,12 +80,14 @@ class LocalAgentOperations:
         """Restart as the only member of a new cluster that has this node's data. Return the ID of the new cluster."""
         status = self._node.status()
         if status.cluster != old:
-            raise OperationRefused(f"this node belongs to {_describe(status.cluster)}, not {old}; nothing was changed")
+            raise OperationRefused(
+                f"this member belongs to {_describe(status.cluster)}, not {old}; nothing was changed"
+            )
         self._check_leaderless(status)
         if status.fenced is None and status.waiting_for is not None:
             raise OperationRefused(f"{status.waiting_for}; nothing was changed")
         if status.member not in (*status.voters, *status.learners):
-            raise OperationRefused(f"{status.member} is not a member of cluster {old} any more; nothing was changed")
+            raise OperationRefused(f"{status.member} is no longer a member of cluster {old}; nothing was changed")
         new = ClusterId(secrets.token_hex(8))
 
         def create_cluster() -> None:
@@ -109,14 +111,14 @@ class LocalAgentOperations:
     def join_cluster(self, new: ClusterId) -> None:
         status = self._node.status()
         if status.cluster == new:
-            raise OperationRefused(f"this node already belongs to cluster {new}; nothing was changed")
+            raise OperationRefused(f"this member already belongs to cluster {new}; nothing was changed")
         self._check_leaderless(status)
 
         def empty_volume() -> None:
             self._check_objection()
             restrict_join(self._data, new)  # this comes first, because an empty volume joins any cluster that it finds
             folder = archive_volume(self._data, f"{status.cluster or 'no-cluster'}-left")
-            log.warning("joining cluster %s with an empty volume; the old one is in %s", new, folder)
+            log.warning("joining cluster %s with an empty volume; the old volume was archived in %s", new, folder)
 
         self._restart(empty_volume)
 
@@ -125,11 +127,13 @@ class LocalAgentOperations:
 
         If joining is refused, log the reason.
         """
-        log.warning("the bootstrap record says that the cluster of this node was recovered as cluster %s", new)
+        log.warning(
+            "according to the bootstrap ConfigMap, this member's cluster was recovered as the new cluster %s", new
+        )
         try:
             self.join_cluster(new)
         except OperationRefused as error:
-            log.warning("cannot join it now: %s", error)
+            log.warning("cannot join the recovered cluster yet: %s", error)
 
     def check_still_leaderless(self) -> None:
         """Cancel a requested recovery or join if a leader has appeared since. Call this just before the node stops."""
@@ -144,17 +148,19 @@ class LocalAgentOperations:
 
     def _restart(self, work: RestartWork) -> None:
         if not self._request_restart(work):
-            raise OperationRefused("this process is already restarting: try again in a moment")
+            raise OperationRefused("this agent is already restarting: try again in a moment")
 
     def _check_leaderless(self, status: NodeStatus) -> None:
         leaderless_ms = 0.0 if status.leader is not None else status.leaderless_ms
         if status.cluster is not None and leaderless_ms < self._leaderless_ms:
             found = (
-                f"{status.leader} leads" if status.leader is not None else f"no leader for {leaderless_ms / 1000:.1f} s"
+                f"{status.leader} is the leader"
+                if status.leader is not None
+                else f"there has been no leader for only {leaderless_ms / 1000:.1f} s"
             )
             raise OperationRefused(
-                f"{found}: recovery is for a cluster whose quorum is lost for good, and requires "
-                f"{self._leaderless_ms / 1000:g} s without a leader on this node; nothing was changed"
+                f"{found}: recovery is only for a cluster that has permanently lost its quorum, and this member must "
+                f"have had no leader for {self._leaderless_ms / 1000:g} s; nothing was changed"
             )
 
 

@@ -114,7 +114,10 @@ class Shutdown:
     async def _wait_for_quorum_of_others(self) -> None:
         if not is_needed_for_quorum(self._node.status()):
             return
-        log.warning("waiting for other voters: without this member there would be no quorum")
+        log.warning(
+            "waiting for other voters before shutting down, because the cluster would have no quorum without this "
+            "member"
+        )
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._timeouts.quorum):
                 while is_needed_for_quorum(self._node.status()):
@@ -145,7 +148,9 @@ class Shutdown:
         except (NotLeader, NotStarted):
             pass
         except TimeoutError:
-            log.warning("leadership not transferred in time: the others elect a leader when this process has ended")
+            log.warning(
+                "leadership not transferred in time: the other members will elect a leader after this agent exits"
+            )
         return None
 
     async def _wait_for_routes(self, pods: PodControllers, successor: MemberId) -> None:
@@ -154,9 +159,14 @@ class Shutdown:
                 while not await pods.is_routed_to(successor):
                     await self._sleep(_POLL_S)
         except TimeoutError:
-            log.warning("the Services of the leader do not route to %s yet", successor)
+            log.warning(
+                "continuing to shut down, although the Services for the leader do not route to the new leader %s yet",
+                successor,
+            )
         except KubeError as error:
-            log.warning("cannot see whether the Services of the leader route to %s: %s", successor, error)
+            log.warning(
+                "cannot check whether the Services for the leader route to the new leader %s: %s", successor, error
+            )
 
 
 def is_needed_for_quorum(status: NodeStatus) -> bool:

@@ -73,7 +73,10 @@ class StaleRoutes:
             try:
                 if not await self._is_routed_here():
                     if settle_s:
-                        log.info("the Services of the leader lead elsewhere now: clients are told to connect again")
+                        log.info(
+                            "the Services for the leader no longer route to this pod, so its clients are asked to "
+                            "reconnect"
+                        )
                         self._reconnect_clients(settle_s)
                     return
                 settle_s = max(settle_s, ROUTE_CHANGE_S)

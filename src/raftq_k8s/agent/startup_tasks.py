@@ -78,13 +78,20 @@ async def run_startup_tasks(data: Path, has_leader: HasLeader) -> None:
         (data / _FENCED_FILE).unlink()
         return
     if not await may_be_archived(fenced, has_leader):
-        log.warning("this volume is an old copy, kept until cluster %s has a leader with a quorum", fenced.cluster)
+        log.warning(
+            "this volume is an outdated copy; it will be archived only when cluster %s has a leader with a quorum",
+            fenced.cluster,
+        )
         return
     folder = archive_volume(data, f"{fenced.incarnation}-{fenced.kind}")
     (data / _FENCED_FILE).unlink()
     if fenced.kind == "removed":
         _delete_earlier_archives(folder)
-    log.warning("this member was %s: its volume is in %s, and it joins with an empty one", fenced.kind, folder)
+    log.warning(
+        "this member was fenced (%s): its volume was archived in %s, and it rejoins with an empty volume",
+        fenced.kind,
+        folder,
+    )
 
 
 def _delete_earlier_archives(latest: Path) -> None:
@@ -109,7 +116,7 @@ async def watch_fencing(
     try:
         await asyncio.to_thread(write_fenced_volume, data, fenced)
     except OSError as error:  # the next process learns it again from its peers
-        log.warning("cannot record that this volume is %s: %s", fenced.kind, error)
+        log.warning("cannot record on the volume that this member was fenced (%s): %s", fenced.kind, error)
     while True:
         if not node.status().caught_up and await may_be_archived(fenced, has_leader):
             restart()
@@ -175,7 +182,7 @@ async def _status(session: ClientSession, member: str) -> _Status | None:
         async with session.get(f"http://{member}/v1/status") as response:
             return msgspec.json.decode(await response.read(), type=_Status)
     except (ClientError, TimeoutError, OSError, msgspec.DecodeError) as error:
-        log.debug("%s does not report its status: %r", member, error)
+        log.debug("cannot get the status of %s: %r", member, error)
         return None
 
 
@@ -204,7 +211,7 @@ def read_recovery_record(data: Path) -> RecoveryRecord | None:
     """Return the last recovery that was started on this volume, even if it was not completed, or `None`."""
     try:
         found = msgspec.json.decode((data / _RECOVERED_FILE).read_bytes(), type=dict[str, ClusterId])
-        if "out_of" in found:  # the name of this field in early 0.1.0 builds (storage format 1)
+        if "out_of" in found:  # the name of this field in the first 0.1.0 release
             found["recovered_from"] = found.pop("out_of")
         return msgspec.convert(found, RecoveryRecord)
     except (OSError, msgspec.DecodeError, UnicodeDecodeError):
