@@ -102,25 +102,30 @@ class Authorizer:
             _check_not_forwarded(request)
         else:
             raise _forbidden(
-                "this agent has no token, and listens not only on this machine: set token_file, or http_host = "
-                '"127.0.0.1"'
+                "this request is not allowed, because the agent has no API token and is not restricted to localhost: "
+                "set token_file, or set http_host to 127.0.0.1"
             )
 
 
 def _check_token(request: web.BaseRequest, digests: tuple[bytes, ...]) -> None:
     scheme, _, token = request.headers.get("Authorization", "").partition(" ")
     if scheme.lower() != "bearer":
-        detail = "this request needs the header Authorization: Bearer TOKEN; nothing was done"
+        detail = "this request requires the API token in the header Authorization: Bearer TOKEN; nothing was done"
         raise Problem(401, "token-missing", "Token missing", detail, headers=_CHALLENGE)
     digest = sha256(token.strip().encode("utf-8", "surrogateescape")).digest()
     if sum(hmac.compare_digest(digest, valid) for valid in digests) == 0:  # no short circuit, for constant time
-        raise Problem(403, "invalid-token", "Invalid token", "this is not the token of this node; nothing was done")
+        raise Problem(
+            403,
+            "invalid-token",
+            "Invalid token",
+            "the bearer token does not match this agent's API token; nothing was done",
+        )
 
 
 def _check_not_cross_site(request: web.BaseRequest) -> None:
     """Reject a request that a browser marked as cross-site. Any web page can send some requests to any port."""
     if request.headers.get("Sec-Fetch-Site") == "cross-site":
-        raise _forbidden("a page of another site may not do this")
+        raise _forbidden("cross-site browser requests are not allowed to write data")
 
 
 def _check_not_rebound(request: web.BaseRequest, advertised: str) -> None:
@@ -131,7 +136,8 @@ def _check_not_rebound(request: web.BaseRequest, advertised: str) -> None:
     """
     if not _names_this_agent(request.headers.get("Host", ""), advertised):
         raise _forbidden(
-            "without a token this agent must be addressed as localhost, by an IP address or as in advertise_http"
+            "this agent has no API token, so the Host header must be localhost, an IP address or the host in "
+            "advertise_http"
         )
 
 
@@ -149,9 +155,15 @@ def _names_this_agent(host: str, advertised: str) -> bool:
 def _check_not_forwarded(request: web.BaseRequest) -> None:
     """Reject a request that a proxy forwarded, or that a web page with a non-local origin sent."""
     if any(name in request.headers for name in _FORWARDING_HEADERS):
-        raise _forbidden("this request was forwarded by a proxy: set a token (token_file), or send it directly")
+        raise _forbidden(
+            "this agent has no API token, so it rejects administrative requests that a proxy forwarded: set "
+            "token_file, or send the request directly"
+        )
     if not all(map(_is_local_origin, request.headers.getall("Origin", ()))):
-        raise _forbidden("a page of another origin may not do this")
+        raise _forbidden(
+            "this agent has no API token, so it rejects administrative requests from web pages that are not on "
+            "localhost"
+        )
 
 
 def _forbidden(reason: str) -> Problem:
@@ -181,5 +193,5 @@ def _read_digests(path: Path) -> tuple[bytes, ...]:
         lines = to_utf8(file.read(_MAX_TOKEN_FILE_BYTES)).splitlines()
     digests = tuple(sha256(line.strip()).digest() for line in lines if line.strip())
     if not digests:
-        raise ValueError("the file holds no token")
+        raise ValueError("the file contains no token")
     return digests

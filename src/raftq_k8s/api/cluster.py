@@ -75,7 +75,7 @@ class MemberReport(MemberStatus, frozen=True, kw_only=True):
 
     heard_ms: Annotated[
         Milliseconds | None,
-        msgspec.Meta(description="Earlier name of last_seen_ms", extra_json_schema={"deprecated": True}),
+        msgspec.Meta(description="Deprecated: use `last_seen_ms` instead", extra_json_schema={"deprecated": True}),
     ]
 
 

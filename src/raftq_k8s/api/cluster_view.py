@@ -33,7 +33,7 @@ class LabelReport(msgspec.Struct, frozen=True):
     labelled_leaders: int | None = None
     """Number of pods with the leader label. `None` before the first response of the Kubernetes API."""
     leaders: tuple[str, ...] | None = None
-    """Names of the pods with the leader label. `None` if the member runs an early 0.1.0 build (storage format 1)."""
+    """Names of the pods with the leader label. `None` if the member runs the first 0.1.0 release."""
 
 
 class DurationReport(msgspec.Struct, frozen=True):
@@ -68,7 +68,7 @@ class StatusReport(NodeStatus, frozen=True):
 
 class _MemberReport(MemberStatus, frozen=True, kw_only=True):
     last_seen_ms: Milliseconds | None = None
-    """Optional here, because early 0.1.0 builds (storage format 1) do not send this field."""
+    """Optional here, because the first 0.1.0 release does not send this field."""
 
 
 class _MemberReports(msgspec.Struct, frozen=True):
@@ -325,20 +325,20 @@ class Collector:
             await asyncio.wait(self._requests.values(), timeout=wait_s)
         own = self._own_answer()
         self._answers[own.status.member] = own
-        silent = {name: "it has not answered yet" for name in self._requests if name not in self._answers}
+        silent = {name: "the member has not responded yet" for name in self._requests if name not in self._answers}
         return summarize(own.status.member, self._answers, silent | self._problems, loop_time(), time.time())
 
     async def _ask(self, member: MemberStatus, cluster: ClusterId | None) -> None:
         name, before = member.name, self._answers.get(member.name)
         try:
             if member.http_address is None:
-                raise ValueError("its HTTP address is unknown")
+                raise ValueError("the member's HTTP address is unknown")
             url = f"http://{member.http_address}/v1"
             status = await self._get(f"{url}/status", StatusReport)
             if status.member not in (name, ""):  # a member reports an empty name until it has started
-                raise ValueError(f"{status.member} responds at its address")
+                raise ValueError(f"another member, {status.member}, responded at this member's address")
             if status.cluster not in (cluster, None):
-                raise ValueError(f"it belongs to cluster {status.cluster}")
+                raise ValueError(f"the member belongs to another cluster, {status.cluster}")
             members: Sequence[MemberStatus] = ()
             if status.role is RaftRole.LEADER:
                 members = (await self._get(f"{url}/members", _MemberReports)).members
@@ -376,21 +376,21 @@ async def get_json(http: aiohttp.ClientSession, url: str, headers: Mapping[str, 
     """
     async with http.get(url, headers=headers, allow_redirects=False) as response:
         if response.status != HTTPStatus.OK:
-            raise ValueError(f"it responds with {response.status}")
+            raise ValueError(f"the member responded with HTTP status {response.status}")
         if response.content_length is None or response.content_length > MAX_ANSWER_BYTES:
-            raise ValueError("its response is too long")
+            raise ValueError("the member's response is too large or has no Content-Length")
         return msgspec.json.decode(await response.read(), type=shape)
 
 
 def describe_failure(error: Exception) -> str:
     match error:
         case msgspec.MsgspecError():
-            return f"its release responds differently: {error}"
+            return f"the member's response has an unexpected format, possibly from another raftq version: {error}"
         case TimeoutError():
-            return "it does not respond"
+            return "the member did not respond in time"
         case aiohttp.ClientConnectorError():
-            return "it refuses connections, or cannot be reached"
+            return "the member refuses connections or is unreachable"
         case aiohttp.ClientError() | OSError():
-            return "the connection broke"
+            return "the connection to the member was lost"
         case _:
             return str(error)

@@ -135,7 +135,7 @@ class DataApi:
     async def patch_document(self, request: web.BaseRequest) -> web.StreamResponse:
         """Apply a merge patch (RFC 7396)."""
         if request.content_type == "application/json-patch+json":
-            detail = "only merge patches (RFC 7396) are supported, not JSON patches; nothing was done"
+            detail = "only JSON Merge Patch (RFC 7396) is supported, not JSON Patch; nothing was done"
             raise Problem(415, "not-a-merge-patch", "Not a merge patch", detail, headers=_ACCEPT_PATCH)
         redirect_if_asked(self._raftq, request)
         return await self._write(request, None, commands.PatchDocument(await self._read_document(request)))
@@ -177,10 +177,12 @@ class DataApi:
                     if not self._caught_up:
                         raise problems.not_caught_up()
                 case _:
-                    detail = "consistency is one of linearizable, lease, local"
-                    raise Problem(400, "bad-consistency", "Bad consistency", detail)
+                    detail = "the query parameter consistency must be linearizable, lease or local"
+                    raise Problem(400, "bad-consistency", "Invalid consistency parameter", detail)
         except NoLeader:
-            raise problems.no_leader("?consistency=local returns what this node has") from None
+            raise problems.no_leader(
+                "use ?consistency=local to read this member's copy of the data, which may be stale"
+            ) from None
 
     def _read_headers(self, revision: int) -> dict[str, str]:
         return {
@@ -214,7 +216,9 @@ def key_of(request: web.BaseRequest) -> str:
     """
     raw = request.rel_url.raw_path.split("/", 3)[3]
     if not raw:
-        raise Problem(400, "bad-key", "Bad key", "a key has at least one character; the whole document is /v1/data")
+        raise Problem(
+            400, "bad-key", "Invalid key", "the key must not be empty; to access the whole document, use /v1/data"
+        )
     if "%" not in raw and raw.isascii() and len(raw) <= MAX_KEY_BYTES:
         return raw
     encoded = unquote_to_bytes(raw.encode("utf-8", "surrogateescape"))
@@ -223,7 +227,7 @@ def key_of(request: web.BaseRequest) -> str:
     try:
         return encoded.decode()
     except UnicodeDecodeError:
-        raise Problem(400, "bad-key", "Bad key", "a key is percent-encoded UTF-8, and this is not") from None
+        raise Problem(400, "bad-key", "Invalid key", "the key must be percent-encoded UTF-8") from None
 
 
 # ------------------------------------------------------------------------------------------------------- preconditions
@@ -251,7 +255,9 @@ def is_unchanged(request: web.BaseRequest, revision: int) -> bool:
     """Return whether `If-None-Match` matches this revision. Raise `Problem` if `If-Match` requires another one."""
     headers = request.headers
     if hdrs.IF_MATCH in headers and not _lists_revision(request, hdrs.IF_MATCH, revision, weak=False):
-        raise problems.precondition_failed(f"the revision is {revision}", {"found": revision})
+        raise problems.precondition_failed(
+            f"the current revision is {revision}, which does not match If-Match", {"found": revision}
+        )
     return hdrs.IF_NONE_MATCH in headers and _lists_revision(request, hdrs.IF_NONE_MATCH, revision, weak=True)
 
 
@@ -264,23 +270,27 @@ def _if_match(request: web.BaseRequest, key: str | None) -> commands.RevisionCon
     if key is not None:
         revisions = tuple(revision for revision in revisions if revision != NO_INDEX)
     if len(revisions) > commands.MAX_TRANSACTION_SIZE:
-        raise _bad_condition(f"If-Match has at most {commands.MAX_TRANSACTION_SIZE} revisions")
+        raise _bad_condition(f"If-Match must not list more than {commands.MAX_TRANSACTION_SIZE} revisions")
     if not revisions:
         weak = next((revision for is_weak, revision in _entity_tags(request, hdrs.IF_MATCH) if is_weak), None)
         if weak is not None:
             raise problems.precondition_failed(
-                f'a proxy that compresses has made the entity tag weak, W/"{weak}", and such a tag never matches: send '
-                f'If-Match: "{weak}", or the condition "revision": {weak} in a transaction'
+                f'the weak entity tag W/"{weak}" never matches (a compressing proxy may have added W/): send '
+                f'If-Match: "{weak}", or use the condition "revision": {weak} in a transaction'
             )
-        raise problems.precondition_failed("no response carried such an entity tag")
+        raise problems.precondition_failed("If-Match does not contain a valid revision")
     return commands.RevisionCondition(key, revisions)
 
 
 def _if_none_match(request: web.BaseRequest, key: str | None) -> commands.RevisionCondition:
     if _header_value(request, hdrs.IF_NONE_MATCH) != "*":
-        raise _bad_condition("If-None-Match of a write is * (only if the key does not exist); nothing was done")
+        raise _bad_condition(
+            "for a write, If-None-Match must be *, which writes only if the key does not exist; nothing was done"
+        )
     if key is None:
-        raise problems.precondition_failed("the document always exists")
+        raise problems.precondition_failed(
+            "If-None-Match: * always fails for the whole document, because the document always exists"
+        )
     return commands.RevisionCondition(key, (NO_INDEX,))
 
 
@@ -296,7 +306,7 @@ def _entity_tags(request: web.BaseRequest, header: str) -> Iterator[tuple[bool, 
     while position < len(text):
         found = _ENTITY_TAG.match(text, position)
         if found is None:
-            raise _bad_condition(f'{header} is * or entity tags in double quotes, such as "12"')
+            raise _bad_condition(f'{header} must be * or a list of entity tags in double quotes, such as "12"')
         position = found.end()
         if found[2] is not None and _REVISION.fullmatch(found[2]) and int(found[2]) <= MAX_INTEGER:
             yield found[1] is not None, int(found[2])
@@ -307,7 +317,7 @@ def _header_value(request: web.BaseRequest, header: str) -> str:
 
 
 def _bad_condition(detail: str) -> Problem:
-    return Problem(400, "bad-condition", "Bad condition", detail)
+    return Problem(400, "bad-condition", "Invalid condition", detail)
 
 
 # ------------------------------------------------------------------------------------------------ the document as text

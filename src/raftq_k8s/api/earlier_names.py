@@ -1,4 +1,4 @@
-"""Deprecated names from early 0.1.0 builds (storage format 1), which the API keeps so that old clients still work.
+"""Deprecated names from the first 0.1.0 release, which the API keeps so that old clients still work.
 
 Deprecated fields are declared in their structs: `heard_ms` in `cluster.py`, and `ask_left_ms` in `programs/hooks.py`.
 This module has the names that appear as values in fields and metric labels. A field with a single value cannot hold

@@ -35,7 +35,11 @@ from raftq_k8s.run.wrapper import ELECTION_NAME, KEEPS_MS
 
 SHORTEST_LEASE: Final = 5000
 _ABOUT_POD_TOKEN: Final = {"token_kind": "pod"}
-"""Tells `raftq run` that a problem concerns the pod's projected token, and not the API token."""
+"""Tells `raftq run` that a problem concerns the pod's projected token, and not the API token.
+
+Wrappers of the second 0.2.0 release ignore this field and look for the word "pod" in `detail` instead, so the
+`detail` of these problems must contain that word.
+"""
 _MAX_HOLD: Final = LONGEST_LEASE / 2
 _PLAIN: Final = r"^[A-Za-z0-9_./-]*\Z"
 
@@ -165,8 +169,11 @@ class ElectionApi:
         """Add a candidate to the election. Respond as soon as it may start, or after `hold_ms`."""
         asked = await self._joins.read(request)
         if LONGEST_LEASE < asked.stops_within_ms < KEEPS_MS:
-            detail = f"stops_within_ms is {asked.stops_within_ms}, above {LONGEST_LEASE}; nothing was done"
-            raise Problem(422, "bad-lease", "Bad lease", detail)
+            detail = (
+                f"stops_within_ms is {asked.stops_within_ms}, which exceeds the maximum of {LONGEST_LEASE}; nothing "
+                "was done"
+            )
+            raise Problem(422, "bad-lease", "Invalid lease duration", detail)
         pod = await self._identify(request, asked)
         digest = _digest(asked.key)
         candidate = Candidate(digest, self._container(asked, pod), pod.name, asked.stops_within_ms)
@@ -234,10 +241,13 @@ class ElectionApi:
         try:
             pod = await self._tokens.verify(token.strip())
         except InvalidPodToken as error:
-            detail = f"the token of this pod is not accepted: {error}; nothing was done"
+            detail = f"this pod's service account token was rejected: {error}; nothing was done"
             raise Problem(403, "invalid-token", "Invalid token", detail, members=_ABOUT_POD_TOKEN) from None
         if claimed.container and claimed.container.partition("/")[0] != pod.uid:
-            detail = f"the token belongs to the pod {pod.name}, but the container to another one; nothing was done"
+            detail = (
+                f"the service account token belongs to the pod {pod.name}, but the container in the request belongs "
+                "to another pod; nothing was done"
+            )
             raise Problem(403, "invalid-token", "Invalid token", detail, members=_ABOUT_POD_TOKEN)
         return pod
 
@@ -257,7 +267,7 @@ class ElectionApi:
             if self._tokens is None:
                 raise
             detail = (
-                "this pod does not say which one it is: project a service account token for the audience raftq to "
+                "this pod sent no service account token: mount a projected token with the audience raftq at "
                 "/var/run/secrets/raftq/token; nothing was done"
             )
             raise Problem(problem.status, "token-missing", "Token missing", detail, members=_ABOUT_POD_TOKEN) from None
@@ -279,7 +289,7 @@ class ElectionApi:
         return tuple(found[name] for name in sorted(found, key=lambda name: (name != status.leader, name)))
 
     def _not_serving(self, request: web.BaseRequest) -> Problem:
-        detail = "another member leads, or none: ask the others; nothing was done"
+        detail = "this member is not serving as the leader: send the request to another member; nothing was done"
         members, status = self._members(request), self._raftq.status()
         leader = members[0] if members and status.leader not in (None, status.member) else None
         known = {"members": members, "leader": leader}
@@ -341,8 +351,8 @@ def _named(request: web.BaseRequest, namespace: str) -> str:
     """Return the full name of the election in the path. Raise `Problem` if the name is invalid."""
     name = path_parameter(request)
     if ELECTION_NAME.fullmatch(name) is None:
-        detail = f"{name[:100]!r} is no name of an election: use letters, digits, dots and dashes; nothing was done"
-        raise Problem(422, "bad-name", "Bad name", detail)
+        detail = f"{name[:100]!r} is not a valid election name: use letters, digits, dots and dashes; nothing was done"
+        raise Problem(422, "bad-name", "Invalid election name", detail)
     return full_name(namespace, name)
 
 

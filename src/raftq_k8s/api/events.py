@@ -116,7 +116,7 @@ class EventStream:
         except TimeoutError:
             raise ConnectionAbortedError("the client reads too slowly") from None
         if self._request.transport is None:
-            raise ConnectionResetError("the client has gone")
+            raise ConnectionResetError("the client has disconnected")
 
     def end(self) -> None:
         if not self._ended.done():
@@ -189,7 +189,7 @@ class Broadcast:
         try:
             await feed()
         except Exception:
-            log.exception("event streams end after an error")
+            log.exception("closing the event streams after an unexpected error")
         self.end()
         self._cancel_tasks()  # the next client starts new ones
 
@@ -234,9 +234,12 @@ class EventApi:
             self._revisions_after(position)
         except HistoryCompacted as error:
             detail = (
-                f"changes are kept from revision {error.oldest} on: read the document, then continue from its revision"
+                "the requested changes are no longer available, because the change history starts at revision "
+                f"{error.oldest}: read the document, and then resume from its revision"
             )
-            raise Problem(410, "compacted", "Compacted", detail, members={"oldest": error.oldest}) from None
+            raise Problem(
+                410, "compacted", "Change history compacted", detail, members={"oldest": error.oldest}
+            ) from None
         stream = EventStream(request, position=position, prefix=request.query.get("prefix", ""))
         return await self._serve(stream, self._changes, self._catch_up, {"X-Raftq-Applied-Index": str(applied_index)})
 
@@ -254,7 +257,9 @@ class EventApi:
         if stream.is_head:
             return web.Response(headers=_HEADERS | headers)
         if len(self) >= self._max_streams:
-            detail = f"this node serves {self._max_streams} event streams already: use another node"
+            detail = (
+                f"this agent is already serving its maximum of {self._max_streams} event streams: use another agent"
+            )
             raise Problem(503, "too-many-streams", "Too many streams", detail, headers=RETRY_AFTER)
         response = await stream.open(headers)
         await catch_up(stream)
@@ -328,7 +333,12 @@ def _requested_position(request: web.BaseRequest, applied_index: int) -> int:
     if position is None:
         return applied_index
     if not _NUMBER.fullmatch(position):
-        raise Problem(400, "bad-revision", "Bad revision", "after and Last-Event-ID are revisions: whole numbers")
+        raise Problem(
+            400,
+            "bad-revision",
+            "Invalid revision",
+            "the query parameter after and the header Last-Event-ID must be revision numbers",
+        )
     return int(position)
 
 

@@ -1,7 +1,7 @@
 """Prometheus metrics, read from the node at each scrape.
 
 They are served as OpenMetrics to clients that request it, and otherwise in the Prometheus text format. `METRICS`
-declares every metric that can be exported. The list in `docs/http.md` is generated from it, and the alerts and
+declares every metric that can be exported. The list in `docs/metrics.md` is generated from it, and the alerts and
 dashboards are checked against it.
 """
 
@@ -69,261 +69,312 @@ METRICS: Mapping[str, MetricInfo] = {
     metric.name: metric
     for metric in (
         # Leadership
-        MetricInfo("raftq_is_leader", "gauge", "1 while this agent leads"),
-        MetricInfo("raftq_role", "gauge", "1 for the role of this agent, 0 for the others", ("role",)),
-        MetricInfo("raftq_term", "gauge", "Current term"),
-        MetricInfo("raftq_leader_info", "info", "The leader that this agent knows; absent without one", ("leader",)),
+        MetricInfo("raftq_is_leader", "gauge", "1 if this agent is the Raft leader, otherwise 0"),
+        MetricInfo("raftq_role", "gauge", "1 for this agent's current Raft role, and 0 for the other roles", ("role",)),
+        MetricInfo("raftq_term", "gauge", "Current Raft term of this agent"),
+        MetricInfo(
+            "raftq_leader_info", "info", "The leader known to this agent; absent if no leader is known", ("leader",)
+        ),
         MetricInfo(
             "raftq_leaderless_seconds",
             "gauge",
-            "Time without a known leader; 0 while there is one, absent until the volume is open",
+            "Time without a known leader; 0 if a leader is known, and absent until the volume is open",
         ),
-        MetricInfo("raftq_leader_changes_total", "counter", "Changes of leader that this agent saw"),
+        MetricInfo("raftq_leader_changes_total", "counter", "Leader changes observed by this agent"),
         MetricInfo(
-            "raftq_elections_total", "counter", "Campaigns of this agent: won, lost or pre-vote-lost", ("outcome",)
+            "raftq_elections_total",
+            "counter",
+            "Raft elections started by this agent, by outcome: won, lost or pre-vote-lost",
+            ("outcome",),
         ),
-        MetricInfo("raftq_election_duration_seconds", "histogram", "Time without a leader at each change of leader"),
+        MetricInfo("raftq_election_duration_seconds", "histogram", "Time without a leader during each leader change"),
         MetricInfo(
             "raftq_last_failover_timestamp_seconds",
             "gauge",
-            "Time of the last change of leader that this agent saw, since the epoch; absent before the first one",
+            "Unix time of the last leader change that this agent observed; absent before the first change",
         ),
-        MetricInfo("raftq_failover_duration_seconds", "gauge", "Time without a leader at the last change of leader"),
+        MetricInfo(
+            "raftq_failover_duration_seconds", "gauge", "Time without a leader during the most recent leader change"
+        ),
         # Members
         MetricInfo(
             "raftq_tolerable_failures",
             "gauge",
-            "Number of further voters that may fail before the quorum is lost; on the leader only",
+            "Number of additional voters that can fail without losing the quorum; reported only by the leader",
         ),
         MetricInfo(
-            "raftq_members", "gauge", "Voters (voter), and those connected to this agent (connected)", ("kind",)
-        ),
-        MetricInfo("raftq_member_info", "info", "Voters and learners that this agent knows, up or down", ("member",)),
-        MetricInfo("raftq_peer_lag_entries", "gauge", "Log entries that a member lacks; on the leader only", ("peer",)),
-        MetricInfo(
-            "raftq_heartbeat_rtt_seconds",
+            "raftq_members",
             "gauge",
-            "Round trip time of the last response of a connected member; on the leader only",
+            "Number of voters (kind=voter), and of other voters connected to this agent (kind=connected)",
+            ("kind",),
+        ),
+        MetricInfo(
+            "raftq_member_info",
+            "info",
+            "One series for each member known to this agent, even if it is unreachable",
+            ("member",),
+        ),
+        MetricInfo(
+            "raftq_peer_lag_entries",
+            "gauge",
+            "Number of log entries by which a member lags behind; reported only by the leader",
             ("peer",),
         ),
         MetricInfo(
-            "raftq_heartbeat_interval_seconds", "gauge", "Time between two heartbeats of a leader, as configured"
-        ),
-        MetricInfo(
-            "raftq_minimum_election_timeout_seconds",
+            "raftq_heartbeat_rtt_seconds",
             "gauge",
-            "Shortest time without a heartbeat after which this agent starts an election, as configured",
+            "Latest round-trip time to a connected member; reported only by the leader",
+            ("peer",),
         ),
+        MetricInfo("raftq_heartbeat_interval_seconds", "gauge", "Configured interval between the leader's heartbeats"),
+        MetricInfo("raftq_minimum_election_timeout_seconds", "gauge", "Configured minimum Raft election timeout"),
         MetricInfo(
             "raftq_discovery_peers",
             "gauge",
-            "Peers found by the DNS of the Service (dns), as pods (kubernetes), or in the configuration (static)",
+            "Number of peers discovered, by source: the headless Service's DNS records (dns), the pod list "
+            "(kubernetes) or the peers setting (static)",
             ("source",),
         ),
-        MetricInfo("raftq_paused", "gauge", "1 while the cluster is paused"),
         MetricInfo(
-            "raftq_ignored_messages_total", "counter", "Messages of peers that a Raft rule rejected, by kind", ("kind",)
+            "raftq_paused",
+            "gauge",
+            "1 if automatic membership changes and leadership transfers are paused, otherwise 0",
+        ),
+        MetricInfo(
+            "raftq_ignored_messages_total",
+            "counter",
+            "Raft messages from other members that this agent ignored, by reason",
+            ("kind",),
         ),
         MetricInfo(
             "raftq_invalid_frames_total",
             "counter",
-            "Invalid frames on the Raft port, and rejected connections",
+            "Number of invalid frames and rejected connections on the Raft port",
             ("kind",),
         ),
         MetricInfo(
-            "raftq_bad_frames_total", "counter", "Deprecated: earlier name of raftq_invalid_frames_total", ("kind",)
+            "raftq_bad_frames_total", "counter", "Deprecated: use raftq_invalid_frames_total instead", ("kind",)
         ),
         MetricInfo(
             "raftq_certificate_expiry_timestamp_seconds",
             "gauge",
-            "Expiry of the certificate that peers see, since the epoch; absent without one",
+            "Unix time at which this member's TLS certificate expires; absent if TLS between members is not configured",
         ),
         # Log and volume
-        MetricInfo("raftq_commit_index", "gauge", "Last log entry known to be committed"),
-        MetricInfo("raftq_applied_index", "gauge", "Last log entry applied to the document"),
-        MetricInfo("raftq_log_entries", "gauge", "Index of the last log entry, committed or not"),
-        MetricInfo("raftq_log_base_index", "gauge", "Index before the first log entry kept"),
-        MetricInfo("raftq_snapshot_index", "gauge", "Last log entry that the snapshot includes"),
+        MetricInfo("raftq_commit_index", "gauge", "Index of the last Raft log entry known to be committed"),
+        MetricInfo("raftq_applied_index", "gauge", "Index of the last Raft log entry that this agent has applied"),
+        MetricInfo("raftq_log_entries", "gauge", "Index of the last Raft log entry, whether or not it is committed"),
+        MetricInfo("raftq_log_base_index", "gauge", "Index of the last Raft log entry removed by compaction"),
+        MetricInfo("raftq_snapshot_index", "gauge", "Index of the last Raft log entry included in the snapshot"),
         MetricInfo(
             "raftq_snapshot_age_seconds",
             "gauge",
-            "Time since the last snapshot of the log was written; absent until this process has written one",
+            "Time since this agent last wrote a Raft snapshot; absent if it has written none since it started",
         ),
         MetricInfo(
             "raftq_backup_age_seconds",
             "gauge",
-            "Time since this agent sent the last complete backup; absent until this process has sent one",
+            "Time since a complete backup was last downloaded from this agent; absent if none was downloaded since "
+            "the agent started",
         ),
         MetricInfo(
             "raftq_volume_bytes",
             "gauge",
-            "Disk space of the volume: its files (used), of these the log (log) and the snapshot (snapshot), and "
-            "what the file system has left (free)",
+            "Disk space in bytes, by kind: all files in the data directory (used), the Raft log (log), the snapshot "
+            "(snapshot), and free space on the file system (free)",
             ("kind",),
         ),
-        MetricInfo("raftq_volume_full", "gauge", "1 while the disk is full and only the reserve is left"),
-        MetricInfo("raftq_persist_seconds", "histogram", "Duration of a write to the volume"),
+        MetricInfo(
+            "raftq_volume_full",
+            "gauge",
+            "1 if the disk is full and the agent is running on its reserved space, otherwise 0",
+        ),
+        MetricInfo("raftq_persist_seconds", "histogram", "Duration of each write to this agent's volume"),
         MetricInfo(
             "raftq_slow_sync_seconds",
             "gauge",
-            "Duration of the last write to the volume that was slow enough to delay elections; 0 without one for a "
-            "minute",
+            "Duration of the last disk write that was slow enough to delay Raft elections; 0 if there was no such "
+            "write in the last minute",
         ),
         # Clients
-        MetricInfo("raftq_commit_seconds", "histogram", "Time to commit and apply a write of a client of this agent"),
+        MetricInfo("raftq_commit_seconds", "histogram", "Time to commit and apply a client write sent to this agent"),
         MetricInfo(
             "raftq_proposals_total",
             "counter",
-            "Writes of clients of this agent: applied, rejected (not done) or unknown",
+            "Client writes sent to this agent, by outcome: applied, rejected or unknown",
             ("outcome",),
         ),
         MetricInfo(
             "raftq_http_requests_total",
             "counter",
-            "HTTP requests by template of the path, method and status code; route and method are other if unknown",
+            'HTTP requests by route, method and status code; unknown routes and methods are counted as "other"',
             ("route", "method", "code"),
         ),
         MetricInfo(
             "raftq_http_request_seconds",
             "histogram",
-            "Time from the headers of an HTTP request to its response, by what it does: probe, read, write or "
-            "administer; without event streams",
+            "Duration of HTTP requests, excluding streams, by type of access: probe, read, write, candidate or "
+            "administer",
             ("access",),
         ),
         MetricInfo(
             "raftq_http_problems_total",
             "counter",
-            "HTTP requests answered with an error, by the end of its type, such as no-leader",
+            "Number of HTTP error responses, by problem type, such as no-leader",
             ("kind",),
         ),
         # Kubernetes
-        MetricInfo("raftq_label_pending", "gauge", "1 while the labels may differ from what Raft decided"),
         MetricInfo(
-            "raftq_labelled_leaders", "gauge", "Pods with the leader label when they were last read; should be 1"
+            "raftq_label_pending",
+            "gauge",
+            "1 if the pods' role labels may not yet match the result of the Raft election, otherwise 0",
+        ),
+        MetricInfo(
+            "raftq_labelled_leaders",
+            "gauge",
+            "Number of pods that had the leader label when this agent last read them; normally 1",
         ),
         MetricInfo("raftq_pod_ready", "gauge", "1 if Kubernetes reports this agent's pod as Ready, otherwise 0"),
         MetricInfo(
             "raftq_leader_endpoints",
             "gauge",
-            "Ready pods with the leader label; at 0, Services that select the label have no endpoint",
+            "Number of Ready pods with the leader label; if it is 0, Services that select the label have no endpoint",
         ),
-        MetricInfo("raftq_label_lag_seconds", "histogram", "Time from the election of this agent to its label"),
+        MetricInfo(
+            "raftq_label_lag_seconds",
+            "histogram",
+            "Time from this agent's election as leader until its pod has the leader label",
+        ),
         MetricInfo(
             "raftq_label_writes_total",
             "counter",
-            "Writes of the label: written, conflict, gone, rejected, unreachable, or withheld (leadership changed)",
+            "Number of attempts to write a pod's role label, by outcome: written, conflict, gone (the pod no longer "
+            "exists), rejected, unreachable, or withheld (not sent because leadership changed)",
             ("outcome",),
         ),
         MetricInfo(
             "raftq_direct_route_pending",
             "gauge",
-            "1 while the endpoints of the direct route may differ from what Raft decided",
+            "1 if the direct route's EndpointSlices may not yet match the result of the Raft election, otherwise 0",
         ),
         MetricInfo(
             "raftq_leader_service_led",
             "gauge",
-            "1 if a leader Service (NAMESPACE/NAME) leads to a pod that works, else 0; on the leader only",
+            "1 if the leader Service (NAMESPACE/NAME) routes to a healthy pod, otherwise 0; reported only by the Raft "
+            "leader",
             ("leader_service",),
         ),
         MetricInfo(
             "raftq_leader_service_active_info",
             "info",
-            "The pod to which a leader Service routes; on the leader only",
+            "The pod to which a leader Service routes; reported only by the Raft leader",
             ("leader_service", "active_pod"),
         ),
         MetricInfo(
             "raftq_leader_service_spares",
             "gauge",
-            "Ready pods that could take over a leader Service; on the leader only",
+            "Number of Ready standby pods that could take over a leader Service; reported only by the Raft leader",
             ("leader_service",),
         ),
         MetricInfo(
             "raftq_leader_service_changes_total",
             "counter",
-            "Times that this agent led a leader Service to another pod, by reason",
+            "Number of times that this agent switched a leader Service to another pod, by reason",
             ("leader_service", "reason"),
         ),
         MetricInfo(
             "raftq_leases_released_total",
             "counter",
-            "Times that this agent released a Lease (NAMESPACE/NAME) because its holder was dead",
+            "Number of times that this agent released a Kubernetes Lease (NAMESPACE/NAME) because its holder had "
+            "exited",
             ("lease",),
         ),
         MetricInfo(
             "raftq_leases_ran_out_total",
             "counter",
-            "Times that the next holder of such a Lease had to wait until it had run out, by the reason why the end of "
-            "the last one was not proven",
+            "Number of times that a Kubernetes Lease listed in release_leases expired instead of being released "
+            "early, by the reason why the agent could not confirm that its holder had exited",
             ("lease", "reason"),
         ),
         MetricInfo(
             "raftq_election_held",
             "gauge",
-            "1 if the program of an election (NAMESPACE/NAME) may run somewhere, 0 if not, or if one that goes on "
-            "without agents was not heard of for 10 s; on the leader only",
+            "1 if the singleton (NAMESPACE/NAME) is considered to be running, otherwise 0. Also 0 if a singleton with "
+            "--on-outage keep has not contacted the agents for 10 seconds. Reported only by the Raft leader",
             ("election",),
         ),
         MetricInfo(
             "raftq_election_active_info",
             "info",
-            "The pod or machine that runs a singleton; on the leader only",
+            "The pod or machine that runs a singleton; reported only by the Raft leader",
             ("election", "active_pod"),
         ),
         MetricInfo(
             "raftq_election_waiting",
             "gauge",
-            "Candidates that wait to run the program of an election; on the leader only",
+            "Number of standby candidates that are waiting to run a singleton; reported only by the Raft leader",
             ("election",),
         ),
         MetricInfo(
             "raftq_election_starts_total",
             "counter",
-            "Times that this agent let the program of an election start",
+            "Number of times that this agent allowed a singleton to start",
             ("election",),
         ),
         MetricInfo(
             "raftq_api_requests_total",
             "counter",
-            "Requests to the Kubernetes API by method and status code; the code is none without a response",
+            "Number of requests to the Kubernetes API, by method and status code; the code is none if no response "
+            "arrived",
             ("method", "code"),
         ),
         MetricInfo(
             "raftq_api_last_success_timestamp_seconds",
             "gauge",
-            "Time of the last successful request to the Kubernetes API, since the epoch; at first, that of the start",
+            "Unix time of the last successful request to the Kubernetes API, or the agent's start time if no request "
+            "has succeeded yet",
         ),
         # Application
         MetricInfo(
             "raftq_application_healthy",
             "gauge",
-            "1 if the application passes application_health_check, otherwise 0; absent without that setting",
+            "1 if the application passes application_health_check, otherwise 0; absent if no health check is "
+            "configured",
         ),
         MetricInfo(
             "raftq_application_state",
             "gauge",
-            "1 for the state of the application beside this agent, 0 for the others",
+            "1 for the current state of the application that this agent manages, and 0 for the other states",
             ("state",),
         ),
         MetricInfo(
             "raftq_application_hooks_total",
             "counter",
-            "Calls of its hooks: done, failed, or killed (took too long, or was superseded)",
+            "Number of calls to application hooks, by outcome: done, failed, or killed (the call timed out or was "
+            "superseded by a newer one)",
             ("hook", "outcome"),
         ),
         # Process
-        MetricInfo("raftq_build_info", "info", "Release that runs", ("version",)),
-        MetricInfo("raftq_event_loop_lag_seconds", "histogram", "How late timers of the process fire"),
+        MetricInfo("raftq_build_info", "info", "The raftq version that this agent runs", ("version",)),
+        MetricInfo(
+            "raftq_event_loop_lag_seconds",
+            "histogram",
+            "Delay with which the agent's event loop runs timers; high values mean that the process is blocked or "
+            "short of CPU",
+        ),
         MetricInfo(
             "raftq_event_loop_stalls_total",
             "counter",
-            "Times that the event loop was blocked for over a quarter of the minimum election timeout",
+            "Number of times that the agent's event loop stalled for more than 25% of the minimum election timeout",
         ),
-        MetricInfo("process_cpu_seconds_total", "counter", "CPU time of the process"),
-        MetricInfo("process_resident_memory_bytes", "gauge", "Memory of the process"),
-        MetricInfo("process_virtual_memory_bytes", "gauge", "Address space of the process"),
-        MetricInfo("process_start_time_seconds", "gauge", "Start of the process, since the epoch"),
-        MetricInfo("process_open_fds", "gauge", "Open files of the process"),
-        MetricInfo("process_max_fds", "gauge", "Files that the process may open"),
+        MetricInfo(
+            "process_cpu_seconds_total", "counter", "Total user and system CPU time of the agent process, in seconds"
+        ),
+        MetricInfo("process_resident_memory_bytes", "gauge", "Resident memory of the agent process, in bytes"),
+        MetricInfo("process_virtual_memory_bytes", "gauge", "Virtual memory of the agent process, in bytes"),
+        MetricInfo("process_start_time_seconds", "gauge", "Unix time at which the agent process started"),
+        MetricInfo("process_open_fds", "gauge", "Number of open file descriptors of the agent process"),
+        MetricInfo("process_max_fds", "gauge", "Maximum number of file descriptors that the agent process may open"),
     )
 }
 

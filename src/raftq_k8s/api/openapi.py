@@ -49,7 +49,7 @@ def document(routes: Iterable[Route], *, version: str, needs_token: Callable[[Ac
         "info": {
             "title": "raftq",
             "version": version,
-            "description": "The HTTP API of one agent. HEAD is served wherever GET is. See docs/http.md.",
+            "description": "The HTTP API of a raftq agent. Every GET route also supports HEAD. See docs/http.md.",
         },
         "servers": [{"url": "/"}],
         "paths": paths,
@@ -84,24 +84,40 @@ def _operation_object(route: Route, operation: Operation, needs_token: bool) -> 
 
 
 def _common_problems(route: Route, operation: Operation) -> dict[int, str]:
-    problems = {400: "malformed request", 431: "headers too large", 500: "internal error of the agent"}
+    problems = {
+        400: "the request is malformed",
+        431: "the request headers are too large",
+        500: "an internal error occurred in the agent",
+    }
     if route.access is not Access.PROBE:
         problems |= {
-            401: "token missing",
-            403: "invalid token; or an agent without a token does not allow this",
-            503: "temporarily unavailable; nothing was done",
+            401: "the request has no bearer token",
+            403: (
+                "the API token is invalid, or the agent has no API token configured and does not allow this request "
+                "without one"
+            ),
+            503: "the agent temporarily cannot serve the request; nothing was done, so it is safe to retry",
         }
     if route.access in (Access.WRITE, Access.ADMINISTER):
-        problems |= {429: "too many requests are waiting", 504: "outcome unknown"}
+        problems |= {
+            429: "too many requests are already waiting to be processed",
+            504: "the request timed out, and it is unknown whether it took effect",
+        }
     if operation.body is not None:
-        problems |= {408: "body timeout", 413: "body too large", 422: "invalid body"}
+        problems |= {
+            408: "the request body did not arrive in time",
+            413: "the request body is too large",
+            422: "the request body is invalid",
+        }
     return problems
 
 
 # ------------------------------------------------------------------------------------------------------------- schemas
 
 
-def _response(schema: Json, description: str = "done", content_type: str = "application/json", **headers: str) -> Json:
+def _response(
+    schema: Json, description: str = "the request succeeded", content_type: str = "application/json", **headers: str
+) -> Json:
     response: Json = {"description": description, "content": {content_type: {"schema": schema}}}
     if headers:
         response["headers"] = {
@@ -175,11 +191,17 @@ _PROBLEM: Json = {
         "detail": {"type": "string"},
         "earlier_type": {
             "type": "string",
-            "description": "what an earlier release had as the type",
+            "description": "Deprecated: the value that `type` had for this error in the first 0.1.0 release",
             "deprecated": True,
         },
-        "outcome": {"const": "unknown", "description": "the write may have taken effect: read before repeating it"},
-        "token_kind": {"const": "pod", "description": "the problem concerns the pod's token, not the API token"},
+        "outcome": {
+            "const": "unknown",
+            "description": "the write may or may not have taken effect: read the data before you retry",
+        },
+        "token_kind": {
+            "const": "pod",
+            "description": "the error concerns the pod's service account token, not the API token",
+        },
     },
     "required": ["type", "title", "status", "detail"],
 }
@@ -197,7 +219,11 @@ _STATUS: Json = {
             proposals={
                 "type": "object",
                 "properties": {
-                    "refused": {"type": "integer", "description": "Earlier name of rejected", "deprecated": True}
+                    "refused": {
+                        "type": "integer",
+                        "description": "Deprecated: use `rejected` instead",
+                        "deprecated": True,
+                    }
                 },
             }
         ),
@@ -244,65 +270,94 @@ _TRANSACTION: Json = {
 
 # ---------------------------------------------------------------------------------------------------------- operations
 
-_KEY_IN_PATH = _parameter("path", "key", _KEY, "the rest of the path, slashes included")
+_KEY_IN_PATH = _parameter("path", "key", _KEY, "name of the key, which is the rest of the path and may contain slashes")
 _MEMBER = _parameter("path", "name", {"type": "string", "minLength": 1}, "name of the member")
 _SERVICE = _parameter("path", "name", {"type": "string", "minLength": 1}, "name of the leader Service")
-_ELECTION = _parameter("path", "name", {"type": "string", "minLength": 1}, "name of the election")
+_ELECTION = _parameter("path", "name", {"type": "string", "minLength": 1}, "name of the singleton's election")
 _FILE = _parameter("path", "name", _text(r"^[a-z-]+\.(js|css)$"), "name of the file")
-_INCARNATION = _parameter("query", "incarnation", _TEXT, "only if the member has this incarnation")
-_SESSION = _parameter("path", "session", _NUMBER, "id that POST /v1/sessions returned")
+_INCARNATION = _parameter("query", "incarnation", _TEXT, "make the change only if the member has this incarnation ID")
+_SESSION = _parameter("path", "session", _NUMBER, "session ID returned by POST /v1/sessions")
 _CONSISTENCY = _parameter(
-    "query", "consistency", {"enum": ["linearizable", "lease", "local"], "default": "linearizable"}, "read consistency"
+    "query",
+    "consistency",
+    {"enum": ["linearizable", "lease", "local"], "default": "linearizable"},
+    "consistency level of the read",
 )
 _REDIRECT = _parameter(
-    "query", "redirect", {"enum": ["0", "1"], "default": "0"}, "1: redirect to the leader instead of forwarding to it"
+    "query",
+    "redirect",
+    {"enum": ["0", "1"], "default": "0"},
+    "if 1, a follower redirects the client to the leader instead of forwarding the request",
 )
 _LOOK = _parameter(
-    "query", "look", {"enum": ["0", "1"], "default": "0"}, "1: the caller is no program that runs if it may"
+    "query",
+    "look",
+    {"enum": ["0", "1"], "default": "0"},
+    "if 1, only read the state, for example for monitoring; if 0, the agent assumes that the caller is the "
+    "application and will start if the response allows it",
 )
-_PREFIX = _parameter("query", "prefix", _TEXT, "only keys with this prefix")
+_PREFIX = _parameter("query", "prefix", _TEXT, "include only keys that start with this prefix")
 _ENTITY_TAG = r'^(\*|"[0-9]{1,18}")$'
-_IF_MATCH = _parameter("header", "If-Match", _text(_ENTITY_TAG), "only if the revision is this one")
-_IF_CHANGED = _parameter("header", "If-None-Match", _text(_ENTITY_TAG), "only if the revision is another one")
-_IF_ABSENT = _parameter("header", "If-None-Match", _text(r"^\*$"), "only if the key does not exist")
+_IF_MATCH = _parameter(
+    "header", "If-Match", _text(_ENTITY_TAG), "perform the request only if the current revision matches this entity tag"
+)
+_IF_CHANGED = _parameter(
+    "header", "If-None-Match", _text(_ENTITY_TAG), "return the data only if its revision differs from this entity tag"
+)
+_IF_ABSENT = _parameter("header", "If-None-Match", _text(r"^\*$"), "write only if the key does not exist")
 _IDEMPOTENCY_KEY = _parameter(
-    "header", "Idempotency-Key", _text("^[0-9]{1,18}/[0-9]{1,18}$"), "SESSION/SEQUENCE: the write takes effect once"
+    "header",
+    "Idempotency-Key",
+    _text("^[0-9]{1,18}/[0-9]{1,18}$"),
+    "session ID and sequence number as SESSION/SEQUENCE; a write that is retried with the same value takes effect "
+    "only once",
 )
 
 _REDIRECTED: Mapping[int, Json] = {
-    307: {"description": "use the leader", "headers": {"Location": {"description": "same path", "schema": _TEXT}}}
+    307: {
+        "description": "repeat the request at the leader",
+        "headers": {"Location": {"description": "URL of the same request at the leader", "schema": _TEXT}},
+    }
 }
 _READ = (_CONSISTENCY, _REDIRECT, _IF_MATCH, _IF_CHANGED)
 _READ_RESPONSES = {
-    200: _response(_ANY, "the value as it was sent", ETag="revision", X_Raftq_Applied_Index="revisions included"),
-    304: {"description": "unchanged"},
+    200: _response(
+        _ANY,
+        "the stored JSON value",
+        ETag="revision of the value",
+        X_Raftq_Applied_Index="the response reflects all writes up to this revision",
+    ),
+    304: {"description": "the revision still matches If-None-Match"},
     **_REDIRECTED,
 }
 _READ_PROBLEMS = {
-    409: "the document is not an object",
-    412: "the revision is another one",
-    429: "too many requests are waiting",
+    409: "the document is not a JSON object, so it has no keys",
+    412: "the current revision does not match If-Match",
+    429: "too many requests are already waiting to be processed",
 }
 _WRITE = (_REDIRECT, _IF_MATCH, _IF_ABSENT, _IDEMPOTENCY_KEY)
 _WRITE_RESPONSES = {
-    200: _response(_REVISION, "committed and applied", ETag="revision"),
-    201: _response(_REVISION, "committed and applied; the key is new", ETag="revision"),
+    200: _response(_REVISION, "the write was committed and applied", ETag="revision of the write"),
+    201: _response(_REVISION, "the write was committed and applied, and created the key", ETag="revision of the write"),
     **_REDIRECTED,
 }
 _WRITE_PROBLEMS = {
-    404: "no such key",
-    409: "the document is not an object, or the session has ended",
-    412: "precondition failed; nothing changed",
-    422: "another write had this Idempotency-Key",
-    507: "document or disk full; nothing changed",
+    404: "the key does not exist",
+    409: "the document is not a JSON object, or the session has expired or was closed",
+    412: "a precondition was not met; nothing was changed",
+    422: "this Idempotency-Key was already used for a different write",
+    507: (
+        "the document would exceed its size limit, the leader's disk is full, or too few voters have free disk space "
+        "to form a quorum; nothing was changed"
+    ),
 }
-_KEY_PROBLEMS = {404: "no such key", 414: "key too long"}
-_REFUSED = {409: "refused; nothing was done"}
+_KEY_PROBLEMS = {404: "the key does not exist", 414: "the key is too long"}
+_REFUSED = {409: "the agent refused the request for the reason given in `detail`; nothing was done"}
 _CANDIDATE_PROBLEMS = {
-    401: "token missing",
-    403: "invalid token",
-    503: "another member leads, or none",
-    504: "outcome unknown: repeat it",
+    401: "the request has no bearer token",
+    403: "the service account token or API token is invalid",
+    503: "this member is not serving as the leader",
+    504: "it is unknown whether the request took effect: retry it",
     **_REFUSED,
 }
 _PLAIN = _response(_TEXT, content_type="text/plain")
@@ -310,20 +365,23 @@ _EVENTS = "text/event-stream"
 _HTML = _response(_TEXT, content_type="text/html")
 
 OPERATIONS: Mapping[tuple[str, str], Operation] = {
-    ("GET", "/leader"): Operation("Current leader", {200: _response(_struct(LeaderStatus))}),
-    ("GET", "/v1/leader"): Operation("Current leader", {200: _response(_struct(LeaderStatus))}),
+    ("GET", "/leader"): Operation("Get the current leader", {200: _response(_struct(LeaderStatus))}),
+    ("GET", "/v1/leader"): Operation("Get the current leader", {200: _response(_struct(LeaderStatus))}),
     ("GET", "/v1/leader/events"): Operation(
-        "Stream the leader and its changes as server-sent events `leader`",
+        "Stream the current leader and each leader change as server-sent events of type `leader`",
         {200: _response(_TEXT, content_type=_EVENTS)},
     ),
     ("GET", "/v1/data"): Operation(
-        "Read the document, or the keys with a prefix", _READ_RESPONSES, _READ_PROBLEMS, (*_READ, _PREFIX)
+        "Read the whole document, or only the keys that start with a prefix",
+        _READ_RESPONSES,
+        _READ_PROBLEMS,
+        (*_READ, _PREFIX),
     ),
     ("PUT", "/v1/data"): Operation("Replace the document", _WRITE_RESPONSES, _WRITE_PROBLEMS, _WRITE, _body(_ANY)),
     ("PATCH", "/v1/data"): Operation(
-        "Apply a merge patch (RFC 7396) to the document",
+        "Apply a JSON Merge Patch (RFC 7396) to the document",
         _WRITE_RESPONSES,
-        _WRITE_PROBLEMS | {415: "JSON patches are not supported"},
+        _WRITE_PROBLEMS | {415: "JSON Patch (RFC 6902) is not supported"},
         _WRITE,
         _body(_ANY, "application/merge-patch+json", "application/json"),
     ),
@@ -337,7 +395,7 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
         "Delete a key", _WRITE_RESPONSES, _WRITE_PROBLEMS | _KEY_PROBLEMS, (_KEY_IN_PATH, *_WRITE)
     ),
     ("POST", "/v1/transactions"): Operation(
-        "Apply several changes if all conditions hold",
+        "Apply several changes atomically if all conditions are met",
         {
             200: _response(_object(revision=_NUMBER, existed={"type": "array", "items": {"type": "boolean"}})),
             **_REDIRECTED,
@@ -347,160 +405,184 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
         _body(_TRANSACTION),
     ),
     ("POST", "/v1/sessions"): Operation(
-        "Open a session, for writes that take effect exactly once",
+        "Open a session, which lets a client retry writes without applying them twice",
         {
-            201: _response(_object(session=_NUMBER, idle_ms=_NUMBER, window=_NUMBER), Location="the session"),
+            201: _response(
+                _object(session=_NUMBER, idle_ms=_NUMBER, window=_NUMBER), Location="path of the new session"
+            ),
             **_REDIRECTED,
         },
         parameters=(_REDIRECT,),
     ),
     ("DELETE", "/v1/sessions/{session}"): Operation(
         "Close a session",
-        {204: {"description": "closed"}, **_REDIRECTED},
-        {404: "no such session"},
+        {204: {"description": "the session is closed"}, **_REDIRECTED},
+        {404: "the session ID is invalid"},
         (_SESSION, _REDIRECT),
     ),
     ("POST", "/v1/upload"): Operation(
-        "Add keys to the document that a session uploads, because it is too large for one request",
+        "Upload some keys of a document that is too large for a single request",
         {200: _response(_object(revision=_NUMBER)), **_REDIRECTED},
-        _WRITE_PROBLEMS | {409: "the session has ended, or a member cannot read uploads"},
+        _WRITE_PROBLEMS | {409: "the session has expired or was closed, or the cluster does not support uploads yet"},
         (_IDEMPOTENCY_KEY | {"required": True},),
         _body({"type": "object"}),
     ),
     ("PUT", "/v1/upload"): Operation(
-        "Replace the document by the uploaded one",
+        "Finish an upload by replacing the document with the uploaded keys",
         {200: _response(_object(revision=_NUMBER)), **_REDIRECTED},
-        _WRITE_PROBLEMS | {409: "some keys are missing, so nothing changed: upload again"},
+        _WRITE_PROBLEMS | {409: "the upload is incomplete, so nothing was changed: upload the document again"},
         (_IDEMPOTENCY_KEY | {"required": True},),
         _body(_struct(FinishRequest)),
     ),
     ("GET", "/v1/events"): Operation(
-        "Stream changes of the document as server-sent events `change`, one per revision",
+        "Stream changes to the document as server-sent events of type `change`, one per revision",
         {200: _response(_TEXT, content_type=_EVENTS, X_Raftq_Applied_Index="revision at which the stream starts")},
-        {410: "changes since that revision are no longer kept: read the document and continue from its revision"},
+        {
+            410: (
+                "the changes after the requested revision are no longer available: read the document, and then resume "
+                "from its revision"
+            )
+        },
         (
-            _parameter("query", "after", _NUMBER, "last revision known to the client; default: the current one"),
+            _parameter(
+                "query", "after", _NUMBER, "stream the changes after this revision (default: the current revision)"
+            ),
             _PREFIX,
-            _parameter("header", "Last-Event-ID", _text("^[0-9]{1,18}$"), "overrides `after`"),
+            _parameter(
+                "header",
+                "Last-Event-ID",
+                _text("^[0-9]{1,18}$"),
+                "last revision that the client received; overrides `after`",
+            ),
         ),
     ),
     ("GET", "/v1/cluster"): Operation(
-        "The whole cluster: this agent asks the others", {200: _response(_struct(ClusterView))}
+        "Get the state of the whole cluster, which this agent collects from all members",
+        {200: _response(_struct(ClusterView))},
     ),
-    ("GET", "/v1/members"): Operation("Members and their state", {200: _response(_struct(MemberList))}),
+    ("GET", "/v1/members"): Operation("List the members and their state", {200: _response(_struct(MemberList))}),
     ("DELETE", "/v1/members/{name}"): Operation(
-        "Remove a member for good",
+        "Remove a member from the cluster permanently",
         {200: _response(_object(name=_TEXT, incarnation=_TEXT)), **_REDIRECTED},
-        {404: "no such member", **_REFUSED},
+        {404: "the member does not exist", **_REFUSED},
         (_MEMBER, _INCARNATION),
     ),
     ("POST", "/v1/members/{name}/promote"): Operation(
         "Promote a learner to a voter",
         {200: _response(_object(name=_TEXT, incarnation=_TEXT)), **_REDIRECTED},
-        {404: "no such member", **_REFUSED},
+        {404: "the member does not exist", **_REFUSED},
         (_MEMBER, _INCARNATION),
     ),
     ("POST", "/v1/transfer"): Operation(
-        "Transfer leadership",
+        "Transfer leadership to another member",
         {200: _response(_object(leader=_TEXT, term=_NUMBER)), **_REDIRECTED},
         _REFUSED,
         body=_body(_struct(TransferRequest), required=False),
     ),
-    ("GET", "/v1/services"): Operation("Leader Services", {200: _response(_struct(ServiceList))}),
+    ("GET", "/v1/services"): Operation("List the leader Services", {200: _response(_struct(ServiceList))}),
     ("POST", "/v1/services/{name}/move"): Operation(
         "Route a leader Service to another pod",
         {200: _response(_object(leader=_TEXT)), **_REDIRECTED},
-        {404: "no such leader Service", **_REFUSED},
+        {404: "the leader Service does not exist", **_REFUSED},
         (_SERVICE,),
         _body(_struct(MoveRequest), required=False),
     ),
     ("GET", "/v1/leases"): Operation(
-        "Leases of other programs, released when their holder has crashed", {200: _response(_struct(LeaseList))}
+        "List the Kubernetes Leases that the agents release when their holder crashes",
+        {200: _response(_struct(LeaseList))},
     ),
     ("GET", "/v1/elections"): Operation(
-        "Programs that run once, and where each one does", {200: _response(_struct(ElectionList)), **_REDIRECTED}
+        "List the singletons and where each one runs", {200: _response(_struct(ElectionList)), **_REDIRECTED}
     ),
     ("POST", "/v1/elections/{name}/join"): Operation(
-        "Wait until a candidate may start its program",
+        "Join a singleton's election as a candidate, and wait for permission to start (used by `raftq run`)",
         {200: _response(_struct(JoinAnswer))},
         _CANDIDATE_PROBLEMS,
         (_ELECTION,),
         _body(_struct(JoinRequest)),
     ),
     ("POST", "/v1/elections/{name}/renew"): Operation(
-        "Let a program start, or run on",
+        "Renew a singleton's lease, so that its program may start or keep running (used by `raftq run`)",
         {200: _response(_struct(RenewAnswer))},
-        {503: "another member leads, or none"},
+        {503: "this member is not serving as the leader"},
         (_ELECTION,),
         _body(_struct(RenewRequest)),
     ),
     ("POST", "/v1/elections/{name}/stopped"): Operation(
-        "Report that a program has ended",
+        "Report that a singleton's program has exited (used by `raftq run`)",
         {200: _response(_object(members={"type": "array", "items": _TEXT}))},
         _CANDIDATE_PROBLEMS,
         (_ELECTION,),
         _body(_struct(StopReport)),
     ),
     ("POST", "/v1/elections/{name}/move"): Operation(
-        "Have another candidate run the program",
+        "Move a singleton to another candidate",
         {200: _response(_object(holder=_TEXT)), **_REDIRECTED},
-        {404: "no such election", **_REFUSED},
+        {404: "the election does not exist", **_REFUSED},
         (_ELECTION,),
         _body(_struct(ElectionMoveRequest), required=False),
     ),
     ("POST", "/v1/elections/{name}/release"): Operation(
-        "Say that a program has ended that goes on without agents",
+        "Confirm that a singleton started with `--on-outage keep` has stopped, so that a standby can start. If it is "
+        "still running, two instances will run",
         {200: _response(_object(released=_TEXT)), **_REDIRECTED},
-        {404: "no such election", **_REFUSED},
+        {404: "the election does not exist", **_REFUSED},
         (_ELECTION,),
         _body(_struct(ReleaseRequest), required=False),
     ),
     ("GET", "/v1/pause"): Operation(
-        "Whether automatic changes of the cluster are paused, and why", {200: _response(_object(paused=_TEXT_OR_NULL))}
+        "Get whether automatic membership changes and leadership transfers are paused, and why",
+        {200: _response(_object(paused=_TEXT_OR_NULL))},
     ),
     ("POST", "/v1/pause"): Operation(
-        "Pause automatic changes of the cluster",
+        "Pause automatic membership changes and leadership transfers",
         {200: _response(_object(paused=_TEXT, revision=_NUMBER))},
         body=_body(_struct(PauseRequest), required=False),
     ),
     ("DELETE", "/v1/pause"): Operation(
-        "Resume automatic changes of the cluster", {200: _response(_object(paused={"type": "null"}, revision=_NUMBER))}
+        "Resume automatic membership changes and leadership transfers",
+        {200: _response(_object(paused={"type": "null"}, revision=_NUMBER))},
     ),
     ("GET", "/v1/history"): Operation(
-        "The last 50 changes of leader that this member remembers",
+        "List the last 50 leader changes that this member recorded",
         {200: _response(_object(failovers={"type": "array", "items": _struct(Failover)}))},
     ),
     ("GET", "/v1/snapshot"): Operation(
-        "The state of one moment as a backup file",
+        "Download a point-in-time backup of the replicated state",
         {
             200: _response(
                 {"type": "string", "format": "binary"},
                 content_type="application/octet-stream",
-                X_Raftq_Applied_Index="last log entry included",
-                X_Raftq_Term="current term",
-                X_Raftq_Cluster="id of the cluster",
+                X_Raftq_Applied_Index="index of the last Raft log entry included in the backup",
+                X_Raftq_Term="current Raft term",
+                X_Raftq_Cluster="ID of the cluster",
             )
         },
     ),
     ("GET", "/v1/diagnostics"): Operation(
-        "Settings and latest log lines of this agent, for `raftq report`", {200: _response(_struct(Diagnostics))}
+        "Get this agent's settings and recent log lines (used by `raftq report`)",
+        {200: _response(_struct(Diagnostics))},
     ),
     ("POST", "/v1/drain"): Operation(
-        "Prepare this agent for its end: transfer leadership, then serve until the process ends",
-        {202: _response(_object(draining={"const": True}), "started")},
+        "Drain this agent before it is stopped: transfer its leadership, and keep serving requests until the process "
+        "exits",
+        {202: _response(_object(draining={"const": True}), "the operation has started")},
         _REFUSED,
     ),
     ("POST", "/v1/recover"): Operation(
-        "Recover from a quorum that is lost for good: continue alone, or join the recovered cluster",
-        {202: _response(_object(cluster=_TEXT), "started")},
+        "Recover from a permanent loss of quorum: make this member the only member of a new cluster, or make it join "
+        "a recovered cluster",
+        {202: _response(_object(cluster=_TEXT), "the operation has started")},
         _REFUSED,
         body=_body({"oneOf": [_closed_object(cluster=_TEXT), _closed_object(join=_TEXT)]}),
     ),
     ("GET", "/v1/application"): Operation(
-        "What the application should do here", {200: _response(_struct(ApplicationState))}, parameters=(_LOOK,)
+        "Get whether the application in this agent's pod should run as the leader",
+        {200: _response(_struct(ApplicationState))},
+        parameters=(_LOOK,),
     ),
     ("PUT", "/v1/application"): Operation(
-        "Report the state of the application",
+        "Report the application's state to its agent",
         {200: _response(_struct(ApplicationState))},
         _REFUSED,
         body=_body(_struct(ApplicationReport), required=False),
@@ -508,34 +590,46 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
     ("GET", "/livez"): Operation("Liveness probe", {200: _PLAIN}),
     ("GET", "/startupz"): Operation("Startup probe", {200: _PLAIN}),
     ("GET", "/readyz"): Operation(
-        "Readiness probe", {200: _PLAIN}, {503: "not ready; `detail` says what the node waits for"}
+        "Readiness probe", {200: _PLAIN}, {503: "the member is not ready; `detail` gives the reason"}
     ),
     ("GET", "/is-application-healthy"): Operation(
-        "Health check: 503 if the application beside this member fails application_health_check",
+        "Check the application's health: 503 if it fails `application_health_check`, otherwise 200",
         {200: _PLAIN},
-        {503: "it does"},
+        {503: "the application fails its health check"},
     ),
     ("GET", "/is-leader"): Operation(
-        "Health check: 200 if this member serves as the leader", {200: _PLAIN}, {503: "it does not"}
+        "Health check for load balancers: 200 if this member is serving as the leader, otherwise 503",
+        {200: _PLAIN},
+        {503: "this member is not serving as the leader"},
     ),
     ("GET", "/is-follower"): Operation(
-        "Health check: 200 if this member is ready and does not lead", {200: _PLAIN}, {503: "it leads, or is not ready"}
+        "Health check for load balancers: 200 if this member is ready and is not serving as the leader, otherwise 503",
+        {200: _PLAIN},
+        {503: "this member is serving as the leader, or is not ready"},
     ),
-    ("GET", "/metrics"): Operation("Prometheus metrics", {200: _PLAIN}),
-    ("GET", "/v1/status"): Operation("Status of this agent", {200: _response(_STATUS)}),
+    ("GET", "/metrics"): Operation("Get the Prometheus metrics", {200: _PLAIN}),
+    ("GET", "/v1/status"): Operation("Get the status of this agent", {200: _response(_STATUS)}),
     ("GET", "/"): Operation(
-        "Redirect browsers to the live page",
-        {307: {"description": "the live page", "headers": {"Location": {"description": "`ui`", "schema": _TEXT}}}},
+        "Redirect to the web UI",
+        {
+            307: {
+                "description": "redirect to the web UI",
+                "headers": {"Location": {"description": "the relative URL `ui`", "schema": _TEXT}},
+            }
+        },
     ),
-    ("GET", "/ui"): Operation("Live page of the whole cluster, for a browser", {200: _HTML}),
+    ("GET", "/ui"): Operation("Get the web UI, which shows the state of the whole cluster", {200: _HTML}),
     ("GET", "/ui/files/{name}"): Operation(
-        "Scripts and styles of the live page", {200: _HTML}, {404: "no such file"}, (_FILE,)
+        "Get a script or style sheet of the web UI", {200: _HTML}, {404: "the file does not exist"}, (_FILE,)
     ),
     ("GET", "/ui/workloads"): Operation(
-        "Programs that run once and leader Services, for the live page", {200: _response(_struct(Workloads))}
+        "List the singletons and leader Services (used by the web UI)", {200: _response(_struct(Workloads))}
     ),
     ("GET", "/ui/events"): Operation(
-        "Stream the state of all members to the live page", {200: _response(_TEXT, content_type=_EVENTS)}
+        "Stream the state of all members as server-sent events (used by the web UI)",
+        {200: _response(_TEXT, content_type=_EVENTS)},
     ),
-    ("GET", "/v1/openapi.json"): Operation("OpenAPI description of this API", {200: _response({"type": "object"})}),
+    ("GET", "/v1/openapi.json"): Operation(
+        "Get the OpenAPI description of this API", {200: _response({"type": "object"})}
+    ),
 }

@@ -17,7 +17,9 @@ from raftq_k8s.state import commands
 PROBLEM_JSON = "application/problem+json"
 RETRY_AFTER = {"Retry-After": "1"}
 
-_EARLIER_ATTEMPT_UNKNOWN = "this attempt did nothing, and the outcome of an earlier one is no longer known"
+_EARLIER_ATTEMPT_UNKNOWN = (
+    "this request was not applied, and it is no longer known whether a previous attempt was applied"
+)
 
 _encode = msgspec.json.Encoder().encode
 
@@ -67,29 +69,32 @@ def bad_request() -> Problem:
 
 
 def headers_too_large(limit_bytes: int) -> Problem:
-    detail = f"a header line has at most {limit_bytes} bytes"
+    detail = f"a header line must not exceed {limit_bytes} bytes"
     return Problem(431, "headers-too-large", "Headers too large", detail, close=True)
 
 
 def body_too_large(limit_bytes: int) -> Problem:
-    detail = f"the body is longer than {limit_bytes} bytes"
+    detail = f"the request body exceeds the limit of {limit_bytes} bytes"
     return Problem(413, "body-too-large", "Body too large", detail, close=True)
 
 
 def too_many_connections(members: Mapping[str, object] | None = None) -> Problem:
     """Return the problem for an exceeded connection limit. `members` are added to the JSON object."""
-    detail = "this node has too many connections (connection_limit); nothing was done"
+    detail = "this agent has too many open connections (see the setting connection_limit); nothing was done"
     return Problem(
         503, "too-many-connections", "Too many connections", detail, headers=RETRY_AFTER, members=members, close=True
     )
 
 
 def not_json(error: Exception) -> Problem:
-    return Problem(400, "not-json", "Not JSON", f"the body is not JSON that can be stored: {error}")
+    return Problem(400, "not-json", "Invalid JSON", f"the request body is not valid JSON, or cannot be stored: {error}")
 
 
 def internal_error() -> Problem:
-    detail = "an internal error occurred, see the log of this node; the outcome of a write is unknown"
+    detail = (
+        "an internal error occurred: see this agent's log; if the request was a write, it may or may not have taken "
+        "effect"
+    )
     return Problem(500, "internal", "Internal error", detail, members={"outcome": "unknown"})
 
 
@@ -101,12 +106,12 @@ def no_leader(advice: str = "nothing was done") -> Problem:
 
 
 def not_caught_up() -> Problem:
-    detail = "this node has not caught up with a leader since its start: its data may be old"
+    detail = "this member has not caught up with the leader since it started, so its data may be stale"
     return Problem(503, "not-caught-up", "Not caught up", detail, headers=RETRY_AFTER)
 
 
 def too_many_readers(limit: int) -> Problem:
-    detail = f"{limit} other clients are reading as much right now"
+    detail = f"this agent is already serving its maximum of {limit} large downloads: retry later"
     return Problem(503, "too-many-readers", "Too many readers", detail, headers=RETRY_AFTER)
 
 
@@ -125,16 +130,19 @@ def from_error(error: Exception) -> Problem:
         case errors.NoLeader() | errors.NotLeader() | errors.NotStarted():
             return no_leader()
         case errors.Overloaded():
-            detail = "too many requests are waiting; nothing was done"
+            detail = "too many requests are already waiting to be processed: retry later; nothing was done"
             return Problem(429, "overloaded", "Overloaded", detail, headers=RETRY_AFTER)
         case errors.TooLarge():
-            detail = "the value does not fit into a message between nodes; nothing was done"
+            detail = "the value exceeds the maximum size of a message between members; nothing was done"
             return Problem(413, "value-too-large", "Value too large", detail)
         case errors.VolumeFull():
-            detail = "the disks of the leader and of the other voters are full; nothing was done. Keys can be deleted"
+            detail = (
+                "the leader's disk is full, or too few voters have free disk space to form a quorum: enlarge the "
+                "volumes or delete keys; nothing was done"
+            )
             return Problem(507, "volume-full", "Volume full", detail)
         case errors.OutcomeUnknown():
-            detail = "the write was sent, but may take effect or not: read before repeating it"
+            detail = "the write was submitted, but it is unknown whether it took effect: read the data before you retry"
             return Problem(504, "outcome-unknown", "Outcome unknown", detail, members={"outcome": "unknown"})
         case errors.TooManySessions():
             return Problem(429, "too-many-sessions", "Too many sessions", str(error), headers=RETRY_AFTER)
@@ -156,19 +164,19 @@ def from_document_rejection(
             command, commands.FinishUpload
         ) and condition == len(command.conditions):
             detail = (
-                f"only {found} of {command.keys} keys are uploaded: another upload has begun, or the session ended; "
-                "nothing changed"
+                f"only {found} of {command.keys} keys were uploaded, possibly because another upload started or the "
+                "session expired: upload the document again; nothing changed"
             )
             return Problem(409, "upload-incomplete", "Upload incomplete", detail, members={"revision": revision})
         case commands.DocumentNotObject(revision):
             return document_has_no_keys({"revision": revision})
         case commands.DocumentTooLarge(revision, limit_bytes):
-            detail = f"the document would be longer than {limit_bytes} bytes; nothing changed"
+            detail = f"the document would exceed its size limit of {limit_bytes} bytes; nothing changed"
             return Problem(507, "document-full", "Document full", detail, members={"revision": revision})
         case commands.PatchTooExpensive(revision, limit_bytes):
             detail = (
-                f"the patch reaches into large values: more than {limit_bytes >> 20} MiB would have to be parsed; "
-                "replace these values instead. Nothing changed"
+                f"applying the patch would require parsing more than {limit_bytes >> 20} MiB of stored values: "
+                "replace those values instead of patching them; nothing changed"
             )
             return Problem(413, "patch-too-expensive", "Patch too expensive", detail, members={"revision": revision})
         case commands.RevisionMismatch(revision, found, condition):

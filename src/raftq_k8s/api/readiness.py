@@ -54,9 +54,9 @@ class Readiness:
     def unready_reason(self) -> str | None:
         """Return a sentence that explains why this member is not ready, or `None` if it is ready."""
         if self.is_draining:
-            return "this member is drained: its process is about to end"
+            return "this member is draining because it is shutting down"
         if self._raftq.failure.done():
-            return "this node has failed: its process is about to end"
+            return "this member has failed, and its process is about to exit"
         ready_leaders = next((each for each in self._lists if each), ()) if self._lists else None
         return unready_reason(self._raftq.status(), ready_leaders)
 
@@ -82,7 +82,7 @@ class Readiness:
         try:
             self._lists.appendleft(await self._list_ready_leaders())
         except KubeError as error:
-            self._loop.report("cannot find out whether another pod leads", error, source="API")
+            self._loop.report("cannot check whether another pod is the leader", error, source="API")
         else:
             self._loop.resolved(source="API")
 
@@ -93,11 +93,14 @@ class Readiness:
         self._reported_clusters = others
 
 
-OTHER_CLUSTERS_ADVICE = "two clusters serve different data: start the members of one of them with empty volumes"
+OTHER_CLUSTERS_ADVICE = (
+    "two separate clusters are serving different data: choose the cluster to keep, and restart the other cluster's "
+    "members with empty volumes (see docs/recovery.md)"
+)
 
 
 def describe_other_clusters(status: NodeStatus) -> str:
-    others = ", ".join(f"{name} to {cluster}" for name, cluster in status.other_clusters.items())
+    others = ", ".join(f"{name} belongs to cluster {cluster}" for name, cluster in status.other_clusters.items())
     return f"{status.member} belongs to cluster {status.cluster}, but {others}"
 
 
@@ -109,7 +112,7 @@ def unready_reason(status: NodeStatus, ready_leaders: tuple[str, ...] | None) ->
     if status.waiting_for is not None:
         return status.waiting_for
     if status.cluster is None:
-        return "this node does not belong to a cluster yet"
+        return "this member does not belong to a cluster yet"
     if status.caught_up:
         return None
     if status.leader is not None:
@@ -118,13 +121,16 @@ def unready_reason(status: NodeStatus, ready_leaders: tuple[str, ...] | None) ->
         return f"{describe_other_clusters(status)}: {OTHER_CLUSTERS_ADVICE}"
     problem = f"no leader for {status.leaderless_ms / 1000:.0f} s: {_describe_connections(status)}"
     if status.leaderless_ms < READY_WITHOUT_LEADER_MS:
-        return f"{problem}; ready without a leader after {READY_WITHOUT_LEADER_MS / 1000:.0f} s"
+        return (
+            f"{problem}; this member will become ready without a leader after {READY_WITHOUT_LEADER_MS / 1000:.0f} s, "
+            "unless another pod is the leader"
+        )
     if ready_leaders is None:
-        return f"{problem}; waiting for the Kubernetes API to tell whether another pod leads"
+        return f"{problem}; waiting for the Kubernetes API to report whether another pod is the leader"
     if ready_leaders:
         return (
-            f"{problem}; but {', '.join(ready_leaders)} leads, so this member cannot join the others: compare its "
-            "release, secret and network with theirs"
+            f"{problem}; {', '.join(ready_leaders)} is the leader, but this member cannot join it: compare this "
+            "member's raftq version, shared secret and network access with those of the other members"
         )
     return None
 

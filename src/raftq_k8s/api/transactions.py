@@ -84,8 +84,10 @@ class DocumentWriter:
         if IDEMPOTENCY_KEY in request.headers:
             submitted = _in_session(", ".join(request.headers.getall(IDEMPOTENCY_KEY)), command)
         elif isinstance(command, commands.UploadCommand):
-            detail = f"an upload belongs to a session: send {IDEMPOTENCY_KEY}, see POST /v1/sessions"
-            raise Problem(400, "bad-idempotency-key", "Bad idempotency key", detail)
+            detail = (
+                f"an upload requires a session: open one with POST /v1/sessions, and send the {IDEMPOTENCY_KEY} header"
+            )
+            raise Problem(400, "bad-idempotency-key", "Invalid idempotency key", detail)
         else:
             submitted = command
         result = await self._raftq.submit(submitted, self._timeout_s)
@@ -132,7 +134,12 @@ class TransactionApi:
         """Close a session. This succeeds even if the session does not exist."""
         session = path_parameter(request)
         if not _NUMBER.fullmatch(session) or int(session) > MAX_INTEGER:
-            raise Problem(404, "no-such-session", "No such session", "a session is a number, see POST /v1/sessions")
+            raise Problem(
+                404,
+                "no-such-session",
+                "No such session",
+                "the session ID must be a number returned by POST /v1/sessions",
+            )
         redirect_if_asked(self._raftq, request)
         await self._raftq.submit(commands.CloseSession(int(session)), self._timeout_s)
         return web.Response(status=204)
@@ -144,8 +151,11 @@ def _in_session(
     found = _SESSION_AND_SEQUENCE.fullmatch(idempotency_key.strip())
     session, sequence = (int(found[2]), int(found[3])) if found else (MAX_INTEGER + 1, 0)
     if max(session, sequence) > MAX_INTEGER:
-        detail = f"{IDEMPOTENCY_KEY} is SESSION/SEQUENCE: a session that POST /v1/sessions opened, and a number"
-        raise Problem(400, "bad-idempotency-key", "Bad idempotency key", detail)
+        detail = (
+            f"{IDEMPOTENCY_KEY} must have the form SESSION/SEQUENCE, where SESSION is an ID returned by POST "
+            "/v1/sessions and SEQUENCE is a number"
+        )
+        raise Problem(400, "bad-idempotency-key", "Invalid idempotency key", detail)
     return commands.SessionCommand(session, sequence, commands.encode(command))
 
 
@@ -161,7 +171,8 @@ def parse_transaction(body: bytes) -> commands.Transaction:
         raise not_json(error) from None
     if max(len(transaction.conditions), len(transaction.do)) > commands.MAX_TRANSACTION_SIZE:
         detail = (
-            f"a transaction has at most {commands.MAX_TRANSACTION_SIZE} conditions and operations; nothing was done"
+            f"a transaction must not have more than {commands.MAX_TRANSACTION_SIZE} conditions or more than "
+            f"{commands.MAX_TRANSACTION_SIZE} operations; nothing was done"
         )
         raise Problem(413, "transaction-too-large", "Transaction too large", detail)
     return commands.Transaction(tuple(map(_condition, transaction.conditions)), tuple(map(_operation, transaction.do)))
@@ -178,7 +189,10 @@ def _condition(body: ConditionBody) -> commands.RevisionCondition:
         case UnsetType(), False if body.key is not None:
             return commands.RevisionCondition(body.key, (NO_INDEX,))
         case _:
-            raise _bad_transaction("a condition has a key and either revision or exists; without a key, revision")
+            raise _bad_transaction(
+                "a condition must have a key and either revision or exists, or only revision if it applies to the "
+                "whole document"
+            )
 
 
 def _operation(body: OperationBody) -> commands.Operation:
@@ -195,20 +209,23 @@ def _operation(body: OperationBody) -> commands.Operation:
             case {"replace": Raw() as document, **others} if not others:
                 return commands.ReplaceDocument(validate_document(bytes(document)))
             case _:
-                raise _bad_transaction("an operation is one of put with a value, delete, patch, replace")
+                raise _bad_transaction(
+                    "an operation must have exactly one of the fields put (together with value), delete, patch and "
+                    "replace"
+                )
     except InvalidJson as error:
         raise not_json(error) from None
 
 
 def _check_key(key: str) -> None:
     if not key:
-        raise Problem(422, "bad-key", "Bad key", "a key has at least one character")
+        raise Problem(422, "bad-key", "Invalid key", "the key must not be empty")
     if len(key.encode()) > MAX_KEY_BYTES:
         raise key_too_long(422)
 
 
 def key_too_long(status: int) -> Problem:
-    return Problem(status, "key-too-long", "Key too long", f"a key has at most {MAX_KEY_BYTES} bytes")
+    return Problem(status, "key-too-long", "Key too long", f"the key must not be longer than {MAX_KEY_BYTES} bytes")
 
 
 def header_value(text: str) -> str:
@@ -217,4 +234,4 @@ def header_value(text: str) -> str:
 
 
 def _bad_transaction(reason: str) -> Problem:
-    return Problem(422, "bad-transaction", "Bad transaction", f"{reason}; nothing was done")
+    return Problem(422, "bad-transaction", "Invalid transaction", f"{reason}; nothing was done")

@@ -90,7 +90,7 @@ class PageApi:
     async def get_file(self, request: web.BaseRequest) -> web.StreamResponse:
         file = self._files.get(path_parameter(request))
         if file is None or file.suffix not in _CONTENT_TYPES:
-            raise Problem(404, "no-such-resource", "No such resource", "the page has no such file")
+            raise Problem(404, "no-such-resource", "No such resource", "the web UI has no such file")
         return _file_response(file)
 
     async def stream_cluster(self, request: web.BaseRequest) -> web.StreamResponse:
@@ -99,7 +99,7 @@ class PageApi:
         if stream.is_head:
             return web.Response(headers={hdrs.CONTENT_TYPE: "text/event-stream"})
         if len(self._pages) >= self._max_pages:
-            detail = f"{self._max_pages} pages of this node are open already: use another node"
+            detail = f"this agent is already serving its maximum of {self._max_pages} web UI pages: use another agent"
             raise Problem(503, "too-many-streams", "Too many streams", detail, headers=RETRY_AFTER)
         if self._needs_token:
             self._authorization[hdrs.AUTHORIZATION] = request.headers[hdrs.AUTHORIZATION]

@@ -48,7 +48,12 @@ class UploadApi:
         except InvalidJson as error:
             raise problems.not_json(error) from None
         if not is_object(members):
-            raise Problem(422, "not-an-object", "Not an object", "the keys to add are a JSON object")
+            raise Problem(
+                422,
+                "not-an-object",
+                "Not an object",
+                "the request body must be a JSON object that contains the keys to add",
+            )
         result = await self._writer.submit(request, commands.UploadKeys(members))
         return json_response({"revision": result.revision}, headers=self._writer.leader_header())
 
@@ -68,7 +73,8 @@ class UploadApi:
         redirect_to_leader(self._raftq, request)
         if not await self._raftq.members.raise_version(UPLOAD_VERSION, self._timeout_s):
             detail = (
-                "a member runs a release that cannot read uploads, is away, or the cluster is paused: complete the "
-                "upgrade first; nothing was done"
+                "uploads cannot be enabled while a member runs a raftq version that does not support them, a member "
+                "is unavailable, or the cluster is paused: finish the upgrade, and make sure that all members are up "
+                "and the cluster is not paused; nothing was done"
             )
             raise Problem(409, "version-not-supported", "Version not supported", detail)

@@ -60,12 +60,12 @@ class WorkloadApi:
         if self._raftq.leadership().role == "leader":
             return self._elections.list(), None
         if not (leader := self._raftq.status().leader_http):
-            return (), "no leader knows them"
+            return (), "the cluster has no leader"
         try:
             async with open_session() as session:
                 found = await get_json(session, f"http://{leader}/v1/elections", headers, ElectionList)
         except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
-            return (), f"the leader of the agents did not tell them: {describe_failure(error)}"
+            return (), f"the request to the Raft leader failed: {describe_failure(error)}"
         return found.elections, None
 
 
