@@ -1,1 +1,1 @@
-"""The `raftq` command, a file a subcommand."""
+"""The `raftq` command line tool. Each command or group of commands has its own module."""

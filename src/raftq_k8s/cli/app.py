@@ -1,7 +1,6 @@
-"""The `raftq` command line: all commands under their headings.
+"""Assembles the `raftq` command line tool from the command modules, and handles its global options.
 
-Each command group has a file with its options and its work. Only the file of the command that runs is imported, because
-most of them need packages that take long to load.
+Only the module of the requested command is imported, because most command modules depend on packages that load slowly.
 """
 
 import sys
@@ -17,10 +16,10 @@ from raftq_k8s.cli.output import Exit, Panel, allow_any_encoding, fail
 from raftq_k8s.release import release
 
 _UsageError = cast("type[typer.BadParameter]", typer.BadParameter.__bases__[0])
-"""typer's base class of errors in a command line; it has no public name."""
+"""Base class of typer's usage errors, which typer does not export."""
 
 KUBECTL_PLUGIN = "kubectl-raftq"
-"""Name under which kubectl finds this program: `kubectl raftq status`. It uses the kubeconfig always."""
+"""Executable name of the kubectl plugin (`kubectl raftq status`). The plugin always uses the kubeconfig."""
 
 _COMMANDS = {
     "status": ["status"],
@@ -40,28 +39,28 @@ _COMMANDS = {
     "certs": ["certs"],
     "repository_tools": ["simulate"],
 }
-"""Modules of this package, with their commands in the order of the help."""
+"""The commands that each module of this package defines, in the order in which `--help` lists them."""
 
 
 _WITHOUT_CLUSTER = ("agent", "run", "demo", "storage", "certs", "simulate", "version")
-"""Commands for which the options of a cluster would have no effect."""
+"""Commands that do not connect to a cluster, and therefore reject the kubeconfig options."""
 
 _FIND_AGENTS_THEMSELVES = ("raftq services create", "raftq adopt")
-"""They use the kubeconfig, and ask no agent or find the agents in another namespace."""
+"""Commands that open the kubeconfig themselves, because they need no agent or use agents in another namespace."""
 
 _WITHOUT_PODS = "doctor"
-"""Says why there are none."""
+"""The command that also runs when there are no agent pods, because it explains why they are missing."""
 
 
 if hasattr(typer.core.TyperOption, "display_type_rich"):
-    # Otherwise the help says `--version <bool>`, as if a value had to follow.
+    # Without this patch, the help shows `--version <bool>`, as if the flag took a value.
     _display_type: Any = typer.core.TyperOption.display_type_rich
     _display_no_flag: Any = lambda option, ctx: None if option.is_flag else _display_type(option, ctx)  # noqa: E731
     typer.core.TyperOption.display_type_rich = _display_no_flag  # type: ignore[method-assign]
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Returns the exit code. An error in the command line is printed on one line."""
+    """Run a `raftq` command line and return its exit code. Usage errors are printed on one line."""
     allow_any_encoding()
     application = typer.main.get_command(load_application(next(iter(_without_options(arguments)), "")))
     arguments = cluster_options_first(application, arguments)
@@ -69,10 +68,11 @@ def run(arguments: Sequence[str]) -> int:
     try:
         return int(application(arguments or ["--help"], prog_name="raftq", standalone_mode=False, obj=path) or 0)
     except _UsageError as error:
-        if message := error.format_message().replace("Value error, ", "", 1).rstrip("."):  # empty after the help
+        # The message is empty if typer has printed the help instead.
+        if message := error.format_message().replace("Value error, ", "", 1).rstrip("."):
             option = getattr(error, "option_name", "")
             if option in _CLIENT_OPTIONS and error.ctx and error.ctx.parent is None:
-                message = f"No such option: {option}: write it after the command"
+                message = f"No such option: {option}: put this option after the command name"
             print(f'raftq: {message} (see "{path} --help")', file=sys.stderr)
         return Exit.USAGE
     except typer.Abort:
@@ -80,14 +80,14 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def load_application(command: str = "") -> typer.Typer:
-    """Application with the module of this command, or with all of them if there is no such command."""
+    """Build the typer application with only the module of `command`, or with all modules if the command is unknown."""
     application = typer.Typer(
         name="raftq",
         help="Leader election and leader routing on Kubernetes with Raft.",
         add_completion=True,
         context_settings={"help_option_names": ["-h", "--help"]},
         pretty_exceptions_enable=False,
-        epilog="Try it on this machine, without Kubernetes:  [bold]raftq demo[/]",
+        epilog="Try raftq on this machine, without Kubernetes:  [bold]raftq demo[/]",
     )
     application.callback()(_global_options)
     modules = [module for module, commands in _COMMANDS.items() if command in commands] or list(_COMMANDS)
@@ -98,7 +98,7 @@ def load_application(command: str = "") -> typer.Typer:
 
 
 def _without_options(arguments: Sequence[str]) -> Sequence[str]:
-    """From the name of the command on. `--version` stands for one."""
+    """Return the arguments from the command name onwards. `--version` counts as a command name."""
     for index, (before, argument) in enumerate(pairwise(("", *arguments))):
         if argument == "--version" or not (argument.startswith("-") or before in _CLUSTER_OPTIONS):
             return arguments[index:]
@@ -106,9 +106,9 @@ def _without_options(arguments: Sequence[str]) -> Sequence[str]:
 
 
 def cluster_options_first(application: Any, arguments: Sequence[str]) -> list[str]:
-    """The same command line with the options of the kubeconfig in front, because kubectl takes them anywhere.
+    """Move the kubeconfig options in front of the command name, so that users can put them anywhere, as with kubectl.
 
-    Options that the command itself has stay with it.
+    An option is not moved if the command defines an option of the same name.
     """
     moved: list[str] = []
     kept: list[str] = []
@@ -123,7 +123,7 @@ def cluster_options_first(application: Any, arguments: Sequence[str]) -> list[st
         if name in _CLUSTER_OPTIONS and (command is application or name not in own):
             values = [value] if equals else list(islice(words, 1))
             if not values:
-                return [*moved, name]  # the error is about this option
+                return [*moved, name]  # so that typer reports this option's missing value
             moved += [name, *values]
             continue
         kept.append(word)
@@ -134,7 +134,7 @@ def cluster_options_first(application: Any, arguments: Sequence[str]) -> list[st
 
 
 def _command_path(application: Any, arguments: Sequence[str]) -> str:
-    """The leading arguments that name a command."""
+    """Return the full name of the invoked command, such as `raftq data get`."""
     words = ["raftq"]
     offered: dict[str, Any] = getattr(application, "commands", {})
     for argument in _without_options(arguments):
@@ -155,31 +155,35 @@ _CLUSTER_OPTIONS = (
     *("--namespace", "-n", "--release", "--context", "--kubeconfig"),
     *("--cluster", "--user", "--as", "--as-group"),
 )
-"""Each has a value."""
+"""The global options that select a cluster from the kubeconfig. Each of them takes a value."""
 _CLIENT_OPTIONS = ("--server", "--token-file", "--json")
-"""Of the commands that talk to a running cluster (`client_options.py`)."""
-_PANEL = "A cluster of your kubeconfig"
+"""The options shared by all commands that connect to a running cluster (see `client_options.py`)."""
+_PANEL = "Options for connecting through your kubeconfig"
 
 
 def _global_options(
     context: typer.Context,
     namespace: Annotated[
-        str | None, typer.Option("--namespace", "-n", metavar="NAME", help="Its namespace.", rich_help_panel=_PANEL)
+        str | None,
+        typer.Option(
+            "--namespace", "-n", metavar="NAME", help="Namespace in which raftq is installed.", rich_help_panel=_PANEL
+        ),
     ] = None,
     release: Annotated[
-        str | None, typer.Option(metavar="NAME", help="Its release, if there are several.", rich_help_panel=_PANEL)
+        str | None,
+        typer.Option(metavar="NAME", help="Helm release, if the namespace has more than one.", rich_help_panel=_PANEL),
     ] = None,
     kubernetes_context: Annotated[
-        str | None, typer.Option("--context", metavar="NAME", help="Another context.", rich_help_panel=_PANEL)
+        str | None, typer.Option("--context", metavar="NAME", help="Kubeconfig context to use.", rich_help_panel=_PANEL)
     ] = None,
     kubeconfig: Annotated[
-        str | None, typer.Option(metavar="FILE", help="Another kubeconfig.", rich_help_panel=_PANEL)
+        str | None, typer.Option(metavar="FILE", help="Path of the kubeconfig file.", rich_help_panel=_PANEL)
     ] = None,
     cluster: Annotated[
-        str | None, typer.Option(metavar="NAME", help="Another cluster of it.", rich_help_panel=_PANEL)
+        str | None, typer.Option(metavar="NAME", help="Kubeconfig cluster to use.", rich_help_panel=_PANEL)
     ] = None,
     user: Annotated[
-        str | None, typer.Option(metavar="NAME", help="Another user of it.", rich_help_panel=_PANEL)
+        str | None, typer.Option(metavar="NAME", help="Kubeconfig user to use.", rich_help_panel=_PANEL)
     ] = None,
     impersonate: Annotated[
         str | None, typer.Option("--as", metavar="USER", help="User to impersonate.", rich_help_panel=_PANEL)
@@ -193,7 +197,7 @@ def _global_options(
     ] = False,
 ) -> None:
     if sys.argv[-1] in ("-h", "--help") and "--" not in sys.argv:
-        return  # a command is only to explain itself
+        return  # showing a command's help must not require a cluster
     choices = {
         "namespace": namespace,
         "context": kubernetes_context,
@@ -208,7 +212,8 @@ def _global_options(
     if context.invoked_subcommand in _WITHOUT_CLUSTER:
         if is_chosen:
             raise typer.BadParameter(
-                f"{context.invoked_subcommand} uses no running cluster", param_hint="'--namespace'"
+                f"raftq {context.invoked_subcommand} does not connect to a cluster, so remove the kubeconfig options",
+                param_hint="'--namespace'",
             )
     elif path not in _FIND_AGENTS_THEMSELVES and (is_chosen or Path(sys.argv[0]).name == KUBECTL_PLUGIN):
         _use_cluster(context, release)
@@ -234,7 +239,7 @@ _run_commands = typer.Typer()
     epilog="For example:  [bold]raftq agent --name raftq-0 --service raftq-headless --data /data[/]",
 )
 def agent() -> None:
-    """Run one member of a cluster, as pods do. For its settings see [bold]raftq agent --help[/]."""
+    """Run an agent (one member of a cluster). See [bold]raftq agent --help[/] for its settings."""
     raise AssertionError("main.py runs the agent without typer")
 
 
@@ -244,7 +249,7 @@ def agent() -> None:
     epilog="For example:  [bold]raftq run --election jobs --server http://raftq.raftq:7480 -- python3 worker.py[/]",
 )
 def run_command() -> None:
-    """Run a program in one place at a time. For its options see [bold]raftq run --help[/]."""
+    """Run a program as a singleton, with one active instance. See [bold]raftq run --help[/] for options."""
     raise AssertionError("main.py runs this command without typer")
 
 

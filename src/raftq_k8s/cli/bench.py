@@ -1,8 +1,8 @@
 """`raftq bench`: measures durable puts and linearizable gets on a running cluster.
 
-Each client has one connection, and sends the next request as soon as the last one is answered. The load is made by this
-process, which is part of what is measured where it shares a processor with the agent. `python -m benchmarks`, in a
-checkout, measures everything else, and is run for a command line of an earlier release that asks for it.
+Each client has one connection, and sends its next request as soon as it receives a response. This process generates the
+load, so it affects the results if it shares a CPU with the agent. All other benchmarks are in `python -m benchmarks`,
+in the repository. For compatibility, `raftq bench` without `--server` runs those.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ Workload = Literal["puts", "gets"]
 
 KEYS = 1000
 VALUE = "v" * 254
-"""256 bytes as a JSON string."""
+"""The value that each put writes. Encoded as a JSON string, it is 256 bytes long."""
 DEFAULT_PORT = 7480
 _FILL_CLIENTS = 16
 _FILL_TIMEOUT_S = 60.0
@@ -41,11 +41,11 @@ commands = typer.Typer()
 
 
 class LoadFailed(Exception):
-    """The server refuses the requests of the benchmark."""
+    """The server rejected the benchmark's requests."""
 
 
 class ServerUnreachable(LoadFailed):
-    """No connection to the server is possible; nothing was written."""
+    """The benchmark could not connect to the server."""
 
 
 class Server(NamedTuple):
@@ -61,7 +61,7 @@ class Request(NamedTuple):
 
 
 class Load(msgspec.Struct):
-    """Result of one load. Failed requests are part of the rate."""
+    """Throughput and latency of one measurement. `per_second` includes failed requests."""
 
     per_second: int
     p50_ms: float
@@ -71,35 +71,41 @@ class Load(msgspec.Struct):
 
 @commands.command(
     rich_help_panel=Panel.TRY,
-    epilog="[bold]raftq bench --server http://raftq-leader:7480[/]\n\n"
-    "[bold]raftq bench puts --clients 64 --seconds 10 --server http://raftq-leader:7480[/]",
+    epilog="Puts and gets:  [bold]raftq bench --server http://raftq-leader:7480[/]\n\n"
+    "Only puts:      [bold]raftq bench puts --clients 64 --seconds 10 --server http://raftq-leader:7480[/]",
 )
 def bench(
     workloads: Annotated[
-        list[str] | None, typer.Argument(metavar="puts|gets", help="What to measure; both by default.")
+        list[str] | None, typer.Argument(metavar="puts|gets", help="Workloads to measure (default: both).")
     ] = None,
     clients: Annotated[
-        str, typer.Option(metavar="N,N", help="Numbers of concurrent clients; each is measured on its own.")
+        str, typer.Option(metavar="N,N", help="Numbers of concurrent clients. Each number is measured separately.")
     ] = "1,16,64",
-    seconds: Annotated[float, typer.Option(min=0.1, max=600, metavar="SECONDS", help="Length of each load.")] = 5.0,
+    seconds: Annotated[
+        float, typer.Option(min=0.1, max=600, metavar="SECONDS", help="Duration of each measurement.")
+    ] = 5.0,
     server: Annotated[
-        str, typer.Option(metavar="URL", help="URL of the agent to measure, best the leader. Required.")
+        str, typer.Option(metavar="URL", help="URL of the agent to measure, preferably the leader. Required.")
     ] = "",
     token_file: TokenFile = None,
     json: AsJson = False,
     rounds: Annotated[int, typer.Option(hidden=True, min=1, max=1000)] = 20,
     beside: Annotated[str, typer.Option(hidden=True)] = "all",
 ) -> None:
-    """Measure durable puts and linearizable gets on a running cluster.
+    """Measure the throughput and latency of writes and reads on a running cluster.
 
-    The benchmark writes 1000 keys of 256 bytes, raftq-bench-0000 to
-    raftq-bench-0999, and leaves them there.
+    Writes are durable puts, and reads are linearizable gets. The benchmark writes
+    1000 keys with 256-byte values (raftq-bench-0000 to raftq-bench-0999), and
+    does not delete them afterwards.
     """
-    # The address never comes from RAFTQ_SERVER: a cluster is not loaded because other commands use it.
+    # Ignore RAFTQ_SERVER, so that a cluster that is configured for other commands is never put under load by accident.
     if not server:
         raise typer.Exit(_run_benchmarks(workloads or [], clients, seconds, rounds, beside, json))
     if beside not in ("all", "none"):
-        print(f"raftq: --server measures no other systems: python -m benchmarks --peers {beside}", file=sys.stderr)
+        print(
+            f"raftq: --beside is ignored with --server; to compare, run python -m benchmarks --peers {beside}",
+            file=sys.stderr,
+        )
     wanted = workloads or list(get_args(Workload))
     if unknown := [each for each in wanted if each not in get_args(Workload)]:
         raise typer.BadParameter(f"{unknown[0]!r} is not one of puts, gets")
@@ -114,7 +120,10 @@ def bench(
 def _run_benchmarks(
     workloads: Sequence[str], clients: str, seconds: float, rounds: int, beside: str, as_json: bool
 ) -> int:
-    """What this command did without a server in earlier releases: measure agents of its own, beside other systems."""
+    """Run `python -m benchmarks`, which starts its own agents and compares them with other systems.
+
+    This keeps the command lines of earlier versions working, in which `--server` was optional.
+    """
     arguments = [*(workloads or ("puts", "gets", "failover"))]
     arguments += ["--clients", clients, "--seconds", f"{seconds:g}", "--rounds", str(rounds)]
     arguments += [] if beside == "all" else ["--peers", beside]
@@ -127,7 +136,9 @@ def _client_counts(text: str) -> tuple[int, ...]:
     except ValueError:
         counts = (0,)
     if not all(1 <= count <= 1000 for count in counts):
-        raise typer.BadParameter(f"{text!r}: numbers from 1 to 1000, separated by commas", param_hint="'--clients'")
+        raise typer.BadParameter(
+            f"{text!r} must be a comma-separated list of numbers from 1 to 1000", param_hint="'--clients'"
+        )
     return counts
 
 
@@ -139,7 +150,7 @@ def _server(url: str, token: str) -> Server:
     except ValueError:
         host, port = None, 0
     if not host or parts.scheme != "http" or parts.path not in ("", "/"):
-        raise typer.BadParameter(f"{url!r} is not http://HOST:PORT", param_hint="'--server'")
+        raise typer.BadParameter(f"{url!r} must have the form http://HOST:PORT", param_hint="'--server'")
     return Server(host, port, f"Bearer {token}" if token else "")
 
 
@@ -189,17 +200,17 @@ def _paths() -> list[str]:
 
 
 async def fill(server: Server, requests: Sequence[Request]) -> None:
-    """Send each request once. Raises `LoadFailed` if one is refused, and `ServerUnreachable`."""
+    """Send each request once. Raises `LoadFailed` if any is rejected, or `ServerUnreachable`."""
     result = await load(server, iter(requests), _FILL_CLIENTS, _FILL_TIMEOUT_S)
     if result.failed:
-        hint = "is this the HTTP port of an agent, by default 7480?"
+        hint = "check that this is an agent's HTTP port, 7480 by default"
         if not server.authorization:
-            hint = f"does it need a token? --token-file FILE; {hint}"
-        raise LoadFailed(f"{server.host}:{server.port} refused {result.failed} of {len(requests)} requests ({hint})")
+            hint = f"if the agent requires an API token, pass --token-file FILE; also {hint}"
+        raise LoadFailed(f"{server.host}:{server.port} rejected {result.failed} of {len(requests)} requests ({hint})")
 
 
 async def load(server: Server, requests: Iterator[Request], clients: int, seconds: float) -> Load:
-    """Send requests for some seconds, or until there are no more. Raises `ServerUnreachable`."""
+    """Send requests for `seconds`, or until `requests` is exhausted. Raises `ServerUnreachable`."""
     loop = asyncio.get_running_loop()
     encoded = (_encode(server, request) for request in requests)
     began = time.perf_counter()
@@ -221,7 +232,7 @@ async def load(server: Server, requests: Iterator[Request], clients: int, second
 
 
 def _reason(error: OSError) -> str:
-    """The message of the operating system or the resolver, without the one that asyncio puts around it."""
+    """Return the error message of the operating system or DNS resolver, without the text that asyncio adds."""
     if isinstance(error, socket.gaierror) or not error.errno:
         return error.strerror or str(error)
     return os.strerror(error.errno)
@@ -245,7 +256,7 @@ def _quantile_ms(sorted_s: Sequence[float], share: float) -> float:
 
 
 class _Connection(asyncio.Protocol):
-    """A client: one persistent connection, one request at a time."""
+    """A benchmark client, which sends one request at a time over a persistent connection."""
 
     def __init__(self, requests: Iterator[bytes], until: float) -> None:
         self._requests = requests

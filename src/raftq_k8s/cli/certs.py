@@ -1,8 +1,7 @@
-"""`raftq certs`: a certificate authority for development, and member certificates signed by it.
+"""`raftq certs`: creates a certificate authority (CA) for development, and member certificates signed by it.
 
-Files are named as in a Kubernetes TLS Secret and as the agent's settings expect them: `tls.crt`, `tls.key` and the
-authority's `ca.crt`. Keys are readable by their owner only. Each file is replaced atomically, because agents load it
-while it changes.
+The files have the same names as in a Kubernetes TLS Secret: `tls.crt`, `tls.key` and `ca.crt`. Keys are readable only
+by their owner. Each file is replaced atomically, because a running agent may reload it at any time.
 """
 
 import os
@@ -24,7 +23,7 @@ from raftq_k8s.cli.client_options import AsJson
 from raftq_k8s.cli.output import Exit, Panel, fail, print_result
 
 SHARED = "all-pods"
-"""Folder of the certificate that all pods of a Service share."""
+"""Name of the directory for the wildcard certificate that all pods of a Service share."""
 
 _AUTHORITY_DAYS = 3650
 _MAX_CLOCK_DIFFERENCE = timedelta(minutes=5)
@@ -34,7 +33,7 @@ commands = typer.Typer()
 
 
 class CertificateError(Exception):
-    """A certificate cannot be created. The message says why."""
+    """A certificate could not be created."""
 
 
 class CertificateAuthority(NamedTuple):
@@ -44,22 +43,26 @@ class CertificateAuthority(NamedTuple):
 
 @commands.command(
     rich_help_panel=Panel.FILES,
-    epilog="three members:          [bold]raftq certs pki raftq-0 raftq-1 raftq-2[/]\n\n"
-    "all pods of a Service:  [bold]raftq certs pki --service raftq-headless --namespace raftq[/]",
+    epilog="For three members:          [bold]raftq certs pki raftq-0 raftq-1 raftq-2[/]\n\n"
+    "For all pods of a Service:  [bold]raftq certs pki --service raftq-headless --namespace raftq[/]",
 )
 def certs(
-    folder: Annotated[Path, typer.Argument(metavar="FOLDER", help="Folder of the authority.")],
+    folder: Annotated[Path, typer.Argument(metavar="FOLDER", help="Directory for the CA and the certificates.")],
     members: Annotated[list[str] | None, typer.Argument(metavar="NAME…", help="Names of the members.")] = None,
     service: Annotated[str, typer.Option(metavar="NAME", help="Headless Service of the members.")] = "",
     namespace: Annotated[str, typer.Option(metavar="NAME", help="Kubernetes namespace of the Service.")] = "",
-    days: Annotated[int, typer.Option(min=1, max=3650, metavar="DAYS", help="Validity of member certificates.")] = 365,
+    days: Annotated[
+        int, typer.Option(min=1, max=3650, metavar="DAYS", help="Days until the member certificates expire.")
+    ] = 365,
     json: AsJson = False,
 ) -> None:
-    """Create certificates for mutual TLS between members, and an authority that signs them.
+    """Create a certificate authority (CA) and certificates for mutual TLS between members.
 
-    Run it again to renew them: running agents load the new files. Anyone with
-    [bold]ca.key[/] can create members; in production use your own issuer, such as
-    cert-manager.
+    To renew the member certificates, run the command again. Running agents load
+    the new files automatically.
+
+    Anyone who has [bold]ca.key[/] can issue member certificates. In production, use your
+    own issuer, such as cert-manager.
     """
     names = _certificate_names(members or [], service, namespace)
     try:
@@ -70,7 +73,7 @@ def certs(
         raise typer.Exit(fail(str(error), Exit.FAILURE)) from None
     except OSError as error:
         raise typer.Exit(fail(f"{error.filename}: {error.strerror}", Exit.FAILURE)) from None
-    lines = [f" authority  {folder / 'ca.crt'}; its key {folder / 'ca.key'} signs members: keep it secret"]
+    lines = [f" CA         {folder / 'ca.crt'}; keep {folder / 'ca.key'} secret, because it signs member certificates"]
     lines += [f" member     {each}/{{tls.crt,tls.key,ca.crt}}, valid for {days} days" for each in created]
     first = created[0]
     lines += ["", f" raftq agent --tls-cert {first}/tls.crt --tls-key {first}/tls.key --tls-ca {first}/ca.crt …"]
@@ -79,13 +82,16 @@ def certs(
 
 
 def _certificate_names(members: Sequence[str], service: str, namespace: str) -> dict[str, list[str]]:
-    """DNS names of each certificate, by its folder."""
+    """Return the DNS names for each certificate, keyed by its directory name. Raises `typer.BadParameter`."""
     if bool(service) != bool(namespace):
-        raise typer.BadParameter("--service and --namespace are needed together")
+        raise typer.BadParameter("--service and --namespace must be used together")
     zone = f"{service}.{namespace}.svc" if service else ""
     if not members:
         if not zone:
-            raise typer.BadParameter("name the members, or all pods by --service and --namespace", param_hint="'NAME…'")
+            raise typer.BadParameter(
+                "list the member names, or use --service and --namespace to create one certificate for all pods",
+                param_hint="'NAME…'",
+            )
         return {SHARED: [f"*.{zone}"]}
     for name in members:
         if not re.fullmatch("[A-Za-z0-9]([-A-Za-z0-9.]{0,251}[A-Za-z0-9])?", name):
@@ -94,7 +100,7 @@ def _certificate_names(members: Sequence[str], service: str, namespace: str) -> 
 
 
 def load_or_create_authority(folder: Path) -> CertificateAuthority:
-    """Raises `CertificateError`."""
+    """Load the CA from `folder`, or create one if there is none. Raises `CertificateError` if it is unusable."""
     certificate, key = folder / "ca.crt", folder / "ca.key"
     if not certificate.exists() and not key.exists():
         created = _create_authority()
@@ -105,14 +111,16 @@ def load_or_create_authority(folder: Path) -> CertificateAuthority:
         found = load_pem_private_key(key.read_bytes(), None)
         read = x509.load_pem_x509_certificate(certificate.read_bytes())
     except (ValueError, TypeError, OSError) as error:
-        raise CertificateError(f"{certificate} and {key} are not a usable authority: {error}") from None
+        raise CertificateError(f"cannot load the certificate authority from {certificate} and {key}: {error}") from None
     if not isinstance(found, ec.EllipticCurvePrivateKey) or found.public_key() != read.public_key():
-        raise CertificateError(f"{certificate} and {key} do not belong together")
+        raise CertificateError(f"the key {key} is not an elliptic-curve key that matches the certificate {certificate}")
     return CertificateAuthority(read, found)
 
 
 def issue_certificate(authority: CertificateAuthority, folder: Path, dns_names: Sequence[str], days: float) -> Path:
-    """Write a certificate for these names, its key and the authority's certificate into the folder."""
+    """Issue a certificate for `dns_names`, write it to `folder` with its key and the CA certificate, and return
+    `folder`.
+    """
     key = ec.generate_private_key(ec.SECP256R1())
     builder = _builder(dns_names[0], authority.certificate.subject, key, timedelta(days=days))
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]

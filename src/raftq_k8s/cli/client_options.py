@@ -1,4 +1,4 @@
-"""Options of the commands that talk to a running cluster, and the client that they configure."""
+"""Options shared by the commands that connect to a running cluster, and the client that they configure."""
 
 import asyncio
 import inspect
@@ -26,12 +26,12 @@ if TYPE_CHECKING:
 
 
 def _parse_path(text: str) -> Path | None:
-    """A variable may end in a line end, or be empty."""
+    """Parse a path, which may come from an environment variable with a trailing newline. Return `None` if empty."""
     return Path(trim(text)) if trim(text) else None
 
 
 CALL_TIMEOUT_S = 9.0
-"""Longer than a server waits for a leader, so that its explanation arrives."""
+"""Timeout of a client call. It exceeds an agent's wait for a leader, so that the agent's error arrives first."""
 
 Servers: TypeAlias = Annotated[
     list[str] | None,
@@ -40,7 +40,7 @@ Servers: TypeAlias = Annotated[
         metavar="URL",
         envvar="RAFTQ_SERVER",
         show_default=DEFAULT_ENDPOINT,
-        help="URL of an agent or a Service (repeatable).",
+        help="URL of an agent or of the agents' Service (repeatable).",
     ),
 ]
 TokenFile: TypeAlias = Annotated[
@@ -50,25 +50,27 @@ TokenFile: TypeAlias = Annotated[
         metavar="FILE",
         envvar="RAFTQ_TOKEN_FILE",
         parser=_parse_path,
-        help="File with the bearer token.",
+        help="File that contains the API token.",
     ),
 ]
-AsJson: TypeAlias = Annotated[bool, typer.Option("--json", help="Print JSON, for programs.")]
+AsJson: TypeAlias = Annotated[bool, typer.Option("--json", help="Print the output as JSON.")]
 
 
 _remote: "RemoteCluster | None" = None
-"""The cluster that the options of the kubeconfig choose."""
+"""The cluster selected by the kubeconfig options, or `None` if no such option was given."""
 
 
 def use_cluster(options: "ClusterOptions", release: str | None, *, needs_pods: bool = True) -> None:
-    """All commands use this cluster of the kubeconfig from now on. `needs_pods`: it must have some. Raises
-    `KubernetesError`."""
+    """Make all commands connect to the cluster that the kubeconfig options select. Raises `KubernetesError`.
+
+    If `needs_pods` is true, a namespace without agent pods is an error.
+    """
     global _remote
-    from raftq_k8s.cli.remote_cluster import RemoteCluster  # takes long to load
+    from raftq_k8s.cli.remote_cluster import RemoteCluster  # imported late because it loads slowly
 
     _remote = RemoteCluster(options, release, needs_pods=needs_pods)
     os.environ["RAFTQ_SERVER"] = " ".join(_remote.servers)
-    if token := _remote.find_token():  # that of the shell may belong to another cluster
+    if token := _remote.find_token():  # the token in the environment may belong to another cluster
         os.environ["RAFTQ_TOKEN"] = token
         os.environ.pop("RAFTQ_TOKEN_FILE", None)
 
@@ -81,54 +83,60 @@ def leave_cluster() -> None:
 
 
 def chosen_cluster() -> "RemoteCluster | None":
-    """Return the cluster that the options of the kubeconfig choose, or `None` without such options."""
+    """Return the cluster selected by the kubeconfig options, or `None` if no such option was given."""
     return _remote
 
 
 async def diagnose_release() -> "Diagnosis | None":
-    """Why pods of the chosen cluster are not ready, as far as Kubernetes knows. `None` if no options choose one."""
+    """Find out from Kubernetes why the selected cluster's pods are not ready. Return `None` if none is selected."""
     return None if _remote is None else await asyncio.to_thread(_remote.diagnose)
 
 
 def reachable_address(host: str, port: int) -> tuple[str, int]:
-    """Where this machine reaches a member's port. Raises `OSError` if it is none of the chosen cluster."""
+    """Return the address at which this machine can reach a member's port.
+
+    Raises `OSError` if a cluster is selected through the kubeconfig and `host` is not one of its pods.
+    """
     return (host, port) if _remote is None else _remote.local_address(host, port)
 
 
 def find_token(token_file: Path | None) -> Path | str | None:
-    """File with the token, or the token itself from the variable RAFTQ_TOKEN."""
+    """Return `token_file` if it is set, otherwise the API token from RAFTQ_TOKEN, otherwise `None`."""
     return token_file or current_token(os.environ.get("RAFTQ_TOKEN", "")) or None
 
 
 def make_client(servers: list[str] | None, token_file: Path | None, timeout_s: float = CALL_TIMEOUT_S) -> Client:
-    """Client of these servers, by default of the agent on this machine. Raises `typer.BadParameter`."""
+    """Create a client for `servers`, or for the local agent if there are none. Raises `typer.BadParameter`."""
     try:
         for each in servers or ():
             if _remote is not None and not _remote.has_pod(urlsplit(normalize_endpoint(each)).hostname or ""):
-                raise ValueError(f"{each} is no pod of the chosen cluster")
+                raise ValueError(f"{each} is not an agent pod of the selected cluster")
         return Client(servers or DEFAULT_ENDPOINT, token=find_token(token_file), timeout_s=timeout_s, resolver=_remote)
     except ValueError as error:
         raise typer.BadParameter(str(error), param_hint="'--server'") from error
 
 
 def make_transport(token_file: Path | None) -> HttpTransport:
-    """For requests to single members."""
+    """Create an HTTP transport for sending requests to individual members."""
     return HttpTransport(BearerToken(find_token(token_file)), _remote)
 
 
 def client_command(
     *, timeout_s: float = CALL_TIMEOUT_S, first_server: bool = False
 ) -> Callable[[Callable[..., Awaitable[int | None]]], Callable[..., None]]:
-    """Turn a coroutine into a command with the options --server, --token-file and --json.
+    """Return a decorator that turns a coroutine into a command with the options --server, --token-file and --json.
 
-    The coroutine receives the client, whether to print JSON, and its own options by name. Its result is the exit code.
-    `timeout_s` applies to each call of the client, and `first_server` restricts the command to the first --server.
+    The coroutine receives the client, the value of --json, and its own options as keyword arguments. It returns the
+    exit code. `timeout_s` applies to each client call. `first_server` restricts the command to the first --server.
     """
 
     def decorate(work: Callable[..., Awaitable[int | None]]) -> Callable[..., None]:
         def command(server: Servers = None, token_file: TokenFile = None, json: AsJson = False, **own: Any) -> None:
             if first_server and _remote is not None and server == _remote.servers and len(server) > 1:
-                raise typer.BadParameter("name the pod, such as raftq-0", param_hint="'--server'")
+                raise typer.BadParameter(
+                    "this command acts on a single agent, so specify its pod, for example --server raftq-0",
+                    param_hint="'--server'",
+                )
             client = make_client((server or [])[:1] if first_server else server, token_file, timeout_s)
             if code := run_work(client, lambda: work(client, json, **own)):
                 raise typer.Exit(code)
@@ -144,7 +152,7 @@ def client_command(
 
 @contextmanager
 def switched_on_or(advice: str) -> Iterator[None]:
-    """Say what to do where an agent does not have a path, because what it serves is switched off."""
+    """Replace the agent's "no such resource" error with `advice`, which explains how to enable the missing feature."""
     try:
         yield
     except RequestRejected as error:
@@ -154,7 +162,7 @@ def switched_on_or(advice: str) -> Iterator[None]:
 
 
 def run_work(resource: AbstractAsyncContextManager[Any], work: Callable[[], Awaitable[int | None]]) -> int:
-    """Run a coroutine while a client or another resource is open. Returns the exit code."""
+    """Open `resource` (usually a client), run `work`, print any error, and return the exit code."""
     try:
         return asyncio.run(_run_until_signal(resource, work)) or 0
     except ClientError as error:
@@ -162,7 +170,7 @@ def run_work(resource: AbstractAsyncContextManager[Any], work: Callable[[], Awai
     except (UnicodeEncodeError, UnicodeDecodeError) as error:
         return fail(f"{error.object!r} is not valid Unicode", Exit.USAGE)
     except (KeyboardInterrupt, asyncio.CancelledError):
-        discard_output()  # its reader may never take the rest
+        discard_output()  # flushing could block if nothing reads the pipe
         return Exit.INTERRUPTED
     except BrokenPipeError:
         return broken_pipe_exit_code()
@@ -177,14 +185,14 @@ async def _run_until_signal(
     assert this is not None
 
     def interrupt(*_: object) -> None:
-        if asyncio.current_task(loop) is not None:  # it may wait for the reader of standard output
+        if asyncio.current_task(loop) is not None:  # the task may be blocked writing to standard output
             raise KeyboardInterrupt
         this.cancel()
-        loop.call_soon_threadsafe(lambda: None)  # ends the wait of the event loop
+        loop.call_soon_threadsafe(lambda: None)  # wake up the event loop
 
     handlers = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT)}
     previous = {number: handler for number, handler in handlers.items() if handler != signal.SIG_IGN}
-    for number in previous:  # without those that `&` in a script has switched off
+    for number in previous:  # excludes ignored signals, such as SIGINT in a shell script's background job
         signal.signal(number, interrupt)
     try:
         async with resource:
@@ -197,30 +205,31 @@ async def _run_until_signal(
 
 
 def _fail_with(error: ClientError) -> int:
-    """Print the error with what to do about it."""
+    """Print a client error with advice on how to fix it, and return the exit code."""
     match error:
         case errors.Unreachable(response_timed_out=True):
-            return fail(f"{error}: is there a leader? See raftq doctor", Exit.UNAVAILABLE)
+            return fail(f"{error}; the cluster may have no leader, so run raftq doctor", Exit.UNAVAILABLE)
         case errors.Unreachable():
-            advice = " (set the server with --server URL or RAFTQ_SERVER; on Kubernetes: raftq --namespace NAME …)"
+            advice = " (set the address with --server URL or RAFTQ_SERVER, or on Kubernetes use raftq --namespace NAME)"
             return fail(f"{error}{advice if _remote is None else ''}", Exit.UNAVAILABLE)
         case errors.Unavailable():
-            return fail(f"{error}: try again", Exit.UNAVAILABLE)
+            return fail(f"{error}; try again", Exit.UNAVAILABLE)
         case errors.RequestOutcomeUnknown():
-            return fail(f"{error}; it may have been done: check before you repeat it", Exit.OUTCOME_UNKNOWN)
+            return fail(f"{error}; the request may have been applied, so check before you retry", Exit.OUTCOME_UNKNOWN)
         case errors.TokenUnreadable():
             return fail(str(error), Exit.USAGE)
-        case errors.Unauthorized() if error.problem.kind != "forbidden":  # whatever the token
+        case errors.Unauthorized() if error.problem.kind != "forbidden":  # no other token would help
             return fail(f"{error} ({SET_TOKEN})", Exit.FAILURE)
         case _:
             return fail(str(error), Exit.FAILURE)
 
 
 def refuse_group_options(context: typer.Context) -> None:
-    """Those before the name of a subcommand would have no effect: `--server` above all. Raises `BadParameter`."""
+    """Raise `BadParameter` if an option such as `--server` precedes the subcommand, where it would be ignored."""
     for parameter in context.command.params:
         source = context.get_parameter_source(parameter.name or "")
         if source is not None and source.name == "COMMANDLINE":
             raise typer.BadParameter(
-                f"write it after {context.invoked_subcommand}", param_hint=f"'{parameter.opts[0]}'"
+                f"put this option after the subcommand {context.invoked_subcommand}",
+                param_hint=f"'{parameter.opts[0]}'",
             )

@@ -1,4 +1,4 @@
-"""Commands that change a running cluster: members, leadership transfer, drain, pause, recovery from a lost quorum."""
+"""Commands that manage a running cluster: `members`, `transfer`, `drain`, `pause`, `resume` and `recover`."""
 
 import asyncio
 from collections.abc import Callable
@@ -12,12 +12,12 @@ from raftq_k8s.cli.output import Exit, Panel, confirm, fail, format_milliseconds
 from raftq_k8s.client import AgentStatus, Client, ClientError, MemberInfo
 
 _CHANGE_TIMEOUT_S = 15.0
-"""Removing a member or transferring leadership may first have to bring other members up to date."""
+"""Timeout for membership changes and leadership transfers, which may have to wait for members to catch up."""
 _RESTART_TIMEOUT_S = 60.0
 _POLL_INTERVAL_S = 0.2
 
 commands = typer.Typer()
-members = typer.Typer(name="members", help="List and change the members.", no_args_is_help=True)
+members = typer.Typer(name="members", help="List, remove and promote members.", no_args_is_help=True)
 commands.add_typer(members, rich_help_panel=Panel.CLUSTER)
 
 MemberName: TypeAlias = Annotated[str, typer.Argument(metavar="MEMBER", help="Name of the member.")]
@@ -26,7 +26,7 @@ MemberName: TypeAlias = Annotated[str, typer.Argument(metavar="MEMBER", help="Na
 @members.command("list", epilog="For example:  [bold]raftq members list[/]   or   [bold]raftq members list --json[/]")
 @client_command()
 async def list_members(client: Client, as_json: bool) -> None:
-    """List the members as the leader sees them."""
+    """List the members of the cluster, as seen by the leader."""
     found = await client.members()
     print_result(as_json, {"members": found}, _member_table(found))
 
@@ -56,14 +56,18 @@ async def remove(
     as_json: bool,
     member: MemberName,
     incarnation: Annotated[
-        str | None, typer.Option(metavar="ID", help="Only if the member still has this incarnation (see members list).")
+        str | None,
+        typer.Option(
+            metavar="ID", help="Remove the member only if raftq members list still shows this incarnation ID."
+        ),
     ] = None,
 ) -> None:
-    """Remove a member for good, for example when its pod and volume are gone.
+    """Permanently remove a member, for example after its pod and volume have been deleted.
 
-    Its volume cannot rejoin; with an empty volume it joins as a new incarnation.
-    A pod that only restarts must not be removed. The command is rejected if the
-    remaining members would have no quorum.
+    A removed member cannot rejoin with its old volume. With an empty volume, it
+    joins as a new incarnation. Do not remove a member whose pod is only
+    restarting. The command is rejected if the remaining members would not have a
+    quorum.
     """
     await client.remove_member(member, incarnation=incarnation)
     print_result(as_json, {"removed": member}, f"removed {member}")
@@ -72,9 +76,13 @@ async def remove(
 @members.command(epilog="For example:  [bold]raftq members promote raftq-5[/]")
 @client_command(timeout_s=_CHANGE_TIMEOUT_S)
 async def promote(client: Client, as_json: bool, member: MemberName) -> None:
-    """Make a learner a voter. This happens automatically up to the setting max_voters."""
+    """Promote a learner to a voter.
+
+    You rarely need this command, because the leader promotes learners
+    automatically until there are max_voters voters.
+    """
     await client.promote_member(member)
-    print_result(as_json, {"promoted": member}, f"{member} is a voter")
+    print_result(as_json, {"promoted": member}, f"{member} is now a voter")
 
 
 @commands.command(
@@ -85,12 +93,13 @@ async def transfer(
     client: Client,
     as_json: bool,
     to: Annotated[
-        str | None, typer.Argument(metavar="TO", help="The new leader (default: the most up-to-date member).")
+        str | None,
+        typer.Argument(metavar="TO", help="Member to make the leader (default: the most up-to-date member)."),
     ] = None,
 ) -> None:
-    """Transfer leadership to another member. Writes continue."""
+    """Transfer leadership to another member. The cluster continues to accept writes."""
     leader = await client.transfer_leadership(to)
-    print_result(as_json, {"leader": leader}, f"{leader} is the leader")
+    print_result(as_json, {"leader": leader}, f"{leader} is now the leader")
 
 
 @commands.command(
@@ -99,14 +108,19 @@ async def transfer(
 )
 @client_command(first_server=True)
 async def drain(client: Client, as_json: bool) -> None:
-    """Prepare one agent for its shutdown: the first --server, and no other.
+    """Prepare one agent for shutdown. Select the agent with --server.
 
-    It transfers its leadership and is no longer ready, but still answers and
-    forwards requests until its process ends. Only a restart undoes this.
+    The agent hands over leadership if it is the leader, and reports itself as not
+    ready. It continues to serve and forward requests until its process exits. To
+    undo a drain, restart the agent.
+
+    If you pass --server more than once, only the first agent is drained.
     """
     member = (await client.status()).member
     await client.drain()
-    print_result(as_json, {"drained": member}, f"draining {member}: it answers requests until its process ends")
+    print_result(
+        as_json, {"drained": member}, f"draining {member}: it will continue to serve requests until its process exits"
+    )
 
 
 @commands.command(rich_help_panel=Panel.CLUSTER, epilog="For example:  [bold]raftq pause 'new disks'[/]")
@@ -114,59 +128,71 @@ async def drain(client: Client, as_json: bool) -> None:
 async def pause(
     client: Client,
     as_json: bool,
-    reason: Annotated[str, typer.Argument(metavar="REASON", help="Shown by raftq status.")] = "",
+    reason: Annotated[
+        str, typer.Argument(metavar="REASON", help="Reason for the pause, which raftq status shows.")
+    ] = "",
 ) -> None:
-    """Stop automatic transfers, promotions and removals during maintenance.
+    """Pause automatic leadership transfers, promotions and member removals for maintenance.
 
-    Elections continue, and the leader label follows them.
+    If the leader fails during the pause, the members still elect a new leader,
+    and the leader label moves to its pod. Run [bold]raftq resume[/] to end the pause.
     """
     await client.pause(reason)
-    print_result(as_json, {"paused": reason}, "paused: no automatic transfer, promotion or removal until raftq resume")
+    print_result(
+        as_json,
+        {"paused": reason},
+        "paused automatic leadership transfers, promotions and removals until you run raftq resume",
+    )
 
 
 @commands.command(rich_help_panel=Panel.CLUSTER, epilog="For example:  [bold]raftq resume[/]")
 @client_command()
 async def resume(client: Client, as_json: bool) -> None:
-    """End a pause."""
+    """Resume automatic leadership transfers, promotions and member removals after a pause."""
     await client.resume()
     print_result(as_json, {"paused": None}, "resumed")
 
 
-_RECOVER_CONSEQUENCE = """It continues alone, as a new cluster, with its present data. What the others have committed
- and it has not received is lost. The others can return with empty volumes only: make sure that
- they are stopped, and remain so until then."""
-_JOIN_CONSEQUENCE = "It archives its volume and joins with an empty one. Data that only this volume has is left behind."
+_RECOVER_CONSEQUENCE = """This agent will become the only member of a new cluster, with the data it has now.
+ Committed writes that it has not received will be lost. The other members can rejoin only with
+ empty volumes. Make sure that they are stopped, and keep them stopped until their volumes are empty."""
+_JOIN_CONSEQUENCE = """This agent will archive the contents of its volume and join the cluster with an empty volume.
+ Data that exists only on this volume will not be copied to that cluster."""
 
 
 @commands.command(
     rich_help_panel=Panel.CLUSTER,
-    epilog="the survivor:  [bold]raftq recover 7f3c91d2a04be655 --server http://raftq-0:7480[/]\n\n"
-    "another one:   [bold]raftq recover --join 91ab04be6557f3c2 --server http://raftq-1:7480[/]",
+    epilog="Start a new cluster:  [bold]raftq recover 7f3c91d2a04be655 --server http://raftq-0:7480[/]\n\n"
+    "Join that cluster:    [bold]raftq recover --join 91ab04be6557f3c2 --server http://raftq-1:7480[/]",
 )
 @client_command(first_server=True)
 async def recover(
     client: Client,
     as_json: bool,
     cluster: Annotated[
-        str | None, typer.Argument(metavar="CLUSTER", help="Id of the cluster that has lost its quorum.")
+        str | None, typer.Argument(metavar="CLUSTER", help="ID of the cluster that has lost its quorum.")
     ] = None,
     join: Annotated[
         str | None,
         typer.Option(
-            metavar="CLUSTER", help="Join this cluster with an empty volume instead. The old one is archived."
+            metavar="CLUSTER", help="Archive the agent's volume and join this cluster instead of starting one."
         ),
     ] = None,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
 ) -> int:
-    """Recover from a permanently lost quorum: one agent continues alone, as a new cluster.
+    """Recover from permanent quorum loss by making one agent the only member of a new cluster.
 
-    Data that the others had committed and this agent has not received is lost.
-    The command applies to the first --server only. It is rejected while the agent
-    has, or recently had, contact with a leader. See docs/recovery.md for the
-    steps before and after.
+    [bold]Warning:[/] Committed writes that this agent has not received are lost. Read
+    docs/recovery.md first for the steps before and after this command.
+
+    The command acts only on the first --server. It is rejected if the agent is,
+    or recently was, in contact with a leader.
     """
     if (cluster is None) == (join is None):
-        raise typer.BadParameter("give the cluster to recover, or --join the one to join", param_hint="'CLUSTER'")
+        raise typer.BadParameter(
+            "specify either the ID of the cluster to recover, or --join with the ID of the cluster to join",
+            param_hint="'CLUSTER'",
+        )
     before = await client.status()
     if cluster is not None and before.cluster != cluster:
         return fail(f"{before.member} belongs to cluster {before.cluster}, not to {cluster}", Exit.FAILURE)
@@ -176,13 +202,15 @@ async def recover(
     if cluster is not None:
         new = await client.recover(cluster)
         after = await _wait_for(client, lambda status: status.cluster == new and status.established)
-        unfinished = f"{before.member} becomes cluster {new}, but does not lead it yet: see its log"
-        done = f"{before.member} leads the new cluster {new} alone"
+        unfinished = (
+            f"{before.member} is starting the new cluster {new}, but is not its leader yet; check the agent's log"
+        )
+        done = f"{before.member} is now the leader and only member of the new cluster {new}"
     else:
         new = str(join)
         await client.join(new)
         after = await _wait_for(client, lambda status: status.cluster == new)
-        unfinished = f"{before.member} is not a member of cluster {new} yet: raftq status says why"
+        unfinished = f"{before.member} is not a member of cluster {new} yet; run raftq status to see why"
         done = f"{before.member} has joined cluster {new}"
     if after is None:
         return fail(unfinished, Exit.OUTCOME_UNKNOWN)
@@ -191,17 +219,17 @@ async def recover(
 
 
 def _facts(status: AgentStatus) -> tuple[str, str]:
-    """What to know before a recovery."""
+    """Return two lines about the agent's state, to show before the user confirms a recovery."""
     no_leader = f"no leader for {format_seconds(status.leaderless_ms / 1000)}"
     leader = no_leader if status.leader is None else f"leader {status.leader}"
     return (
-        f"{status.member} of cluster {status.cluster}, term {status.term}, log up to {status.last_index}; {leader}",
+        f"{status.member} of cluster {status.cluster}, term {status.term}, last index {status.last_index}; {leader}",
         f"voters: {', '.join(status.voters) or 'none'}; connected: {', '.join(status.connected) or 'none'}",
     )
 
 
 async def _wait_for(client: Client, condition: Callable[[AgentStatus], bool]) -> AgentStatus | None:
-    """Status that meets the condition, `None` after the timeout. The agent restarts meanwhile."""
+    """Poll a restarting agent until its status meets `condition`. Return that status, or `None` on timeout."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + _RESTART_TIMEOUT_S
     while loop.time() < deadline:

@@ -1,4 +1,4 @@
-"""Files that are complete or not there: a backup must never be a part of one, or replace a good one by that."""
+"""Atomic file writes, so that a partial backup never appears under its final name or replaces a good backup."""
 
 import os
 import stat
@@ -11,19 +11,19 @@ from typing import BinaryIO, Final
 
 _SUFFIX: Final = ".incomplete"
 _FORGOTTEN_S: Final = 3600.0
-"""A file that nobody has written to for so long was left by a job that was killed."""
+"""Seconds without a write after which a temporary file is assumed to be left over from a killed process."""
 
 
 @contextmanager
 def complete_file(path: Path) -> Iterator[BinaryIO]:
-    """A file to write. It appears at `path` when the context ends without an error, and replaces one that is there.
+    """Open a temporary file for writing, and rename it to `path` if the `with` block succeeds. Raises `OSError`.
 
-    A link is followed, and the mode of a replaced file stays. Several processes may write the same one: the last
-    counts. What is no regular file (a pipe, a device) is written directly. Raises `OSError`.
+    Symbolic links are followed, and a replaced file keeps its permissions. If several processes write the same path,
+    the last one to finish wins. Pipes, devices and other special files are written directly.
     """
     mode = path.stat().st_mode if path.exists() else None
     if mode is not None and not stat.S_ISREG(mode):
-        with path.open("wb") as opened:  # not resolved: the link of a pipe in /dev/fd names no file
+        with path.open("wb") as opened:  # do not resolve: a pipe's link in /dev/fd has no real target
             yield opened
         return
     target = path.resolve()
@@ -49,7 +49,7 @@ def _mode_of_new_files() -> int:
 
 
 def _sync_folder(folder: Path) -> None:
-    """So that the new name outlives a power failure. Some network disks do not need it, and refuse it."""
+    """Sync a directory so that a rename survives a power failure. Ignore errors, as some network disks reject this."""
     with suppress(OSError):
         descriptor = os.open(folder, os.O_RDONLY)
         try:
@@ -66,5 +66,5 @@ def _delete_forgotten(target: Path) -> None:
 
 
 def _literal(name: str) -> str:
-    """For `glob`."""
+    """Escape the characters that have a special meaning in a glob pattern."""
     return "".join(f"[{letter}]" if letter in "*?[" else letter for letter in name)

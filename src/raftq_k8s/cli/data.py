@@ -1,6 +1,6 @@
 """`raftq data`: read, write and watch the replicated document.
 
-Values are JSON. In a pipe a value is printed exactly as it was stored, on a terminal it is formatted.
+Values are JSON. They are pretty-printed on a terminal, and printed exactly as stored when the output is piped.
 """
 
 import json
@@ -18,7 +18,7 @@ from raftq_k8s.client.http import key_path
 from raftq_k8s.text_input import to_utf8
 
 commands = typer.Typer()
-data = typer.Typer(name="data", help="Read, write and watch the replicated document.", no_args_is_help=True)
+data = typer.Typer(name="data", help="Read, write and watch the replicated JSON document.", no_args_is_help=True)
 commands.add_typer(data, rich_help_panel=Panel.CLUSTER)
 
 
@@ -31,22 +31,28 @@ def _check_key(key: str | None) -> str | None:
     return key
 
 
-Key: TypeAlias = Annotated[str, typer.Argument(metavar="KEY", callback=_check_key, help="The key.")]
+Key: TypeAlias = Annotated[
+    str, typer.Argument(metavar="KEY", callback=_check_key, help="Top-level key of the document.")
+]
 ReadConsistency: TypeAlias = Annotated[
     Consistency,
     typer.Option(
         metavar="linearizable|lease|local",
-        help="local reads what the agent has applied, possibly old; the others see every acknowledged write.",
+        help="linearizable and lease reads see every acknowledged write. local reads may be stale.",
     ),
 ]
 IfRevision: TypeAlias = Annotated[
     int | None,
-    typer.Option(min=0, metavar="REVISION", help="Only if the current revision is this one; 0: only if there is none."),
+    typer.Option(
+        min=0,
+        metavar="REVISION",
+        help="Write only if the current revision is REVISION. With 0, write only if no value exists yet.",
+    ),
 ]
 
 
 class _ValueCommand(typer.core.TyperCommand):
-    """Command that takes a negative number as a value: no option is called `-5`."""
+    """A command that parses a negative number such as `-5` as an argument instead of an option."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         ctx.ignore_unknown_options = any(re.fullmatch(r"-[0-9][-+.0-9eE]*", argument) for argument in args)
@@ -54,24 +60,31 @@ class _ValueCommand(typer.core.TyperCommand):
 
 
 @data.command(
-    epilog="one key:     [bold]raftq data get colour[/]\n\n"
-    "some keys:   [bold]raftq data get --prefix locks/[/]\n\n"
-    "everything:  [bold]raftq data get[/]"
+    epilog="One key:         [bold]raftq data get colour[/]\n\n"
+    "Keys by prefix:  [bold]raftq data get --prefix locks/[/]\n\n"
+    "Whole document:  [bold]raftq data get[/]"
 )
 @client_command()
 async def get(
     client: Client,
     as_json: bool,
     key: Annotated[
-        str | None, typer.Argument(metavar="KEY", callback=_check_key, help="The key (default: the whole document).")
+        str | None,
+        typer.Argument(metavar="KEY", callback=_check_key, help="Key to read (default: the whole document)."),
     ] = None,
-    prefix: Annotated[str | None, typer.Option(metavar="TEXT", help="Print all keys with this prefix instead.")] = None,
-    text: Annotated[bool, typer.Option("--text", help="Print a string without quotes.")] = False,
+    prefix: Annotated[
+        str | None,
+        typer.Option(metavar="TEXT", help="Print all keys with this prefix, with their revisions and values."),
+    ] = None,
+    text: Annotated[bool, typer.Option("--text", help="Print a string value without quotes.")] = False,
     consistency: ReadConsistency = "linearizable",
 ) -> int:
-    """Print a value. The exit code is 1 if the key does not exist."""
+    """Print the value of a key, or the whole document.
+
+    The exit code is 1 if the key does not exist.
+    """
     if key is not None and prefix is not None:
-        raise typer.BadParameter("give either a key or a prefix", param_hint="'--prefix'")
+        raise typer.BadParameter("specify either KEY or --prefix, not both", param_hint="'--prefix'")
     if prefix is not None:
         await _print_keys(client, prefix, consistency, as_json)
         return 0
@@ -103,25 +116,29 @@ async def _print_keys(client: Client, prefix: str, consistency: Consistency, as_
 
 @data.command(
     cls=_ValueCommand,
-    epilog="""JSON:         [bold]raftq data put colour '"blue"'[/]\n\n"""
-    "a string:     [bold]raftq data put colour blue --text[/]\n\n"
-    "with a minus: [bold]raftq data put sign --text -- -x[/]\n\n"
-    "from a file:  [bold]raftq data put config - < config.json[/]\n\n"
-    "only once:    [bold]raftq data put owner me --text --if-revision 0[/]",
+    epilog="""JSON value:       [bold]raftq data put colour '"blue"'[/]\n\n"""
+    "Plain string:     [bold]raftq data put colour blue --text[/]\n\n"
+    "Leading hyphen:   [bold]raftq data put sign --text -- -x[/]\n\n"
+    "From a file:      [bold]raftq data put config - < config.json[/]\n\n"
+    "Only if missing:  [bold]raftq data put owner me --text --if-revision 0[/]",
 )
 @client_command()
 async def put(
     client: Client,
     as_json: bool,
     key: Key,
-    value: Annotated[str, typer.Argument(metavar="VALUE", help="The value as JSON; - reads standard input.")],
-    text: Annotated[bool, typer.Option("--text", help="The value is a string, not JSON.")] = False,
+    value: Annotated[str, typer.Argument(metavar="VALUE", help="JSON value, or - to read it from standard input.")],
+    text: Annotated[bool, typer.Option("--text", help="Treat VALUE as a plain string instead of JSON.")] = False,
     if_revision: IfRevision = None,
-    if_present: Annotated[bool, typer.Option("--if-present", help="Only if the key exists.")] = False,
+    if_present: Annotated[bool, typer.Option("--if-present", help="Write only if the key already exists.")] = False,
 ) -> None:
-    """Set a key and print the new revision. The exit code is 1 if a condition does not hold."""
+    """Set the value of a key and print the new revision.
+
+    The exit code is 1 if the condition of --if-revision or --if-present is not
+    met.
+    """
     if if_present and if_revision is not None:
-        raise typer.BadParameter("--if-revision implies it: give only one of them", param_hint="'--if-present'")
+        raise typer.BadParameter("--if-present cannot be combined with --if-revision", param_hint="'--if-present'")
     expected: ExpectedRevision = Presence.PRESENT if if_present else if_revision
     content = _read(value).decode() if text else _read_json(value)
     written = await client.put(key, content, if_revision=expected)
@@ -134,7 +151,11 @@ async def put(
 )
 @client_command()
 async def delete(client: Client, as_json: bool, key: Key, if_revision: IfRevision = None) -> int:
-    """Delete a key. The exit code is 1 if it does not exist or a condition does not hold."""
+    """Delete a key.
+
+    The exit code is 1 if the key does not exist, or if the condition of
+    --if-revision is not met.
+    """
     existed = await client.delete(key, if_revision=if_revision)
     if as_json:
         print_result(as_json, {"existed": existed}, "")
@@ -149,25 +170,27 @@ async def patch(
     client: Client,
     as_json: bool,
     change: Annotated[
-        str, typer.Argument(metavar="PATCH", help="JSON merge patch (RFC 7396): null deletes a key; - reads it.")
+        str, typer.Argument(metavar="PATCH", help="JSON merge patch (RFC 7396), or - to read it from standard input.")
     ],
     if_revision: IfRevision = None,
 ) -> None:
-    """Change several keys of the document at once."""
+    """Change several keys atomically with a JSON merge patch. A null value deletes its key."""
     revision = await client.patch(_read_json(change), if_revision=if_revision)
     print_result(as_json, {"revision": revision}, f"revision {revision}")
 
 
 @data.command(
     cls=_ValueCommand,
-    epilog="save it:  [bold]raftq data get > document.json[/]\n\n"
-    "set it:   [bold]raftq data replace - < document.json[/]",
+    epilog="Export the document:  [bold]raftq data get > document.json[/]\n\n"
+    "Import the document:  [bold]raftq data replace - < document.json[/]",
 )
 @client_command()
 async def replace(
     client: Client,
     as_json: bool,
-    document: Annotated[str, typer.Argument(metavar="DOCUMENT", help="New document as JSON; - reads standard input.")],
+    document: Annotated[
+        str, typer.Argument(metavar="DOCUMENT", help="New JSON document, or - to read it from standard input.")
+    ],
     if_revision: IfRevision = None,
 ) -> None:
     """Replace the whole document."""
@@ -186,30 +209,39 @@ async def txn(
     transaction: Annotated[
         str,
         typer.Argument(
-            metavar="TRANSACTION", help="Conditions (if) and operations (do) as JSON; - reads standard input."
+            metavar="TRANSACTION",
+            help='JSON object with conditions ("if") and operations ("do"), or - to read it from standard input.',
         ),
     ],
 ) -> None:
-    """Apply several operations if all conditions hold, else none. The exit code is 1 if one does not hold."""
+    """Run a transaction, which applies all of its operations if all of its conditions are met.
+
+    If any condition is not met, nothing is changed and the exit code is 1.
+    """
     done = await client.transact_json(bytes(_read_json(transaction)))
     print_result(as_json, {"revision": done.revision, "existed": done.existed}, f"revision {done.revision}")
 
 
 @data.command(
-    epilog="from now on:      [bold]raftq data watch[/]\n\n"
-    "from a revision:  [bold]raftq data watch --after 41 --prefix locks/ --json[/]"
+    epilog="New changes:       [bold]raftq data watch[/]\n\n"
+    "After a revision:  [bold]raftq data watch --after 41 --prefix locks/ --json[/]"
 )
 @client_command()
 async def watch(
     client: Client,
     as_json: bool,
-    prefix: Annotated[str, typer.Option(metavar="TEXT", help="Only keys with this prefix.")] = "",
+    prefix: Annotated[str, typer.Option(metavar="TEXT", help="Watch only keys with this prefix.")] = "",
     after: Annotated[
         int | None,
-        typer.Option(min=0, metavar="REVISION", help="All changes after this revision (default: from now on)."),
+        typer.Option(
+            min=0, metavar="REVISION", help="Print all changes after this revision (default: only new changes)."
+        ),
     ] = None,
 ) -> None:
-    """Print each change on a line until interrupted. If a server fails, the watch continues at another."""
+    """Print changes to the document, one per line, until interrupted.
+
+    If an agent fails, the watch continues on another agent.
+    """
     async for changes in client.watch(after, prefix=prefix):
         for change in changes.changes:
             _print(_change_line(changes.revision, change, as_json))
@@ -230,7 +262,7 @@ def _fields(value: Value) -> dict[str, Any]:
 
 
 def _printable(key: str) -> str:
-    """The key, as JSON if it has control characters: they could change the terminal."""
+    """Return the key for display, JSON-escaped if it has control characters that could affect the terminal."""
     return key if key.isprintable() else json.dumps(key)
 
 
@@ -244,7 +276,7 @@ def _print(line: bytes) -> None:
 
 
 def _read(argument: str) -> bytes:
-    """The argument, or standard input if it is `-`, in UTF-8."""
+    """Return the argument as UTF-8, or the contents of standard input if the argument is `-`."""
     return to_utf8(sys.stdin.buffer.read() if argument == "-" else argument.encode("utf-8", "surrogateescape"))
 
 
@@ -255,5 +287,5 @@ def _read_json(argument: str) -> msgspec.Raw:
     except (msgspec.DecodeError, RecursionError) as error:
         reason = str(error).removeprefix("JSON is malformed: ")
         start = text[:60].decode(errors="replace")
-        hint = "write - < FILE to read a file; data put --text stores a string"
-        raise typer.BadParameter(f"{start!r} is not JSON: {reason} ({hint})") from None
+        hint = "to read a file, use - < FILE; to store a plain string, use raftq data put --text"
+        raise typer.BadParameter(f"{start!r} is not valid JSON: {reason} ({hint})") from None

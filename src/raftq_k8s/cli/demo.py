@@ -1,4 +1,4 @@
-"""`raftq demo`: agents on this machine, clients that write, and a leader that is killed again and again."""
+"""`raftq demo`: runs agents on this machine, and repeatedly kills the leader while clients write."""
 
 import asyncio
 import os
@@ -33,7 +33,7 @@ from raftq_k8s.node.status import NodeStatus, RaftRole
 
 _WRITERS = 4
 _WRITE_PAUSE_S = 0.01
-"""After each acknowledged put of a writer: enough load to lose something, and bearable on a laptop."""
+"""Pause after each acknowledged put. The load is high enough to reveal lost writes, but fine for a laptop."""
 _FAILOVER_TIMEOUT_S = 15.0
 _POLL_INTERVAL_S = 0.1
 _RATE_INTERVAL_S = 0.125
@@ -48,7 +48,7 @@ commands = typer.Typer()
 
 
 def _whole_number(minimum: int, maximum: int) -> Callable[[str], int]:
-    """Parser whose error names the value and both limits."""
+    """Return a parser for integers from `minimum` to `maximum`. Its error message shows the value and both limits."""
 
     def parse(value: str | int) -> int:
         text = str(value)  # typer parses the default, too
@@ -61,29 +61,32 @@ def _whole_number(minimum: int, maximum: int) -> Callable[[str], int]:
 
 @commands.command(
     rich_help_panel=Panel.TRY,
-    epilog="For example:  [bold]raftq demo[/]   or, in a browser,  [bold]raftq demo --ui[/]\n\n"
-    "unattended:   [bold]raftq demo --kills 20 --json[/]",
+    epilog="In the terminal:  [bold]raftq demo[/]\n\n"
+    "In a browser:     [bold]raftq demo --ui[/]\n\n"
+    "In a script:      [bold]raftq demo --kills 20 --json[/]",
 )
 def demo(
     kills: Annotated[
-        int, typer.Option(parser=_whole_number(0, 1000), metavar="0-1000", help="How often to kill the leader.")
+        int, typer.Option(parser=_whole_number(0, 1000), metavar="0-1000", help="Number of times to kill the leader.")
     ] = 5,
     nodes: Annotated[int, typer.Option(parser=_whole_number(3, 9), metavar="3-9", help="Number of agents.")] = 3,
-    ui: Annotated[
-        bool, typer.Option("--ui", help="Open the live page of the cluster, and go on until interrupted.")
-    ] = False,
+    ui: Annotated[bool, typer.Option("--ui", help="Open the web UI, and keep running until interrupted.")] = False,
     json: AsJson = False,
 ) -> None:
-    """Run agents on this machine, kill the leader repeatedly, and count lost writes.
+    """Run agents on this machine, kill the leader repeatedly, and check that no write is lost.
 
-    Clients write all the time; each put is sent once and has its own key.
-    [bold]rejected[/]: not done. [bold]unknown[/]: sent, but without a response, so it may have been
-    done or not. At the end every agent is checked for every acknowledged put. The
-    exit code is 1 if one is lost or was applied twice.
+    Clients write continuously. Each put has its own key and is sent only once. At
+    the end, the demo checks that every agent has every acknowledged put. The exit
+    code is 1 if a put was lost or applied twice.
 
-    The bar chart shows acknowledged puts per eighth of a second (a red dot:
-    none), and the bar of each kill the time until the next acknowledged put: ━ is
-    25 ms. Often two agents lead in turn, because ties are broken by name.
+    Puts that were not acknowledged are counted in two groups:
+      [bold]rejected[/]: the put was not applied.
+      [bold]unknown[/]: the put was sent, but may or may not have been applied.
+
+    The chart shows acknowledged puts per 125 ms; a red dot means none. The bar
+    next to each kill shows the time until the next acknowledged put; each ━ is 25
+    ms. Leadership often alternates between two agents, because ties in an
+    election are broken by name.
     """
     on_terminal = sys.stdout.isatty() and os.environ.get("TERM") != "dumb"
     output = "page" if ui else "json" if json else "live" if on_terminal else "lines"
@@ -91,9 +94,9 @@ def demo(
         report = asyncio.run(_run(kills, nodes, output))
     except (KeyboardInterrupt, asyncio.CancelledError):
         if ui:
-            print("all agents are stopped")
+            print("all agents have stopped")
             raise typer.Exit from None
-        raise typer.Exit(fail("demo interrupted; all agents are stopped", Exit.INTERRUPTED)) from None
+        raise typer.Exit(fail("demo interrupted; all agents have stopped", Exit.INTERRUPTED)) from None
     except (ClusterFailed, RequestNotSent, NoResponse) as error:
         print(f"raftq: demo failed: {error}", file=sys.stderr)
         raise typer.Exit(Exit.FAILURE) from None
@@ -132,7 +135,7 @@ class DemoReport(msgspec.Struct, frozen=True):
 
 
 class DemoState:
-    """What the live view shows."""
+    """The state of a running demo, which is drawn in the terminal."""
 
     def __init__(self, cluster: LocalCluster, kills_planned: int) -> None:
         self.cluster = cluster
@@ -143,7 +146,7 @@ class DemoState:
         self.kills: list[Kill] = []
         self.activity = "starting agents"
         self.rates: deque[float] = deque(maxlen=_RATES_SHOWN)
-        """Acknowledged puts per second, in short intervals."""
+        """Recent rates of acknowledged puts per second, one for each sampling interval."""
         self.report: DemoReport | None = None
 
     async def poll_statuses(self) -> None:
@@ -184,7 +187,10 @@ async def _run(kills: int, nodes: int, output: str) -> DemoReport:
 
 
 async def _play(state: DemoState, settle_s: float, *, print_events: bool = False) -> DemoReport:
-    """`settle_s`: time in which a healthy cluster is left alone before the next kill."""
+    """Kill the leader repeatedly while clients write, then check the writes and return the report.
+
+    `settle_s` is how long the cluster runs undisturbed before each kill.
+    """
     cluster = state.cluster
     polling = [asyncio.create_task(state.poll_statuses())]
     writing = [asyncio.create_task(state.measure_rate())]
@@ -192,7 +198,10 @@ async def _play(state: DemoState, settle_s: float, *, print_events: bool = False
         leader = await cluster.leader()
         await cluster.all_ready()
         if print_events:
-            print(f"{', '.join(agent.name for agent in cluster.agents)} are ready; {leader.name} leads", flush=True)
+            print(
+                f"{', '.join(agent.name for agent in cluster.agents)} are ready; {leader.name} is the leader",
+                flush=True,
+            )
         writing += [
             asyncio.create_task(write_continuously(cluster.agents, state.ledger, first, _WRITE_PAUSE_S))
             for first in range(_WRITERS)
@@ -202,7 +211,7 @@ async def _play(state: DemoState, settle_s: float, *, print_events: bool = False
             await asyncio.sleep(settle_s)
             kill = await _kill_leader(state)
             if print_events:
-                event = f"{kill.victim} killed in term {kill.term}: {kill.successor} leads"
+                event = f"{kill.victim} killed in term {kill.term}: {kill.successor} took over"
                 print(f"{number:3d}  {event}, next put acknowledged after {kill.failover_s:.3f} s", flush=True)
         state.activity = "writing"
         await asyncio.sleep(settle_s)
@@ -216,8 +225,10 @@ async def _play(state: DemoState, settle_s: float, *, print_events: bool = False
 
 
 async def _fail_over_endlessly(cluster: LocalCluster) -> NoReturn:
-    """For the live page of the first agent. That one transfers its leadership to the others in turn, instead of being
-    killed, so that the page stays connected."""
+    """Cause failovers until cancelled, so that the user can watch them in the web UI.
+
+    The first agent serves the web UI, so it is never killed. Instead, it transfers leadership to the others in turn.
+    """
     await cluster.leader()
     await cluster.all_ready()
     host, *others = cluster.agents
@@ -225,7 +236,7 @@ async def _fail_over_endlessly(cluster: LocalCluster) -> NoReturn:
     server = f"http://{HOST}:{host.http_port}"
     page = f"{server}/ui"
     command = "raftq" if shutil.which("raftq") else sys.argv[0]
-    print(f"live page: {page} (Ctrl-C stops the agents)")
+    print(f"web UI: {page} (Ctrl-C stops the agents)")
     print(f"in another terminal: {command} status --server {server}", flush=True)
     if sys.stdout.isatty() and (sys.platform == "darwin" or {"DISPLAY", "WAYLAND_DISPLAY"} & os.environ.keys()):
         await asyncio.to_thread(webbrowser.open, page)
@@ -240,10 +251,10 @@ async def _fail_over_endlessly(cluster: LocalCluster) -> NoReturn:
             leader = await cluster.leader()
             if leader is host:
                 await leader.request("POST", "/v1/transfer", msgspec.json.encode({"to": next(successors).name}))
-                print(f"{leader.name} transferred its leadership: {(await cluster.leader()).name} leads", flush=True)
+                print(f"{leader.name} transferred leadership to {(await cluster.leader()).name}", flush=True)
                 continue
             await leader.kill()
-            print(f"{leader.name} killed: {(await cluster.leader()).name} leads", flush=True)
+            print(f"{leader.name} killed: {(await cluster.leader()).name} took over", flush=True)
             await asyncio.sleep(_PAGE_AWAY_S)
             leader.start()
             await cluster.all_ready()
@@ -260,13 +271,13 @@ async def _kill_leader(state: DemoState) -> Kill:
     killed = time.monotonic()
     await victim.kill()
     if await first_accepting_agent(others, state.ledger, _FAILOVER_TIMEOUT_S) is None:
-        message = f"no put acknowledged for {_FAILOVER_TIMEOUT_S:g} s after {victim.name} was killed"
+        message = f"no put was acknowledged for {_FAILOVER_TIMEOUT_S:g} s after {victim.name} was killed"
         raise ClusterFailed(f"{message}\n{cluster.logs()}")
     failover_s = time.monotonic() - killed
     successor = await cluster.leader()
     kill = Kill(victim.name, status.term if status else 0, successor.name, round(failover_s, 3))
     state.kills.append(kill)
-    state.activity = f"{victim.name} restarts"
+    state.activity = f"restarting {victim.name}"
     victim.start()
     await cluster.all_ready()
     return kill
@@ -293,7 +304,7 @@ async def _have_converged(agents: tuple[LocalAgent, ...]) -> bool:
 
 
 async def _cancel(tasks: list[asyncio.Task[None]]) -> None:
-    """Cancel the tasks. Raises the error of one that had failed before."""
+    """Cancel the tasks and wait for them. If a task had already failed, raise its error."""
     for task in tasks:
         task.cancel()
     for outcome in await asyncio.gather(*tasks, return_exceptions=True):
@@ -315,7 +326,7 @@ async def _redraw(view: Live, state: DemoState) -> None:
 
 
 def draw(state: DemoState) -> RenderableType:
-    """Green leads or passed, red is dead or lost; nothing else is coloured."""
+    """Draw the demo. Green marks the leader and successes, and red marks killed agents and failures."""
     return Padding(Group(*_draw_parts(state)), (1, 1))
 
 
@@ -371,12 +382,12 @@ def _draw_writes(state: DemoState) -> Iterable[Text]:
         level = _LEVELS[min(len(_LEVELS) - 1, int(rate / highest * len(_LEVELS)))]
         chart.append(level if rate else "·", "green" if rate else "red")
     yield chart
-    yield Text("        per 1/8 s, · none; rejected: not done; unknown: no response", style="dim")
+    yield Text("        puts per 125 ms (· = none); rejected: not applied; unknown: no reply", style="dim")
 
 
 def _draw_kills(state: DemoState) -> Iterable[Text]:
     kills = list(enumerate(state.kills, 1))
-    yield Text(f"kills   {len(kills)} of {state.kills_planned} · time until the next put, ━ is 25 ms", style="dim")
+    yield Text(f"kills   {len(kills)} of {state.kills_planned} · time until a put succeeds (━ = 25 ms)", style="dim")
     for number, kill in kills[-_KILLS_SHOWN:]:
         yield Text.assemble(
             (f"{number:6d}  ", "dim"),

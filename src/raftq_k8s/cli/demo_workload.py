@@ -1,8 +1,8 @@
-"""Clients that write continuously, and an audit of what the cluster kept.
+"""Clients that write continuously, and an audit that checks whether the cluster kept their writes.
 
-Every put has its own key and is sent at most once, so the document can be compared with the ledger: a put acknowledged
-with revision r must be there with its value and, if it was applied once, with revision r. A put that was applied twice
-has a later revision, or found its key already present.
+Every put has its own key and is sent at most once, so the document can be compared with the ledger. A put that was
+acknowledged with revision r must be in the document with its value and with revision r. A put that was applied twice
+either has a later revision, or found that its key already existed.
 """
 
 import asyncio
@@ -15,27 +15,30 @@ from raftq_k8s.cli.local_cluster import LocalAgent
 from raftq_k8s.client.http import HttpResponse, NoResponse, RequestNotSent
 
 _PUT_TIMEOUT_S = 8.0
-"""Longer than an agent takes to respond that the outcome is unknown."""
+"""Timeout of a put. It is longer than an agent waits before it reports that the outcome is unknown."""
 
 
 class Ledger:
-    """Puts that were sent, and their results. Two ledgers on one cluster need different names."""
+    """A record of the puts that were sent and their results. Ledgers that share a cluster need different names."""
 
     def __init__(self, name: str = "put", keys: int | None = None) -> None:
-        """`keys`: number of keys, which are then used again and again, so that endless puts do not fill the agents.
-        What is said here about each put is then only true of the latest one with its key."""
+        """Create an empty ledger whose keys start with `name`.
+
+        If `keys` is set, the ledger cycles through that many keys, so that an endless run does not fill the agents'
+        storage. It then records only the latest put for each key.
+        """
         self._name = name
         self._keys = keys
         self._values = count(1)
         self.sent: dict[str, int] = {}
-        """Value by key."""
+        """The value sent for each key."""
         self.acknowledged: dict[str, int] = {}
-        """Revision by key."""
+        """The revision of each acknowledged put, by key."""
         self.unknown = 0
-        """Puts without a response, or with 504: they may be in the document or not."""
+        """Number of puts that got no response or status 504, and so may or may not have been applied."""
         self.rejected = 0
         self.already_present: set[str] = set()
-        """Keys that existed when their only put was applied."""
+        """Keys that already existed when their only put was applied, which means that it was applied twice."""
 
     async def put(self, agent: LocalAgent) -> bool:
         """Send one put with a new key. Returns whether it was acknowledged."""
@@ -70,7 +73,7 @@ def revision_of(response: HttpResponse) -> int:
 
 
 async def write_continuously(agents: Sequence[LocalAgent], ledger: Ledger, first: int, pause_s: float) -> None:
-    """Endless puts through one agent until it rejects one, then through the next."""
+    """Send puts until cancelled, starting with `agents[first]`. Switch to the next agent whenever a put fails."""
     turn = first
     while True:
         if await ledger.put(agents[turn % len(agents)]):
@@ -81,7 +84,7 @@ async def write_continuously(agents: Sequence[LocalAgent], ledger: Ledger, first
 
 
 async def first_accepting_agent(agents: Sequence[LocalAgent], ledger: Ledger, timeout_s: float) -> LocalAgent | None:
-    """The first agent to accept a put that is sent from now on, `None` after the timeout."""
+    """Send new puts to all agents, and return the first agent that acknowledges one, or `None` on timeout."""
 
     async def put_until_accepted(agent: LocalAgent) -> LocalAgent:
         while True:
@@ -105,7 +108,10 @@ class AuditResult(NamedTuple):
 
 
 async def audit(agents: Sequence[LocalAgent], ledger: Ledger) -> AuditResult:
-    """Compare the ledger with the keys and revisions of every agent. All of them must have applied the whole log."""
+    """Find lost and duplicate puts by comparing the ledger with each agent's copy of the document.
+
+    Every agent must already have applied the whole log.
+    """
     result = AuditResult(lost=set(), duplicates=set(ledger.already_present))
     for agent in agents:
         response = await agent.request("GET", "/v1/data?prefix=&consistency=local", timeout_s=10.0)

@@ -1,4 +1,4 @@
-"""`raftq elections`: where programs that run once do, since when, and who would take over."""
+"""`raftq elections`: lists singletons and their standbys, moves them, and releases their elections."""
 
 from collections.abc import Callable
 from typing import Annotated
@@ -24,9 +24,9 @@ from raftq_k8s.client import Client
 from raftq_k8s.programs.election_status import ElectionList, ElectionStatus
 
 _SILENT_MS = 3000.0
-"""Programs are heard of several times within this time."""
+"""Time without a heartbeat after which the table marks a holder as silent. Holders renew much more often."""
 MOVE_TIMEOUT_S = 60.0
-"""The program may take long to stop."""
+"""Timeout for moving a singleton, whose program may take a long time to stop."""
 
 commands = typer.Typer()
 elections = typer.Typer(name="elections")
@@ -41,13 +41,15 @@ async def list_elections(
     client: Client,
     as_json: bool,
     context: typer.Context,
-    watch: Annotated[bool, typer.Option("--watch", "-w", help="Refresh until interrupted.")] = False,
+    watch: Annotated[bool, typer.Option("--watch", "-w", help="Refresh the output until interrupted.")] = False,
 ) -> int:
-    """Show the programs of [bold]raftq run --election[/]: where each one runs, since when, and who waits.
+    """Show where each singleton runs, for how long it has run, and which pods are on standby.
 
-    The exit code is 1 if a program runs nowhere, or something else is wrong. In a
-    pipe, --watch prints them again whenever that changes; with --json it prints
-    one object per line.
+    A singleton is a program started with [bold]raftq run --election[/]. The exit code is 1
+    if a singleton is not running or has another problem.
+
+    When the output is piped, --watch prints the table again after each change.
+    With --json, it prints one object per line.
     """
     if context.invoked_subcommand is not None:
         refuse_group_options(context)
@@ -61,25 +63,33 @@ async def list_elections(
 
 
 @elections.command(
-    epilog="For example:  [bold]raftq elections move scheduler[/]   or   "
-    "[bold]raftq elections move scheduler scheduler-7d9c5b6f4-x2x7k[/]"
+    epilog="To the next standby:  [bold]raftq elections move scheduler[/]\n\n"
+    "To a specific pod:    [bold]raftq elections move scheduler scheduler-7d9c5b6f4-x2x7k[/]"
 )
 @client_command(timeout_s=MOVE_TIMEOUT_S)
 async def move(
     client: Client,
     as_json: bool,
-    name: Annotated[str, typer.Argument(metavar="NAME", help="Name of the election.")],
-    pod: Annotated[str | None, typer.Argument(metavar="POD", help="Where to run it (default: the next one).")] = None,
+    name: Annotated[str, typer.Argument(metavar="NAME", help="Name of the singleton's election.")],
+    pod: Annotated[
+        str | None, typer.Argument(metavar="POD", help="Pod to run the singleton in (default: the next standby).")
+    ] = None,
     namespace: Annotated[
-        str | None, typer.Option("--namespace", "-n", metavar="NAME", help="Namespace, if several have this election.")
+        str | None,
+        typer.Option(
+            "--namespace",
+            "-n",
+            metavar="NAME",
+            help="Namespace of the election, if its name exists in several namespaces.",
+        ),
     ] = None,
 ) -> None:
-    """Have another pod run the program, for example before maintenance of a node.
+    """Move a singleton to another pod, for example before node maintenance.
 
-    The program stops first, and has its time for that.
+    The running program is stopped gracefully before the new one starts.
     """
     holder = await client.move_election(name, pod, namespace=namespace)
-    print_result(as_json, {"holder": holder}, f"{name} runs in {holder}")
+    print_result(as_json, {"holder": holder}, f"{name} now runs in {holder}")
 
 
 @elections.command(epilog="For example:  [bold]raftq elections release scheduler[/]")
@@ -87,25 +97,35 @@ async def move(
 async def release(
     client: Client,
     as_json: bool,
-    name: Annotated[str, typer.Argument(metavar="NAME", help="Name of the election.")],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="Name of the singleton's election.")],
     namespace: Annotated[
-        str | None, typer.Option("--namespace", "-n", metavar="NAME", help="Namespace, if several have this election.")
+        str | None,
+        typer.Option(
+            "--namespace",
+            "-n",
+            metavar="NAME",
+            help="Namespace of the election, if its name exists in several namespaces.",
+        ),
     ] = None,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
 ) -> int:
-    """Say that a program has ended that goes on without agents, so that the next one starts.
+    """Confirm that a singleton started with --on-outage keep has stopped, so that a standby can start.
 
-    This is for a program of [bold]raftq run --on-outage keep[/] whose node is gone for good
-    or switched off. Nothing else can prove that it has ended. The command is
-    rejected while the program is heard of.
+    [bold]Warning:[/] If the program is still running, two instances will run at the same
+    time. First make sure that its node is powered off or permanently gone.
+
+    Such a program keeps running when it cannot reach the agents, so the agents
+    cannot tell a lost node from a network partition, and do not start a standby.
+    The command is rejected while the agents still receive heartbeats from the
+    program's pod.
     """
     found = [each for each in (await client.elections()).elections if each.name == name]
-    facts = [f"{each.full_name}: {each.holder or 'no pod'}, silent for {_silence(each)}" for each in found]
-    consequence = "If its program still runs somewhere, two programs run from now on."
+    facts = [f"{each.full_name}: {each.holder or 'no pod'}, no heartbeat for {_silence(each)}" for each in found]
+    consequence = "A standby will start. If the program is still running, two instances will run at the same time."
     if (refused := confirm(facts, consequence, is_confirmed=yes)) is not None:
         return refused
     pod = await client.release_election(name, namespace=namespace)
-    print_result(as_json, {"released": pod}, f"{name} may start elsewhere: its program in {pod} has ended")
+    print_result(as_json, {"released": pod}, f"recorded that {name} has stopped in {pod}; a standby can now start")
     return 0
 
 
@@ -114,37 +134,37 @@ def _silence(election: ElectionStatus) -> str:
 
 
 def _essentials(found: ElectionList) -> object:
-    """What `--watch` prints again when it changes."""
+    """Return the fields whose change makes `--watch` print the table again when the output is piped."""
     return [(each.namespace, each.name, each.token, each.problem, bool(each.waiting)) for each in found.elections]
 
 
 def draw(found: ElectionList) -> RenderableType:
-    """Red runs nowhere, yellow has nobody who would take over, or a problem."""
+    """Draw the table of singletons. Red marks one that is not running, and yellow a missing standby or a problem."""
     if not found.elections:
-        return Padding(Text("no program runs or waits: start one with raftq run --election NAME -- COMMAND"), (1, 1))
+        return Padding(Text("no singletons found; start one with raftq run --election NAME -- COMMAND"), (1, 1))
     style: Callable[[ElectionStatus], str] = lambda each: "" if each.runs else "red"  # noqa: E731
     parts: list[RenderableType] = [FittedTable(_COLUMNS, found.elections, style, _MIN_COLUMNS)]
     problems = {each.full_name: each.problem for each in found.elections if each.problem is not None}
     if problems:
         parts += [Text(), problem_paragraphs(problems)]
     if earlier := sorted({pod for each in found.elections for pod in each.earlier_wrappers}):
-        parts += [Text(), Text(f"raftq run is of an earlier release than the agents in {', '.join(earlier)}", "dim")]
+        parts += [Text(), Text(f"pods whose raftq run is older than the agents: {', '.join(earlier)}", "dim")]
     return Padding(Group(*parts), (1, 1), expand=False)
 
 
 def _describe_silence(election: ElectionStatus) -> str:
-    """After a pod that no agent has heard of for a moment. It may run on until the end of its lease."""
+    """Return a note if the holder's heartbeats have stopped. Its program may keep running until its lease expires."""
     silent_ms = election.silent_ms or 0.0
     is_silent = election.runs and not election.is_lost and silent_ms >= _SILENT_MS
-    return f", silent for {format_seconds(silent_ms / 1000)}" if is_silent else ""
+    return f", no heartbeat for {format_seconds(silent_ms / 1000)}" if is_silent else ""
 
 
 _COLUMNS: dict[str, Callable[[ElectionStatus], str | Text]] = {
     "election": lambda each: each.full_name,
-    "runs in": lambda each: (each.holder or "nowhere") + _describe_silence(each),
-    "for": lambda each: format_age(each.since),
-    "waiting": lambda each: ", ".join(each.waiting) or Text("nobody", "yellow"),
-    "token": lambda each: str(each.token or "-"),
+    "runs in": lambda each: (each.holder or "not running") + _describe_silence(each),
+    "running for": lambda each: format_age(each.since),
+    "standbys": lambda each: ", ".join(each.waiting) or Text("none", "yellow"),
+    "fencing token": lambda each: str(each.token or "-"),
 }
-"""Cell of an election, by heading."""
+"""For each column heading, the function that returns an election's cell."""
 _MIN_COLUMNS = 2

@@ -1,4 +1,4 @@
-"""The picture of the cluster that several commands show: one member draws it, so that any of them is enough."""
+"""Fetches the view of the whole cluster that `status`, `history` and other commands show. Any member can supply it."""
 
 import asyncio
 import contextlib
@@ -19,9 +19,10 @@ _MEMBER_TIMEOUT_S = 1.0
 
 
 async def fetch_cluster(client: Client) -> ClusterView:
-    """Raises `ClientError`."""
+    """Fetch the view of the whole cluster from the first agent that responds. Raises `ClientError`."""
     server = (await client.send(HttpRequest("GET", "/v1/status"))).server
-    try:  # with all the time for this server, because it may wait for a member
+    # Give this one agent the whole timeout, because it may have to wait for another member.
+    try:
         return decode((await client.send(HttpRequest("GET", "/v1/cluster"), server)).body, ClusterView)
     except RequestRejected as error:
         if error.problem.status != HTTPStatus.NOT_FOUND:
@@ -30,7 +31,7 @@ async def fetch_cluster(client: Client) -> ClusterView:
 
 
 async def _ask_members(client: Client) -> ClusterView:
-    """The same from servers of 8fbebe1 and 530d61d, with the members that can be reached from here."""
+    """Build the cluster view by querying each reachable member, because version 0.1.0 has no `/v1/cluster` route."""
     asked = await client.status()
     members = await client.members() if asked.cluster is not None else ()
     statuses = msgspec.convert(members, tuple[MemberStatus, ...], from_attributes=True)

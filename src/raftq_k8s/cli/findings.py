@@ -15,7 +15,7 @@ class Severity(Enum):
     WARNING = "warning"
     ERROR = "error"
     SKIPPED = "skipped"
-    """Not used, or cannot be checked from here."""
+    """The check does not apply, or cannot be run from this machine."""
 
 
 class Finding(msgspec.Struct, frozen=True):
@@ -23,7 +23,7 @@ class Finding(msgspec.Struct, frozen=True):
     check: str
     found: str
     advice: str = ""
-    """What to do, in a sentence. Commands follow on lines of their own."""
+    """A sentence that explains how to fix the problem. Any commands follow on separate lines."""
 
     @classmethod
     def ok(cls, check: str, found: str, advice: str = "") -> "Finding":

@@ -1,6 +1,6 @@
-"""`raftq history`: the changes of leader that the members remember.
+"""`raftq history`: lists recent leader changes.
 
-Each member keeps what it saw on its volume, and the one that is asked merges them.
+Each member stores the leader changes that it has observed on its volume. The queried member merges those records.
 """
 
 import asyncio
@@ -20,12 +20,14 @@ from raftq_k8s.client import Client, ClientError, Failover
 from raftq_k8s.node.status import TransferCause
 
 _ATTEMPTS = 5
-"""To find the failover to a new leader. A member may tell of the leader a moment before it remembers the failover. What
-is missed is printed with the next one."""
+"""Attempts to fetch the record of a new leader's failover, which a member may store just after announcing that leader.
+
+A record that is still missing is printed with the next failover.
+"""
 _ATTEMPTS_FOR_CAUSE = 3
-"""Attempts that wait for the cause of a transfer. Only the previous leader records it, perhaps a moment later."""
+"""Number of attempts that also wait for a transfer's cause, which the previous leader may record slightly later."""
 _RETRY_S = 0.1
-"""Longer before each attempt."""
+"""Seconds by which the delay grows with each attempt."""
 
 commands = typer.Typer()
 
@@ -37,26 +39,31 @@ commands = typer.Typer()
 async def history(
     client: Client,
     as_json: bool,
-    watch: Annotated[bool, typer.Option("--watch", "-w", help="Print each later one, until interrupted.")] = False,
+    watch: Annotated[
+        bool, typer.Option("--watch", "-w", help="Keep printing new leader changes until interrupted.")
+    ] = False,
 ) -> int:
-    """List the last changes of leader: when, from, to, how long there was none, and why.
+    """List recent leader changes, with the reason for each and the time without a leader.
 
-    Each member remembers the last 50 that it saw. With --watch and --json it
-    prints one object per line.
+    Each member keeps the last 50 leader changes that it observed. With --watch
+    and --json, the command prints one object per line.
     """
     if watch:
         await watch_failovers(client, as_json)
         return 0
     cluster = await fetch_cluster(client)
-    if cluster.version is None:  # from Kubernetes alone (`remote_cluster.py`)
-        return fail("only members know the changes of leader: your account needs `get` pods/proxy", Exit.FAILURE)
-    none = "no leader seen yet" if cluster.leader is None else "no change of leader is known"
+    if cluster.version is None:  # the view was built from the pod objects only (see `remote_cluster.py`)
+        return fail(
+            "cannot read the leader history from the agents: your account needs permission to get pods/proxy",
+            Exit.FAILURE,
+        )
+    none = "no leader seen yet" if cluster.leader is None else "no leader changes recorded"
     print_result(as_json, {"failovers": cluster.failovers}, draw(cluster.failovers) if cluster.failovers else none)
     return 0
 
 
 async def watch_failovers(client: Client, as_json: bool) -> None:
-    """Print all failovers, then each later one."""
+    """Print all recorded failovers, then print each new one as it happens."""
     last_term = -1
     async for leader in client.watch_leader():
         for attempt in range(_ATTEMPTS):
@@ -68,7 +75,7 @@ async def watch_failovers(client: Client, as_json: bool) -> None:
 
 
 async def _print_later(client: Client, last_term: int, as_json: bool, *, needs_cause: bool) -> int:
-    """Print the failovers after this term, and return the term of the last one. Raises `ClientError`."""
+    """Print the failovers after `last_term`, and return the latest term printed so far. Raises `ClientError`."""
     failovers = (await fetch_cluster(client)).failovers
     new = [failover for failover in failovers if failover.term > last_term]
     if needs_cause and new and new[-1].reason == "transfer" and new[-1].cause is None:
@@ -92,7 +99,7 @@ _REASONS = {
 
 
 def describe_reason(failover: Failover) -> str:
-    """Return why the leader changed. A reason or a cause from a later release is returned as it is."""
+    """Return why the leader changed. An unknown reason or cause from a newer version is returned unchanged."""
     if failover.cause is None:
         return _REASONS.get(failover.reason, failover.reason)
     cause = next((each.description for each in TransferCause if each == failover.cause), failover.cause)
@@ -100,7 +107,7 @@ def describe_reason(failover: Failover) -> str:
 
 
 def format_duration(failover: Failover) -> str:
-    """Time without a leader; `-` if it is unknown."""
+    """Format how long the cluster had no leader, or return `-` if the previous leader is unknown."""
     if failover.from_ is None:
         return "-"
     return (
@@ -111,9 +118,9 @@ def format_duration(failover: Failover) -> str:
 
 
 def draw(failovers: Sequence[Failover], *, header: bool = True) -> Table:
-    """Tables without a header continue the one before."""
+    """Draw the table of failovers. Use `header=False` to append rows to a table that was already printed."""
     table = Table(box=None, padding=(0, 3, 0, 0), header_style="dim", show_header=header)
-    for heading in ("time", "term", "from", "to", "duration", "reason"):
+    for heading in ("time", "term", "from", "to", "leaderless", "reason"):
         table.add_column(heading, no_wrap=heading != "reason", min_width=len(heading))
     for failover in failovers:
         table.add_row(

@@ -1,7 +1,8 @@
-"""One cluster of the kubeconfig, chosen and read as kubectl does (client-go, `tools/clientcmd`).
+"""Reads a kubeconfig and selects a cluster by the same rules as kubectl (client-go, `tools/clientcmd`).
 
-KUBECONFIG lists files. Missing and empty ones add nothing, and the first with an entry or a current context decides.
-Relative paths start at the folder of their file. Where no file chooses a cluster, a pod has its service account.
+KUBECONFIG is a list of files. Missing and empty files are ignored. If several files define the same entry or a current
+context, the first file wins. Relative paths are resolved against the directory of the file that contains them. In a
+pod, the service account is used if no file selects a cluster.
 """
 
 import os
@@ -21,11 +22,11 @@ T = TypeVar("T")
 
 
 class KubernetesError(Exception):
-    """Says in one sentence what is wrong."""
+    """An error in reading the kubeconfig or calling the Kubernetes API. The message is written for the user."""
 
 
 class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Options that kubectl has in front of the kubeconfig. An empty one changes nothing."""
+    """Command line options that override the kubeconfig, as in kubectl. Empty values override nothing."""
 
     kubeconfig: str = ""
     context: str = ""
@@ -52,7 +53,7 @@ class Variable(msgspec.Struct, frozen=True):
 
 
 class Plugin(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
-    """Program that prints credentials."""
+    """An exec credential plugin: a program that prints credentials for the Kubernetes API."""
 
     command: str = ""
     api_version: str = ""
@@ -109,18 +110,18 @@ class _File(msgspec.Struct, frozen=True, rename="kebab"):
 
 
 class ClusterAccess(msgspec.Struct, frozen=True):
-    """Where a cluster is, and as whom to ask it. Paths are absolute or start at the current folder."""
+    """A Kubernetes cluster and the user to connect as. Paths are absolute or relative to the working directory."""
 
     cluster: Cluster
     user: User
     namespace: str
     context: str = ""
     files: tuple[str, ...] = ()
-    """Kubeconfigs with contents."""
+    """Paths of the non-empty kubeconfig files that were read."""
 
 
 def read_kubeconfig(options: ClusterOptions) -> ClusterAccess:
-    """Raises `KubernetesError`."""
+    """Return the cluster, user and namespace that the kubeconfig and `options` select. Raises `KubernetesError`."""
     account = _service_account(options)
     files = _read_files(options.kubeconfig, is_needed=account is None)
     contexts = _first_of_each_name((each.name, each.context) for file in files.values() for each in file.contexts)
@@ -144,17 +145,20 @@ def read_kubeconfig(options: ClusterOptions) -> ClusterAccess:
 
 
 def _read_files(only: str, *, is_needed: bool) -> dict[Path, _File]:
-    """Those with contents. `only`: instead of the list in KUBECONFIG. Raises `KubernetesError`."""
+    """Read the non-empty kubeconfig files. If `only` is set, it overrides KUBECONFIG. Raises `KubernetesError`."""
     listed = [only] if only else os.environ.get("KUBECONFIG", "").split(os.pathsep)
     paths = [Path(path).expanduser().absolute() for path in listed if path] or [Path(_DEFAULT_FILE).expanduser()]
     found = [path for path in paths if path.exists()]
     if not found and (only or is_needed):
-        raise KubernetesError(f"no usable kubeconfig: there is no {', '.join(map(str, paths))}")
+        raise KubernetesError(f"no usable kubeconfig: cannot find {', '.join(map(str, paths))}")
     return {path: file for path in found if (file := _read_file(path)) is not None}
 
 
 def _read_file(path: Path) -> _File | None:
-    """`None` if it is empty. Raises `KubernetesError`, which quotes nothing of it: it has secrets."""
+    """Parse a kubeconfig file, or return `None` if it is empty.
+
+    Raises `KubernetesError`. The message never quotes the file's contents, which include secrets.
+    """
     try:
         contents = yaml.load(path.read_bytes(), _Loader)
         file = None if contents is None else go_json.convert(contents, _File)
@@ -163,8 +167,8 @@ def _read_file(path: Path) -> _File | None:
     except yaml.YAMLError as error:
         mark = getattr(error, "problem_mark", None)
         line = "" if mark is None else f", line {mark.line + 1}"
-        raise KubernetesError(f"no usable kubeconfig: {path}{line}: this is not YAML") from None
-    except ValueError as error:  # also those of msgspec, which name the place and the types
+        raise KubernetesError(f"no usable kubeconfig: {path}{line}: invalid YAML") from None
+    except ValueError as error:  # includes msgspec errors, which show only the location and the types
         raise KubernetesError(f"no usable kubeconfig: {path}: {error}") from None
     return None if file is None else _with_absolute_paths(file, path.parent)
 
@@ -173,11 +177,11 @@ def _describe_missing_context(name: str, contexts: Iterable[str], files: Iterabl
     if not contexts:
         return f"no usable kubeconfig: no contexts in {', '.join(map(str, files)) or 'an empty file'}"
     what = f"context {name}" if name else "current context"
-    return f"no {what} in the kubeconfig: choose with --context from {', '.join(contexts)}"
+    return f"no {what} in the kubeconfig; use --context to select one of: {', '.join(contexts)}"
 
 
-class _Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc]  # a build may lack the fast one
-    """Reads dates as text, as JSON has them."""
+class _Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc]  # PyYAML may lack libyaml
+    """A YAML loader that leaves timestamps as strings, as they would be in JSON."""
 
     yaml_constructors: ClassVar = {
         **yaml.SafeLoader.yaml_constructors,
@@ -195,7 +199,7 @@ def _with_absolute_paths(file: _File, folder: Path) -> _File:
 
     def of_user(each: _NamedUser) -> _NamedUser:
         plugin = each.user.exec
-        if plugin is not None and "/" in plugin.command:  # others are found by PATH
+        if plugin is not None and "/" in plugin.command:  # a bare command name is looked up in PATH
             plugin = msgspec.structs.replace(plugin, command=absolute(plugin.command))
         user = msgspec.structs.replace(
             each.user,
@@ -218,9 +222,9 @@ def _first_of_each_name(entries: Iterable[tuple[str, T]]) -> dict[str, T]:
 
 
 def _choose(kind: str, name: str, entries: Mapping[str, T]) -> T:
-    """Raises `KubernetesError`."""
+    """Return the cluster or user entry called `name`. Raises `KubernetesError` if there is none."""
     if name not in entries:
-        raise KubernetesError(f"no {kind} {name} in the kubeconfig")
+        raise KubernetesError(f"the kubeconfig has no {kind} named {name}")
     return entries[name]
 
 
@@ -235,7 +239,7 @@ def _impersonate(user: User, options: ClusterOptions) -> User:
 
 
 def _service_account(options: ClusterOptions) -> ClusterAccess | None:
-    """That of the pod in which this runs."""
+    """Return access through this pod's service account, or `None` if this process does not run in a pod."""
     try:
         account = KubeClientConfig.in_cluster(SERVICE_ACCOUNT)
     except NotInCluster:

@@ -1,4 +1,4 @@
-"""The Kubernetes API of a kubeconfig, as kubectl reaches it: with its contexts, plugins, certificates and proxies."""
+"""A Kubernetes API client that supports a kubeconfig's contexts, plugins, certificates and proxies, as kubectl does."""
 
 import asyncio
 import socket
@@ -21,13 +21,13 @@ from raftq_k8s.kube.client import KEEP_IDLE, create_api_socket
 _TIMEOUT_S = 10.0
 _ACCESS_REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
 _PROBES = {KEEP_IDLE: 30, socket.TCP_KEEPINTVL: 30}
-"""Seconds between probes of idle connections, as for kubectl. Many load balancers forget those without packets."""
+"""TCP keepalive intervals in seconds, as in kubectl. Without keepalives, many load balancers drop idle connections."""
 _CHANNEL_PROTOCOL = "v4.channel.k8s.io"
 _STANDARD_OUTPUT = b"\1"
 
 
 class RequestRefused(KubernetesError):
-    """The API server has answered, and has done nothing."""
+    """The Kubernetes API server responded with an error and did not carry out the request."""
 
     def __init__(self, message: str, status: int) -> None:
         super().__init__(message)
@@ -35,17 +35,20 @@ class RequestRefused(KubernetesError):
 
 
 class AccessDenied(RequestRefused):
-    """The account lacks a right."""
+    """The Kubernetes account lacks a required RBAC permission."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message, HTTPStatus.FORBIDDEN)
 
 
 class KubernetesApi:
-    """For one event loop, as an asynchronous context manager. Credentials never cross a network in plain text."""
+    """A Kubernetes API client, used as an async context manager within a single event loop.
+
+    It sends credentials only over HTTPS or to a loopback address.
+    """
 
     def __init__(self, options: ClusterOptions) -> None:
-        """Raises `KubernetesError`."""
+        """Read the kubeconfig, without connecting yet. Raises `KubernetesError`."""
         access = read_kubeconfig(options)
         self.namespace = access.namespace
         self._server = _server_url(access.cluster)
@@ -57,8 +60,10 @@ class KubernetesApi:
         self._socks_errors: tuple[type[Exception], ...] = ()
         if self._proxy is not None and self._proxy.scheme.startswith("socks"):
             if self._tls_server_name:
-                raise KubernetesError("tls-server-name behind a SOCKS proxy: use kubectl port-forward, and --server")
-            import aiohttp_socks  # of the extra `kubectl`
+                raise KubernetesError(
+                    "tls-server-name is not supported with a SOCKS proxy; run kubectl port-forward and use --server"
+                )
+            import aiohttp_socks  # installed by the pip extra `kubectl`
 
             host, port, login = self._proxy.host, self._proxy.port or 1080, (self._proxy.user, self._proxy.password)
             self._connector = lambda: aiohttp_socks.ProxyConnector(
@@ -86,7 +91,10 @@ class KubernetesApi:
         timeout_s: float | None = None,
         method: str | None = None,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """Response to a GET, or to a POST of `body`. Its content is still to be read. Raises `KubernetesError`."""
+        """Send a request and yield the response with its body unread. Raises `KubernetesError`.
+
+        The default method is GET, or POST if `body` is given.
+        """
         async with self._explained():
             request = self._http.request(
                 method or ("GET" if body is None else "POST"),
@@ -102,17 +110,19 @@ class KubernetesApi:
     async def read(
         self, path: str, query: Mapping[str, str] | None = None, headers: Mapping[str, str] | None = None
     ) -> dict[str, Any]:
-        """One object or list. Raises `KubernetesError`."""
+        """Fetch an object or a list of objects. Raises `KubernetesError`."""
         return await self._ask(path, HTTPStatus.OK, query, headers=headers)
 
     async def read_log(self, pod: str, container: str, lines: int, *, previous: bool = False) -> str:
-        """Last lines of a container's latest process, or of the one before. Raises `KubernetesError`."""
+        """Return the last lines of a container's log, or its previous instance's if `previous`. Raises
+        `KubernetesError`.
+        """
         path = f"/api/v1/namespaces/{self.namespace}/pods/{pod}/log"
         query = {"container": container, "tailLines": str(lines), **({"previous": "true"} if previous else {})}
         async with self.open(path, query, headers={"Accept": "*/*"}, timeout_s=_TIMEOUT_S) as response:
             text = await response.text(errors="replace")
         if response.status != HTTPStatus.OK:
-            raise _error(response.status, f"no log of {pod}: {text}")
+            raise _error(response.status, f"cannot read the log of the pod {pod}: {text}")
         return text
 
     async def create(self, path: str, created: Mapping[str, Any]) -> dict[str, Any]:
@@ -120,20 +130,22 @@ class KubernetesApi:
         return await self._ask(path, HTTPStatus.CREATED, body=created)
 
     async def replace(self, path: str, changed: Mapping[str, Any], *, only_check: bool = False) -> dict[str, Any]:
-        """Replace an object if nobody has changed it since it was read, and return it as the API has stored it.
-        `only_check`: change nothing. Raises `KubernetesError`."""
+        """Replace an object unless it has changed since it was read, and return it as the API has stored it.
+
+        If `only_check` is true, the request is a dry run. Raises `KubernetesError`.
+        """
         query = {"fieldManager": "raftq", **({"dryRun": "All"} if only_check else {})}
         return await self._ask(path, HTTPStatus.OK, query, changed, method="PUT")
 
     async def delete(self, path: str, uid: str) -> None:
-        """Delete an object with this identity, and then what it owns. Raises `KubernetesError`."""
+        """Delete an object and then its dependents, if the object still has this UID. Raises `KubernetesError`."""
         options = {"propagationPolicy": "Background", "preconditions": {"uid": uid}}
         await self._ask(path, HTTPStatus.OK, body=options, method="DELETE")
 
     async def allows(
         self, namespace: str, verb: str, subresource: str = "", *, resource: str = "pods", group: str = ""
     ) -> bool:
-        """Whether this account has a right. Raises `KubernetesError`."""
+        """Return whether this account has an RBAC permission. Raises `KubernetesError`."""
         attributes = {
             "namespace": namespace,
             "verb": verb,
@@ -147,15 +159,17 @@ class KubernetesApi:
 
     @asynccontextmanager
     async def forward_port(self, namespace: str, pod: str, port: int) -> AsyncIterator[aiohttp.ClientWebSocketResponse]:
-        """New connection to a port of a pod, in channels: 0 has the data, and 1 says why it fails. The first message of
-        each is the port. Raises `KubernetesError`."""
+        """Open a port-forwarding WebSocket to a pod's port. Raises `KubernetesError`.
+
+        Channel 0 carries data, and channel 1 carries errors. The first message on each channel is the port number.
+        """
         async with self._channels(
             f"/api/v1/namespaces/{namespace}/pods/{pod}/portforward", {"ports": str(port)}
         ) as each:
             yield each
 
     async def execute(self, namespace: str, pod: str, container: str, command: Sequence[str]) -> bytes:
-        """What a command in a container prints. Raises `KubernetesError`."""
+        """Run a command in a container and return its standard output. Raises `KubernetesError`."""
         query = {"container": container, "stdout": "true", "command": command}
         printed = b""
         async with self._channels(f"/api/v1/namespaces/{namespace}/pods/{pod}/exec", query) as channels:
@@ -188,11 +202,11 @@ class KubernetesApi:
         async with self.open(path, query, body, headers, timeout_s=_TIMEOUT_S, method=method) as response:
             content = await response.read()
         if response.status == HTTPStatus.UNAUTHORIZED:
-            raise KubernetesError(f"{self._server} does not accept the credentials of the kubeconfig")
+            raise KubernetesError(f"the Kubernetes API {self._server} rejected the credentials in the kubeconfig")
         try:
             answer = msgspec.json.decode(content, type=dict[str, Any])
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise KubernetesError(f"the answer of {self._server} is not one of the Kubernetes API") from error
+            raise KubernetesError(f"{self._server} did not return a Kubernetes API response") from error
         if expected is not None and response.status != expected:
             raise _error(response.status, answer.get("message") or f"{path}: status {response.status}")
         return answer
@@ -202,7 +216,7 @@ class KubernetesApi:
         return url.with_query(query) if query else url
 
     async def _options(self, headers: Mapping[str, str]) -> dict[str, Any]:
-        """What a request of this user needs. Raises `KubernetesError`."""
+        """Return aiohttp's request options for authentication, TLS and the proxy. Raises `KubernetesError`."""
         identity = await self._credentials.identify()
         return {
             "headers": [*headers.items(), *identity.headers],
@@ -221,19 +235,21 @@ class KubernetesApi:
 
     @asynccontextmanager
     async def _explained(self) -> AsyncIterator[None]:
-        """Turn errors of the connection into `KubernetesError`."""
+        """Convert connection errors into `KubernetesError`."""
         proxy = "" if self._proxy is None else f"the proxy {self._proxy.with_user(None)}"
         try:
             yield
         except aiohttp.WSServerHandshakeError as error:
             raise KubernetesError(f"status {error.status} {error.message}") from error
         except aiohttp.ClientHttpProxyError as error:
-            raise KubernetesError(f"{proxy} refuses {self._server}: {error.status} {error.message}") from error
+            raise KubernetesError(
+                f"{proxy} refused to connect to {self._server}: {error.status} {error.message}"
+            ) from error
         except self._socks_errors as error:
-            raise KubernetesError(f"{proxy} does not reach {self._server}: {error}") from error
+            raise KubernetesError(f"cannot connect through {proxy} to {self._server}: {error}") from error
         except aiohttp.ClientProxyConnectionError as error:
             raise KubernetesError(describe_error(proxy, error)) from error
-        except (aiohttp.ClientError, OSError) as error:  # also TimeoutError
+        except (aiohttp.ClientError, OSError) as error:  # includes TimeoutError
             raise KubernetesError(describe_error(f"the Kubernetes API {self._server}", error)) from error
 
 
@@ -242,21 +258,24 @@ def _error(status: int, message: str) -> KubernetesError:
 
 
 def _choose_proxy(cluster: Cluster, server: URL) -> URL | None:
-    """Raises `KubernetesError`, which quotes nothing: there may be a password."""
+    """Return the proxy for the API server, or `None` to connect directly.
+
+    Raises `KubernetesError` if the proxy URL is invalid. The message omits the URL, which may contain a password.
+    """
     try:
         return parse_proxy(cluster.proxy_url) if cluster.proxy_url else find_proxy(server)
     except ValueError:
-        source = "proxy-url of the kubeconfig" if cluster.proxy_url else f"variable {server.scheme.upper()}_PROXY"
-        raise KubernetesError(f"the {source} is no http, https or socks5 URL") from None
+        source = "kubeconfig's proxy-url" if cluster.proxy_url else f"variable {server.scheme.upper()}_PROXY"
+        raise KubernetesError(f"the {source} is not a valid http, https or socks5 URL") from None
 
 
 def _server_url(cluster: Cluster) -> URL:
-    """Raises `KubernetesError`."""
+    """Return the URL of the cluster's API server. Raises `KubernetesError` if it is invalid."""
     server = cluster.server.rstrip("/")
     try:
         url = URL(server if "://" in server else f"http://{server}")
     except ValueError:
         url = URL()
     if url.scheme not in ("http", "https") or not url.host:
-        raise KubernetesError(f"{server!r} of the kubeconfig is not the address of a Kubernetes API")
+        raise KubernetesError(f"the server {server!r} in the kubeconfig is not a valid http or https URL")
     return url

@@ -1,7 +1,7 @@
-"""As whom to ask the Kubernetes API: headers and certificates of the kubeconfig's user.
+"""Authenticates to the Kubernetes API with the headers and certificates of a kubeconfig user.
 
-A plugin is asked once, and again when its credentials have expired or were rejected, as kubectl does (client-go,
-`plugin/pkg/client/auth/exec`). It gets the terminal, and its messages are seen.
+As in kubectl (client-go, `plugin/pkg/client/auth/exec`), a credential plugin runs once, and runs again when its
+credentials expire or are rejected. The plugin can read from the terminal, and its error output is shown to the user.
 """
 
 import asyncio
@@ -26,7 +26,7 @@ from raftq_k8s.kube import go_json
 from raftq_k8s.kube.api_certificate import create_context
 
 _PLUGIN_EXTENSION = "client.authentication.k8s.io/exec"
-"""Of a cluster: what its plugin needs to know."""
+"""Name of the kubeconfig cluster extension that holds configuration for the credential plugin."""
 
 
 class Identity(NamedTuple):
@@ -35,7 +35,7 @@ class Identity(NamedTuple):
 
 
 class _Issued(msgspec.Struct, frozen=True, rename="camel"):
-    """Credentials of a plugin."""
+    """The credentials that a credential plugin returned."""
 
     token: str = ""
     client_certificate_data: str = ""
@@ -57,7 +57,7 @@ class Credentials:
         self._provider: Callable[[], str] | None = None
 
     async def identify(self) -> Identity:
-        """Raises `KubernetesError`."""
+        """Return the headers and TLS context for a request, running the plugin if needed. Raises `KubernetesError`."""
         user = self._access.user
         async with self._asking:
             is_known = user.token or user.token_file or user.username
@@ -73,11 +73,11 @@ class Credentials:
         if authorization:
             headers.append(("Authorization", authorization))
         if not all(value.isprintable() for _, value in headers):
-            raise KubernetesError("the credentials of the kubeconfig have a line break or another control character")
+            raise KubernetesError("the credentials in the kubeconfig contain a line break or another control character")
         return Identity(headers, self._tls)
 
     def reject(self) -> None:
-        """The API does not accept them: the next request asks the plugin again."""
+        """Discard credentials that the API has rejected, so that the next request runs the plugin again."""
         self._issued = None
 
     def _has_expired(self) -> bool:
@@ -88,10 +88,13 @@ class Credentials:
 
     def _authorization(self) -> str:
         user = self._access.user
-        try:  # Kubernetes replaces the token of a service account
+        # Read the file for every request, because Kubernetes rotates service account tokens.
+        try:
             token = Path(user.token_file).read_text().strip() if user.token_file else user.token
         except OSError as error:
-            raise KubernetesError(f"the token {user.token_file} cannot be read: {error.strerror}") from error
+            raise KubernetesError(
+                f"cannot read the Kubernetes token file {user.token_file}: {error.strerror}"
+            ) from error
         if not token and self._issued is not None:
             token = self._issued.token
         if token:
@@ -117,7 +120,7 @@ def _impersonation(user: User) -> list[tuple[str, str]]:
 
 
 def _create_tls(cluster: Cluster, user: User, issued: _Issued) -> ssl.SSLContext:
-    """Raises `KubernetesError`."""
+    """Create a TLS context with the cluster's CA and the user's client certificate. Raises `KubernetesError`."""
     try:
         authorities = _read(cluster.certificate_authority, cluster.certificate_authority_data)
         context = create_context(data=authorities.decode("ascii", "ignore"))
@@ -129,17 +132,20 @@ def _create_tls(cluster: Cluster, user: User, issued: _Issued) -> ssl.SSLContext
         )
         if certificate:
             key = issued.client_key_data.encode() or _read(user.client_key, user.client_key_data)
-            # OpenSSL reads files alone, and on Windows no temporary file that is open. The folder has the mode 700.
+            # OpenSSL loads keys only from files, and on Windows it cannot read a temporary file that is still open. The
+            # temporary directory has mode 700, which protects the key.
             with tempfile.TemporaryDirectory() as folder:
                 file = Path(folder, "client.pem")
                 file.write_bytes(certificate + b"\n" + key)
-                context.load_cert_chain(file, password="")  # otherwise OpenSSL asks the terminal for it
+                context.load_cert_chain(file, password="")  # stops OpenSSL from prompting for a password
     except ssl.SSLError as error:
-        raise KubernetesError(f"the certificates of the kubeconfig are not usable: {error.reason}") from error
+        raise KubernetesError(f"cannot load the certificates in the kubeconfig: {error.reason}") from error
     except OSError as error:
-        raise KubernetesError(f"the kubeconfig names {error.filename}: {error.strerror}") from error
+        raise KubernetesError(
+            f"cannot read {error.filename}, which the kubeconfig refers to: {error.strerror}"
+        ) from error
     except ValueError as error:
-        raise KubernetesError("the certificates of the kubeconfig are not base64") from error
+        raise KubernetesError("the certificate data in the kubeconfig is not valid base64") from error
     return context
 
 
@@ -153,10 +159,10 @@ def _read(path: str, data: str) -> bytes:
 
 
 def _run_plugin(plugin: Plugin, cluster: Cluster) -> _Issued:
-    """Raises `KubernetesError`."""
+    """Run a credential plugin and return its credentials. Raises `KubernetesError`."""
     is_interactive = plugin.interactive_mode != "Never" and sys.stdin is not None and sys.stdin.isatty()
     if plugin.interactive_mode == "Always" and not is_interactive:
-        raise KubernetesError(f"the plugin {plugin.command} of the kubeconfig needs a terminal")
+        raise KubernetesError(f"the credential plugin {plugin.command} requires an interactive terminal")
     request: dict[str, Any] = {"interactive": is_interactive}
     if plugin.provide_cluster_info:
         request["cluster"] = _describe_cluster(cluster)
@@ -172,23 +178,25 @@ def _run_plugin(plugin: Plugin, cluster: Cluster) -> _Issued:
     except OSError as error:
         hint = f". {plugin.install_hint}" if plugin.install_hint else ""
         raise KubernetesError(
-            f"the plugin {plugin.command} of the kubeconfig does not start: {error.strerror}{hint}"
+            f"cannot start the kubeconfig's credential plugin {plugin.command}: {error.strerror}{hint}"
         ) from error
     if done.returncode:
-        raise KubernetesError(f"the plugin {plugin.command} of the kubeconfig failed with exit code {done.returncode}")
+        raise KubernetesError(f"the kubeconfig's credential plugin {plugin.command} exited with code {done.returncode}")
     try:
         output = go_json.decode(done.stdout, _PluginOutput)
     except ValueError:
         output = None
     if output is None or output.api_version != plugin.api_version:
-        raise KubernetesError(f"the plugin {plugin.command} printed no ExecCredential of {plugin.api_version}")
+        raise KubernetesError(
+            f"the credential plugin {plugin.command} did not print a valid ExecCredential ({plugin.api_version})"
+        )
     if not output.status.token and not output.status.client_certificate_data:
-        raise KubernetesError(f"the plugin {plugin.command} of the kubeconfig printed no credentials")
+        raise KubernetesError(f"the kubeconfig's credential plugin {plugin.command} returned no credentials")
     return output.status
 
 
 def _describe_cluster(cluster: Cluster) -> dict[str, Any]:
-    """As `spec.cluster` of an ExecCredential."""
+    """Return the cluster in the format of an ExecCredential's `spec.cluster`."""
     authorities = _read(cluster.certificate_authority, cluster.certificate_authority_data)
     described = {
         "server": cluster.server,
@@ -204,8 +212,10 @@ def _describe_cluster(cluster: Cluster) -> dict[str, Any]:
 
 
 def _load_auth_provider(access: ClusterAccess) -> Callable[[], str]:
-    """Returns what gives the header Authorization now. The package `kubernetes` refreshes tokens of OpenID Connect,
-    and stores them in the kubeconfig. Raises `KubernetesError`."""
+    """Return a function that gives the current value of the Authorization header. Raises `KubernetesError`.
+
+    The `kubernetes` package refreshes OpenID Connect tokens and stores them in the kubeconfig.
+    """
     from kubernetes.client import Configuration
     from kubernetes.config import load_kube_config
 
@@ -213,8 +223,10 @@ def _load_auth_provider(access: ClusterAccess) -> Callable[[], str]:
     configuration: Any = Configuration()
     try:
         load_kube_config(os.pathsep.join(access.files), access.context, configuration)
-    except Exception as error:  # of several libraries, and some quote the user's entry with its secrets
-        raise KubernetesError(f"the auth-provider {name} of the kubeconfig failed: {type(error).__name__}") from None
+    except Exception as error:  # several libraries raise errors here, and some of them quote the user's secrets
+        raise KubernetesError(f"the kubeconfig's auth-provider {name} failed: {type(error).__name__}") from None
     if "BearerToken" not in configuration.api_key:
-        raise KubernetesError(f"the auth-provider {name} of the kubeconfig gives no token: use its plugin, as kubectl")
+        raise KubernetesError(
+            f"the kubeconfig's auth-provider {name} returned no token; use an exec credential plugin instead"
+        )
     return lambda: str(configuration.get_api_key_with_prefix("BearerToken"))

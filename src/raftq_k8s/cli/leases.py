@@ -1,4 +1,4 @@
-"""`raftq leases`: who holds the Leases that the agents may release, and how the last holder has lost each."""
+"""`raftq leases`: shows the Kubernetes Leases that the agents monitor, their holders, and recent failovers."""
 
 from collections.abc import Callable
 from functools import partial
@@ -17,7 +17,9 @@ from raftq_k8s.leases.status import LeaseList, LeaseStatus
 
 commands = typer.Typer()
 
-_SWITCHED_OFF = "this agent releases no Leases: list them in releaseLeases of the chart, as NAMESPACE/LEASE"
+_SWITCHED_OFF = (
+    "this agent monitors no Kubernetes Leases; list them in the chart value releaseLeases as NAMESPACE/LEASE"
+)
 
 
 @commands.command(
@@ -27,12 +29,14 @@ _SWITCHED_OFF = "this agent releases no Leases: list them in releaseLeases of th
 async def leases(
     client: Client,
     as_json: bool,
-    watch: Annotated[bool, typer.Option("--watch", "-w", help="Refresh until interrupted.")] = False,
+    watch: Annotated[bool, typer.Option("--watch", "-w", help="Refresh the output until interrupted.")] = False,
 ) -> int:
-    """Show the Leases of other programs that are released when their holder has crashed.
+    """Show the Kubernetes Leases that raftq releases early when their holder crashes.
 
-    Says who holds each, how often it was released or ran out, and what keeps it
-    from being released. The exit code is 1 if something does.
+    For each Lease, the table shows the current holder, how often raftq released
+    the Lease, and how often it expired instead. If a problem prevents raftq from
+    releasing a Lease, the problem is shown below the table and the exit code is
+    1.
     """
     if watch:
         await LiveView(partial(_fetch, client), draw, _essentials).watch(as_json=as_json)
@@ -48,12 +52,12 @@ async def _fetch(client: Client) -> LeaseList:
 
 
 def _essentials(found: LeaseList) -> object:
-    """What `--watch` prints again when it changes."""
+    """Return the fields whose change makes `--watch` print the table again when the output is piped."""
     return [(each.full_name, each.holder, each.last, each.problem, each.advice) for each in found.leases]
 
 
 def draw(found: LeaseList) -> RenderableType:
-    """Yellow cannot be released."""
+    """Draw the table of Leases. Yellow marks a Lease that the agents cannot release."""
     parts: list[RenderableType] = [
         FittedTable(_COLUMNS, found.leases, lambda each: "yellow" if each.problem else "", _MIN_COLUMNS)
     ]
@@ -63,25 +67,25 @@ def draw(found: LeaseList) -> RenderableType:
 
 
 def _describe(each: LeaseStatus) -> str | None:
-    """What to change, or why the last release failed."""
+    """Return a Lease's problem, the reason why it last expired instead of being released, or advice, if any."""
     if each.problem is None and each.last is not None and each.last.result == "ran-out":
-        return f"ran out, because {each.last.why}"
+        return f"expired instead of being released, because {each.last.why}"
     return each.problem or each.advice
 
 
 def _describe_last(each: LeaseStatus) -> str:
     if each.last is None:
         return "-"
-    return f"{'released' if each.last.result == 'released' else 'ran out'} {format_age(each.last.at)} ago"
+    return f"{'released' if each.last.result == 'released' else 'expired'} {format_age(each.last.at)} ago"
 
 
 _COLUMNS: dict[str, Callable[[LeaseStatus], str | Text]] = {
     "lease": lambda each: each.full_name,
-    "held by": lambda each: (each.holder or "nobody").partition("_")[0],
-    "for": lambda each: format_age(each.since),
+    "holder": lambda each: (each.holder or "none").partition("_")[0],
+    "held for": lambda each: format_age(each.since),
     "last crash": _describe_last,
     "released": lambda each: str(each.released),
-    "ran out": lambda each: str(each.ran_out),
+    "expired": lambda each: str(each.ran_out),
 }
-"""Cell of a Lease, by heading."""
+"""For each column heading, the function that returns a Lease's cell."""
 _MIN_COLUMNS = 2

@@ -1,4 +1,4 @@
-"""What `--watch` prints: a view that refreshes in place on a terminal, changes in a pipe, or one object per line."""
+"""Implements `--watch`: redraws in place on a terminal, prints each change to a pipe, or prints JSON lines."""
 
 import asyncio
 import os
@@ -24,10 +24,13 @@ class LiveView(NamedTuple, Generic[_View]):
     fetch: Callable[[], Awaitable[_View]]
     draw: Callable[[_View], RenderableType]
     essentials: Callable[[_View], object]
-    """What is printed again in a pipe when it changes."""
+    """Returns the significant parts of a view. When the output is piped, it is reprinted only if they change."""
 
     async def watch(self, *, as_json: bool) -> None:
-        """Refresh until cancelled. Raises `RequestRejected` if the first request is rejected: others would be, too."""
+        """Refresh the output until cancelled.
+
+        Raises `RequestRejected` if a request is rejected before any has succeeded, because retrying would not help.
+        """
         on_terminal = sys.stdout.isatty() and os.environ.get("TERM") != "dumb"
         await (self._print_lines if as_json else self._redraw if on_terminal else self._print_changes)()
 
@@ -60,11 +63,11 @@ class LiveView(NamedTuple, Generic[_View]):
                 if isinstance(seen, ClientError):
                     print(f"{now} {seen}", flush=True)
                 else:
-                    print(now, end="", flush=True)  # the picture begins with an empty line
+                    print(now, end="", flush=True)  # the view starts with an empty line, which ends this one
                     show(self.draw(seen))
 
     async def _redraw(self) -> None:
-        """Refresh in place. The last view stays on the screen."""
+        """Redraw the view in place. While requests fail, show the error below the last view."""
         last: list[RenderableType] = []
         seen_at = time.monotonic()
         with Live(console=plain_console(), auto_refresh=False) as live:

@@ -1,7 +1,7 @@
-"""Agents as processes on this machine, for the demo, tests and benchmarks.
+"""Runs a cluster of agents on this machine, for the demo, tests and benchmarks.
 
-They are real `raftq agent` processes with static addresses on loopback and a volume each in one folder. They end with
-the process that started them, even if that is killed (on Linux).
+The agents are real `raftq agent` processes with static loopback addresses. Their volumes are subdirectories of one
+directory. On Linux, they exit when their parent process does, even if the parent is killed.
 """
 
 import asyncio
@@ -24,18 +24,18 @@ from raftq_k8s.node.status import NodeStatus, RaftRole
 
 HOST = "127.0.0.1"
 PORTS = range(20000, 32000)
-"""Below the kernel's range for outgoing connections, so that a restarted member finds its port free."""
+"""Ports for agents. They are below the kernel's ephemeral range, so that a restarted member finds its port free."""
 _port_turns = count(random.randrange(len(PORTS)))
 _STOP_TIMEOUT_S = 30.0
 WAIT_S = 60.0
-"""Default limit of each wait: far beyond what a busy machine needs."""
+"""Default timeout of each wait, in seconds. It is generous enough for a busy machine."""
 _AGENT_VARIABLES = ("RAFTQ_", "POD_", "KUBERNETES_")
 start_process = subprocess.Popen
-"""Replaced by the tests, which start hundreds of agents."""
+"""The function that starts an agent process. The tests replace it, because they start hundreds of agents."""
 
 
 class ClusterFailed(Exception):
-    """A process ended by itself, or a wait timed out. The message includes the last lines of the logs."""
+    """An agent exited unexpectedly, or a wait timed out. The message includes the last lines of the logs."""
 
 
 class LocalAgent:
@@ -47,7 +47,7 @@ class LocalAgent:
         self.http_port = http_port
         self.process: subprocess.Popen[bytes] | None = None
         self.may_end = False
-        """Whether the process is allowed to end by itself."""
+        """Whether the process is expected to exit. If not, `LocalCluster.check` reports its exit as a failure."""
         self.arguments = [*arguments]
         self.command_prefix: list[str] = []
         """Command that prepares an environment, such as a network namespace, and then runs the agent in it."""
@@ -64,7 +64,8 @@ class LocalAgent:
         ]
 
     def start(self) -> None:
-        from raftq_k8s.run.watchdog import die_with_parent  # Windows lacks what it needs, but shows the help
+        # Import late, because this import fails on Windows, where `raftq --help` must still load this module.
+        from raftq_k8s.run.watchdog import die_with_parent
 
         self.may_end = False
         environment = {key: value for key, value in os.environ.items() if not key.startswith(_AGENT_VARIABLES)}
@@ -87,7 +88,7 @@ class LocalAgent:
         await self._end(signal.SIGKILL, _STOP_TIMEOUT_S)
 
     async def stop(self, within_s: float = _STOP_TIMEOUT_S) -> int | None:
-        """Send SIGTERM, then SIGKILL if the process does not end in time. Returns the exit code."""
+        """Send SIGTERM, then SIGKILL if the process does not exit in time. Return the exit code."""
         await self._end(signal.SIGTERM, within_s)
         return self.process.returncode if self.process else None
 
@@ -121,7 +122,7 @@ class LocalAgent:
         return await self.request("GET", path, timeout_s=10.0)
 
     async def status(self) -> NodeStatus | None:
-        """`None` until the agent has opened its volume, and while it does not respond."""
+        """Return the agent's status, or `None` if the agent does not respond or has not opened its volume yet."""
         try:
             response = await self.request("GET", "/v1/status", timeout_s=1.0)
         except (RequestNotSent, NoResponse):
@@ -146,12 +147,12 @@ class LocalAgent:
 
 
 def peers_setting(raft_ports: Mapping[str, int]) -> str:
-    """Value of the setting `peers`, from the Raft port of each member."""
+    """Return the value of the `peers` setting, given the Raft port of each member."""
     return ",".join(f"{name}={HOST}:{port}" for name, port in raft_ports.items())
 
 
 class LocalCluster:
-    """Async context manager: starts the agents, and stops them at the end."""
+    """A cluster of local agents. As an async context manager, it starts them on entry and kills them on exit."""
 
     def __init__(self, folder: Path, members: int = 3, arguments: Sequence[str] = ("--profile", "fast")) -> None:
         ports = free_ports(2 * members)
@@ -170,11 +171,11 @@ class LocalCluster:
 
     async def __aexit__(self, *_: object) -> None:
         await asyncio.gather(*(agent.disconnect() for agent in self.agents))
-        # An orderly stop would only make each wait for the others.
+        # Kill the agents, because a graceful shutdown would only make them wait for each other.
         await asyncio.shield(asyncio.gather(*(agent.kill() for agent in self.agents)))
 
     async def leader(self, within_s: float = WAIT_S) -> LocalAgent:
-        """The current leader, once there is one."""
+        """Wait until there is a leader, and return it. Raises `ClusterFailed` on timeout."""
         found: LocalAgent | None = None
         found_in = 0
 
@@ -203,22 +204,24 @@ class LocalCluster:
         while not await condition():
             self.check()
             if time.monotonic() > deadline:
-                raise ClusterFailed(f"waited {within_s:g} s for {what} without success\n{self.logs()}")
+                raise ClusterFailed(f"timed out after {within_s:g} s waiting for {what}\n{self.logs()}")
             await asyncio.sleep(every_s)
 
     def check(self) -> None:
-        """Raises `ClusterFailed` if a process ended by itself."""
+        """Raise `ClusterFailed` if an agent has exited unexpectedly."""
         for agent in self.agents:
             if not agent.running and agent.process and not agent.may_end:
                 code = agent.process.returncode
-                raise ClusterFailed(f"{agent.name} ended by itself with exit code {code}\n{agent.log_tail()}")
+                raise ClusterFailed(f"{agent.name} exited unexpectedly with code {code}\n{agent.log_tail()}")
 
     def logs(self, count: int = 12) -> str:
         return "\n".join(agent.log_tail(count) for agent in self.agents)
 
 
 def free_ports(number: int) -> list[int]:
-    """Loopback ports without a listener. They are not reserved, but it takes long until this process gets one again."""
+    """Return unused loopback ports. They are not reserved, but this process cycles through all ports before reusing
+    one.
+    """
     ports: list[int] = []
     while len(ports) < number:
         port = PORTS[next(_port_turns) % len(PORTS)]

@@ -1,7 +1,7 @@
-"""Entry point of `raftq`.
+"""Entry point of the `raftq` command.
 
-`raftq agent` runs in every pod for its whole life and is started without typer and rich, which would only take memory.
-So is `raftq run`: most of its command line belongs to another program.
+`raftq agent` and `raftq run` start without typer and rich. The agent runs for the whole life of a pod, so those
+packages would waste memory. Most of the command line of `raftq run` belongs to the wrapped program.
 """
 
 import signal
@@ -16,22 +16,28 @@ _EXTRAS = {
     "kubernetes": "kubectl",
     "aiohttp_socks": "kubectl",
 }
-"""Where optional packages belong."""
-_NEEDS_POSIX = "raftq: this command needs Linux or macOS. Those that talk to a running cluster work here, too"
+"""The pip extra that installs each optional package."""
+_NEEDS_POSIX = (
+    "raftq: this command requires Linux or macOS. On Windows, you can use the commands that connect to a cluster"
+)
 
 
 _NOT_ON_WINDOWS = {"fcntl", "resource", "uvloop"}
-"""Modules of agents and their volumes."""
+"""Modules that agents and the storage code import, and that are unavailable on Windows."""
 
 
 def main() -> None:
     if sys.platform != "linux" and sys.argv[1:2] == ["run"]:
-        sys.exit("raftq run: needs Linux, as in a container: other systems cannot end all that a program starts")
+        sys.exit(
+            "raftq run: Linux is required, because on other systems raftq cannot reliably stop all of a program's "
+            "child processes; use a Linux container"
+        )
     if sys.platform == "win32" and sys.argv[1:2] in (["agent"], ["demo"]):
         sys.exit(_NEEDS_POSIX)
     if sys.argv[1:2] == ["agent"]:
-        signal.signal(signal.SIGHUP, signal.SIG_IGN)  # does not end it, also before the agent handles it
-        # The first process of a container ignores SIGTERM by default, and the agent handles it only once it runs.
+        # SIGHUP must not kill the agent, even before the agent has installed its own handler.
+        signal.signal(signal.SIGHUP, signal.SIG_IGN)
+        # PID 1 of a container ignores SIGTERM by default, and the agent installs its handler only later.
         signal.signal(signal.SIGTERM, _exit)
         from raftq_k8s.agent.main import main as run_agent
 
@@ -40,9 +46,10 @@ def main() -> None:
     if sys.argv[1:2] == ["run"]:
         ending = {signal.SIGTERM, signal.SIGINT}
         for number in ending:
-            if signal.getsignal(number) != signal.SIG_IGN:  # as `&` in a script has it
+            if signal.getsignal(number) != signal.SIG_IGN:  # a shell script's background job ignores SIGINT
                 signal.signal(number, _exit)
-        # The others wait for the watchdog. The launcher of `deploy/portable_folder.py` has blocked all.
+        # Block all other signals until the watchdog has started. This also unblocks SIGTERM and SIGINT, because the
+        # launcher from `deploy/portable_folder.py` blocks every signal.
         signal.pthread_sigmask(signal.SIG_SETMASK, signal.valid_signals() - ending)
         from raftq_k8s.run.command import main as run_program
 

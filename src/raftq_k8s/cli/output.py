@@ -1,4 +1,4 @@
-"""What the commands print, and how they exit. An error is one line on standard error that says what to do."""
+"""Output helpers and exit codes for all commands. Errors are printed as a single line on standard error."""
 
 import codecs
 import errno
@@ -21,30 +21,30 @@ from rich.text import Text
 
 class Exit(IntEnum):
     FAILURE = 1
-    """The answer is no: no such key, a condition does not hold, something is wrong."""
+    """The command failed or found a problem, such as a missing key or an unmet condition."""
     USAGE = 2
     UNAVAILABLE = 3
-    """No server or no leader available. Nothing was done: try again."""
+    """No agent or no leader was available. Nothing was changed, so the command can be retried."""
     OUTCOME_UNKNOWN = 4
     NOT_PRINTED = 5
-    """The command is done, but its result could not be written to standard output."""
+    """The command succeeded, but its result could not be written to standard output."""
     INTERRUPTED = 130
 
 
 class Panel(StrEnum):
-    """Headings of `raftq --help` and docs/cli.md."""
+    """The headings under which `raftq --help` and docs/cli.md group the commands."""
 
-    CLUSTER = "Running cluster"
-    RUN = "Run"
-    FILES = "Files"
-    TRY = "Try and measure"
+    CLUSTER = "Inspect and manage a cluster"
+    RUN = "Run an agent, a singleton or a proxy"
+    FILES = "Work with local files"
+    TRY = "Demo and benchmark"
 
 
 _BROKEN_PIPE = 141
-"""As shells say it of a process that SIGPIPE has ended."""
+"""The exit code that shells report for a process killed by SIGPIPE."""
 _OUTPUT_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
 _PIPE_WIDTH = 240
-"""Columns: tables in a pipe are not cut."""
+"""Output width in columns when the output is piped, wide enough that tables are not truncated."""
 
 _UNLIMITED_WIDTH = 10_000
 
@@ -53,11 +53,11 @@ _SECONDS = (("d", 86_400, "h", 3_600), ("h", 3_600, "min", 60), ("min", 60, "s",
 
 _SIGNS = {"●": "*", "✓": "+", "✗": "x", "→": "->", "·": "-", "…": "...", "━": "="}
 _SIGNS |= dict(zip("▁▂▃▄▅▆▇█", "12345678", strict=True))
-"""What is printed instead where the terminal's encoding lacks a sign. Any other is printed as `?`."""
+"""ASCII replacements for symbols that the terminal cannot encode. Other such characters are printed as `?`."""
 
 
 def allow_any_encoding() -> None:
-    """Print other signs on a terminal without UTF-8, instead of failing."""
+    """Make a terminal without UTF-8 print replacement characters instead of raising encoding errors."""
     codecs.register_error("raftq.signs", _replace_signs)
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper) and not codecs.lookup(stream.encoding).name.startswith("utf"):
@@ -70,46 +70,53 @@ def _replace_signs(error: UnicodeError) -> tuple[str, int]:
 
 
 def fail(message: str, code: int) -> int:
-    """Print a message on one line of standard error. Returns the exit code."""
+    """Print a message as one line on standard error, and return `code` for use as the exit code."""
     print(f"raftq: {' '.join(message.split())}", file=sys.stderr)
     return code
 
 
 def confirm(facts: Sequence[str], consequence: str, *, is_confirmed: bool) -> int | None:
-    """Ask a person whether to go on. `is_confirmed`: by `--yes`. Returns the exit code if not."""
+    """Ask the user for confirmation. Return `None` to proceed, or the exit code if the command must stop.
+
+    `is_confirmed` is the value of `--yes`, which skips the prompt.
+    """
     if is_confirmed:
         return None
     if not sys.stdin.isatty():
-        return fail("confirm this command with --yes", Exit.USAGE)
+        return fail("cannot ask for confirmation without a terminal; pass --yes to confirm", Exit.USAGE)
     print("\n".join(f" {fact}" for fact in facts))
     print(f"\n {consequence}\n")
     print("Type yes to continue: ", end="", flush=True)
-    return None if sys.stdin.readline().strip() == "yes" else fail("nothing was done", Exit.FAILURE)
+    return None if sys.stdin.readline().strip() == "yes" else fail("cancelled; nothing was changed", Exit.FAILURE)
 
 
 def broken_pipe_exit_code() -> int:
-    """Exit code after the reader of standard output has gone. The remaining output is discarded."""
+    """Discard the remaining output after a broken pipe, and return the exit code for that case."""
     discard_output()
     return _BROKEN_PIPE
 
 
 def fail_to_print(error: OSError) -> int:
-    """For an error of standard output, for example a full disk. Returns the exit code. Raises other errors again."""
-    if sys.platform == "win32" and error.errno == errno.EINVAL:  # so it names a pipe that nobody reads
+    """Report a failure to write to standard output, such as a full disk, and return the exit code.
+
+    Any other kind of `OSError` is raised again.
+    """
+    # Windows reports a broken pipe as EINVAL.
+    if sys.platform == "win32" and error.errno == errno.EINVAL:
         return broken_pipe_exit_code()
     if error.errno not in _OUTPUT_ERRORS:
         raise error
     discard_output()
-    return fail(f"the result cannot be written to standard output: {error.strerror}", Exit.NOT_PRINTED)
+    return fail(f"cannot write the result to standard output: {error.strerror}", Exit.NOT_PRINTED)
 
 
 def discard_output() -> None:
-    """Drop what is not written yet, and everything later."""
+    """Discard any buffered and future output by redirecting standard output to the null device."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 def print_result(as_json: bool, result: object, text: RenderableType) -> None:
-    """Print the result as JSON on one line, or the text that says the same."""
+    """Print `result` as one line of JSON if `as_json` is true, and otherwise print `text`."""
     if as_json:
         print(json.dumps(msgspec.to_builtins(result)))
     elif isinstance(text, str):
@@ -119,11 +126,11 @@ def print_result(as_json: bool, result: object, text: RenderableType) -> None:
 
 
 plain_console = partial(Console, highlight=False, markup=False, emoji=False)
-"""Shows texts as they are: addresses such as `[fd00::1]` and `fd00:a:b:1` contain neither styles nor emoji."""
+"""Creates a console that prints text literally, so that IPv6 addresses are not mistaken for markup or emoji codes."""
 
 
 def show(picture: RenderableType) -> None:
-    """Print in colour and fitted to the terminal; in a pipe as plain lines that are never cut."""
+    """Print in colour at the terminal's width, or as plain, untruncated lines if the output is piped."""
     if sys.stdout.isatty():
         plain_console().print(picture)
     else:
@@ -131,7 +138,7 @@ def show(picture: RenderableType) -> None:
 
 
 def as_text(picture: RenderableType) -> str:
-    """Plain lines that are never cut."""
+    """Render as plain text without colours, at a width that avoids truncating tables."""
     console = plain_console(width=_PIPE_WIDTH, color_system=None)
     with console.capture() as captured:
         console.print(picture)
@@ -142,7 +149,7 @@ _Row = TypeVar("_Row")
 
 
 class FittedTable(Generic[_Row]):
-    """Table without its last columns if the terminal is too narrow for them."""
+    """A table that drops its rightmost columns if the terminal is too narrow for them."""
 
     def __init__(
         self,
@@ -151,7 +158,10 @@ class FittedTable(Generic[_Row]):
         style: Callable[[_Row], str],
         min_columns: int,
     ) -> None:
-        """`columns`: contents by heading. If not even the first `min_columns` fit, long words in them are broken."""
+        """Create a table. `columns` maps each heading to the function that returns a row's cell.
+
+        The first `min_columns` columns are never dropped. If they do not fit, their contents are wrapped.
+        """
         self._columns = columns
         self._rows = rows
         self._style = style
@@ -176,7 +186,7 @@ class FittedTable(Generic[_Row]):
 
 
 def problem_paragraphs(problems: dict[str, str]) -> Table:
-    """Problems by what they are about. A sentence may take several lines, which are indented."""
+    """Draw one indented paragraph for each problem. `problems` maps the affected object's name to the message."""
     grid = Table.grid(padding=(0, 1, 0, 0))
     for subject, problem in problems.items():
         grid.add_row("✗", Text.assemble((subject, "bold"), f": {problem}"), style="yellow")
@@ -184,7 +194,7 @@ def problem_paragraphs(problems: dict[str, str]) -> Table:
 
 
 def format_bytes(size: float) -> str:
-    """`1.2 MiB`."""
+    """Format a number of bytes with a binary unit, such as `1.2 MiB`."""
     if size < 1024:
         return f"{size} B"
     for unit in ("KiB", "MiB", "GiB"):
@@ -195,7 +205,7 @@ def format_bytes(size: float) -> str:
 
 
 def format_milliseconds(duration_ms: float | None) -> str:
-    """`0.4 ms`, `21 ms`, `1.5 s`; `-` if unknown."""
+    """Format a duration such as `0.4 ms`, `21 ms` or `1.5 s`. Return `-` for `None`."""
     if duration_ms is None:
         return "-"
     if duration_ms < 10:
@@ -204,7 +214,7 @@ def format_milliseconds(duration_ms: float | None) -> str:
 
 
 def format_seconds(duration_s: float) -> str:
-    """`0.29 s`, `45 s`, `3 h 12 min`: at most two units."""
+    """Format a duration with at most two units, such as `0.29 s`, `45 s` or `3 h 12 min`."""
     if duration_s < 10:
         return f"{duration_s:.2g} s" if duration_s >= 0.01 else "0 s"
     whole = round(duration_s)
@@ -217,7 +227,10 @@ def format_seconds(duration_s: float) -> str:
 
 
 def format_age(since: str | None) -> str:
-    """Time since this moment in RFC 3339; `-` if it is none: it may come from an annotation that was edited."""
+    """Format the time elapsed since an RFC 3339 timestamp.
+
+    Return `-` if the timestamp is missing or invalid, which can happen if a user has edited an annotation.
+    """
     try:
         return format_seconds(max(0.0, time.time() - datetime.fromisoformat(since or "").timestamp()))
     except ValueError:

@@ -1,4 +1,4 @@
-"""What an account without the right to forward ports can know of a pod, as an HTTP server on loopback for each one."""
+"""Read-only loopback HTTP servers that stand in for agent pods when the account may not forward ports."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -15,15 +15,15 @@ _COPIED_HEADERS = (
     *("Content-Type", "Date", "ETag", "Location", "Retry-After"),
     *("X-Raftq-Applied-Index", "X-Raftq-Cluster", "X-Raftq-Term"),
 )
-_REFUSED = "your Kubernetes account may not do this: it needs the rights to get and create pods/portforward"
-_NOT_READABLE = "your Kubernetes account may not read this: it needs the right to get pods/proxy"
+_REFUSED = "for this command, your Kubernetes account needs permission to get and create pods/portforward"
+_NOT_READABLE = "to read from the agents, your Kubernetes account needs permission to get pods/proxy"
 
 
 async def read(api: KubernetesApi, namespace: str, pod: str, port: int) -> int:
-    """Port that answers GET alone, with what the Kubernetes API reads from the pod."""
+    """Start a loopback server that relays GET requests to a pod through `pods/proxy`, and return its port."""
 
     async def answer(request: web.BaseRequest) -> web.StreamResponse:
-        if ".." in request.raw_path.partition("?")[0].split("/"):  # it would leave the pod
+        if ".." in request.raw_path.partition("?")[0].split("/"):  # `..` would escape the pod's proxy path
             return _refuse(HTTPStatus.METHOD_NOT_ALLOWED, _REFUSED)
         resumed = {name: value for name, value in request.headers.items() if name.lower() == "last-event-id"}
         path = f"/api/v1/namespaces/{namespace}/pods/{pod}:{port}/proxy{request.raw_path}"
@@ -37,7 +37,7 @@ async def read(api: KubernetesApi, namespace: str, pod: str, port: int) -> int:
                     async for chunk in response.content.iter_any():
                         await copy.write(chunk)
                     await copy.write_eof()
-                except aiohttp.ClientError:  # without an end the client knows that something is missing
+                except aiohttp.ClientError:  # close without the final chunk, so the client detects the truncation
                     request.protocol.force_close()
         return copy
 
@@ -45,7 +45,10 @@ async def read(api: KubernetesApi, namespace: str, pod: str, port: int) -> int:
 
 
 async def tell(answers: Mapping[str, Callable[[], Awaitable[object]]], pod: str, port: int) -> int:
-    """Port that answers what is known without the pod. `answers`: by path."""
+    """Start a loopback server that responds without contacting the pod, and return its port.
+
+    `answers` maps each supported path to a function that returns the response body.
+    """
 
     async def answer(request: web.BaseRequest) -> web.StreamResponse:
         if request.raw_path not in answers:

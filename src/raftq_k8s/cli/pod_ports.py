@@ -1,8 +1,6 @@
-"""Ports of pods on this machine: for each pod and port one that listens on loopback.
+"""Forwards loopback ports to the ports of pods through the Kubernetes API, like `kubectl port-forward`.
 
-With the right to forward ports, connections go through as they are. An account that may only read gets what the
-Kubernetes API reads from a pod for it, and one that sees no more than the pods themselves, what these tell
-(`pod_answers.py`).
+This requires permission to forward ports. For other accounts, `pod_answers.py` provides read-only substitutes.
 """
 
 import asyncio
@@ -21,11 +19,12 @@ _DATA, _ERRORS = b"\0", b"\1"
 
 
 async def forward(api: KubernetesApi, namespace: str, pod: str, port: int) -> int:
-    """Port on loopback that leads to this one until the event loop ends."""
+    """Open a loopback port that forwards to a pod's port until the event loop stops, and return its number."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
-            request = await reader.read(_CHUNK_BYTES) if port == HTTP_PORT else b""  # the client speaks first
+            # In HTTP the client sends first, so wait for its request before connecting to the pod.
+            request = await reader.read(_CHUNK_BYTES) if port == HTTP_PORT else b""
             async with api.forward_port(namespace, pod, port) as channels:
                 sending = asyncio.create_task(_send(request, reader, channels))
                 try:
@@ -36,7 +35,8 @@ async def forward(api: KubernetesApi, namespace: str, pod: str, port: int) -> in
         except KubernetesError as error:
             if port == HTTP_PORT:
                 await _refuse(reader, writer, f"{pod}: {error}")
-        except (ConnectionError, asyncio.CancelledError):  # Python 3.11 logs a cancelled connection
+        # Python 3.11 would log a cancelled handler as an error.
+        except (ConnectionError, asyncio.CancelledError):
             pass
         finally:
             writer.close()
@@ -56,11 +56,11 @@ async def _send(first: bytes, reader: asyncio.StreamReader, channels: aiohttp.Cl
 
 
 async def _receive(channels: aiohttp.ClientWebSocketResponse, writer: asyncio.StreamWriter) -> None:
-    """Raises `KubernetesError` if the pod cannot be reached."""
+    """Copy the pod's data to the local client. Raises `KubernetesError` if the pod cannot be reached."""
     begun: set[bytes] = set()
     has_answered = False
     async for message in channels:
-        if message.type is not aiohttp.WSMsgType.BINARY:  # something between here and the API has written it
+        if message.type is not aiohttp.WSMsgType.BINARY:  # not from the API server, but from a proxy in between
             return
         channel, content = message.data[:1], message.data[1:]
         if channel not in begun:
@@ -76,13 +76,14 @@ async def _receive(channels: aiohttp.ClientWebSocketResponse, writer: asyncio.St
 
 
 async def _refuse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, reason: str) -> None:
-    """A 503 of raftq: the client tries another pod, and names the reason."""
+    """Respond with a 503 in raftq's error format, so that the client tries another pod and can report `reason`."""
     body = describe_problem(reason)
     head = "HTTP/1.1 503 Unavailable\r\nContent-Type: application/problem+json\r\nConnection: close\r\n"
     with suppress(ConnectionError):
         writer.write(f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body)
         writer.write_eof()
-        while await reader.read(_CHUNK_BYTES):  # otherwise the kernel resets the connection before the client has read
+        # Read the rest of the request, or the kernel would reset the connection before the client reads the response.
+        while await reader.read(_CHUNK_BYTES):
             pass
 
 

@@ -1,9 +1,9 @@
-"""`raftq proxy`: forwards a TCP port to the leader, for clients that know only one address.
+"""`raftq proxy`: forwards a TCP port to the leader, for clients that can use only one address.
 
-The proxy follows the agents' event stream. When the leader changes, connections to the old one are closed, because an
-application there must not continue with them. New connections wait for a leader for a limited time.
+The proxy follows the agents' event stream. When the leader changes, it closes the connections to the former leader,
+because the application there must stop serving them. New connections wait a limited time for a leader.
 
-It goes on while nobody reads what it prints.
+The proxy never blocks on its own output, so it keeps forwarding even if that output is not being read.
 """
 
 import asyncio
@@ -39,19 +39,21 @@ def parse_listen(text: str) -> HostPort:
     """Parse `HOST:PORT`, with an IPv6 host in brackets, or `:PORT` for all addresses. Raises `ValueError`."""
     host, colon, port = text.rpartition(":")
     if not colon or not port.isdecimal() or int(port) > 65535 or (":" in host and not host.startswith("[")):
-        raise ValueError(f"{text!r} is not HOST:PORT")
+        raise ValueError(f"{text!r} must have the form HOST:PORT")
     return HostPort(host.removeprefix("[").removesuffix("]"), int(port))
 
 
 @commands.command(
     rich_help_panel=Panel.RUN,
-    epilog="a database beside each agent:  [bold]raftq proxy --listen 127.0.0.1:5432 --port 5432 "
+    epilog="A database:       [bold]raftq proxy --listen 127.0.0.1:5432 --port 5432 "
     "--server http://db-0:7480[/]\n\n"
-    "the leader's HTTP API:         [bold]raftq proxy --listen 127.0.0.1:8080 --port 7480[/]\n\n"
-    "started by a program:          [bold]raftq proxy --listen 127.0.0.1:0 --port 5432 --json[/]",
+    "The HTTP API:     [bold]raftq proxy --listen 127.0.0.1:8080 --port 7480[/]\n\n"
+    "Any local port:   [bold]raftq proxy --listen 127.0.0.1:0 --port 5432 --json[/]",
 )
 def proxy(
-    port: Annotated[int, typer.Option(min=1, max=65535, metavar="PORT", help="Port on the leader's host.")],
+    port: Annotated[
+        int, typer.Option(min=1, max=65535, metavar="PORT", help="Port on the leader's host to forward to.")
+    ],
     listen: Annotated[str, typer.Option(metavar="HOST:PORT", help="Address to listen on.")] = "127.0.0.1:7490",
     server: Servers = None,
     token_file: TokenFile = None,
@@ -60,12 +62,15 @@ def proxy(
     ] = 10.0,
     json: AsJson = False,
 ) -> None:
-    """Forward a TCP port to the leader.
+    """Forward a local TCP port to the current leader.
 
-    When the leader changes, open connections are closed, and clients reconnect to
-    the new one. With --json, each event is an object on a line: listening,
-    leader-changed, leader-unknown, opened and closed (a connection, with the
-    number of open ones).
+    When the leader changes, the proxy closes all open connections, so that
+    clients reconnect to the new leader.
+
+    With --json, the proxy prints one object per line for each event: listening,
+    leader-changed, leader-unknown, opened and closed. The events opened and
+    closed refer to client connections, and include the number of open
+    connections.
     """
     nonblocking_output.install()
     logging.basicConfig(format="%(asctime)s %(levelname)-7s %(message)s", level=logging.INFO, stream=sys.stderr)
@@ -104,7 +109,7 @@ class LeaderUnknown(_Event, frozen=True, tag="leader-unknown"):
 
 class ClientConnected(_Event, frozen=True, tag="opened"):
     sessions: int
-    """Number of open sessions, with this one."""
+    """Number of open client connections, including the new one."""
 
 
 class ClientDisconnected(_Event, frozen=True, tag="closed"):
@@ -116,14 +121,14 @@ Report: TypeAlias = Callable[[ProxyEvent], None]
 
 
 def log_event(event: ProxyEvent) -> None:
-    """Log for people: without single sessions."""
+    """Log an event as text. Individual client connections are not logged."""
     match event:
         case Listening(host, port, to_port):
             log.info("forwarding %s:%d to port %d of the leader", host, port, to_port)
         case LeaderChanged(host, port, 0):
             log.info("leader: %s:%d", host, port)
         case LeaderChanged(host, port, ended):
-            log.info("leader: %s:%d; closed %d session(s) with the previous one", host, port, ended)
+            log.info("leader: %s:%d; closed %d connection(s) to the previous leader", host, port, ended)
         case LeaderUnknown(reason):
             log.warning("leader unknown: %s", reason)
         case ClientConnected() | ClientDisconnected():
@@ -131,23 +136,24 @@ def log_event(event: ProxyEvent) -> None:
 
 
 def print_event(event: ProxyEvent) -> None:
-    sys.stdout.write(msgspec.json.encode(event).decode() + "\n")  # at once, so that a line is lost as a whole
+    # Use a single write, so that if output is dropped, only whole lines are lost.
+    sys.stdout.write(msgspec.json.encode(event).decode() + "\n")
     sys.stdout.flush()
 
 
 class Proxy:
     def __init__(self, wait_s: float, report: Report = log_event) -> None:
-        """`wait_s`: how long a new session waits for a leader."""
+        """Create a proxy in which a new connection waits up to `wait_s` seconds for a leader."""
         self._wait_s = wait_s
         self.report = report
         self._leader: HostPort | None = None
         self._changed = asyncio.Condition()
         self._open = 0
         self._sessions: set[asyncio.Task[None]] = set()
-        """Sessions that have reached a leader. The others still wait for one."""
+        """One task for each connection that is being forwarded. Connections that wait for a leader have none."""
 
     async def set_leader(self, leader: HostPort) -> None:
-        """Forward to this leader from now on. Sessions with another one are closed."""
+        """Forward new connections to `leader`, and close the connections to the previous leader."""
         if leader == self._leader:
             return
         self.report(LeaderChanged(*leader, ended=len(self._sessions)))
@@ -158,7 +164,7 @@ class Proxy:
             self._changed.notify_all()
 
     async def serve(self, listen: HostPort) -> asyncio.Server:
-        """Raises `OSError` if the port is in use."""
+        """Start accepting connections on `listen`. Raises `OSError` if the port is in use."""
         return await asyncio.start_server(self._accept, listen.host or None, listen.port)
 
     async def close(self) -> None:
@@ -208,7 +214,7 @@ class Proxy:
 
 
 async def _forward(client: Streams, leader: Streams) -> None:
-    """Forward in both directions until both sides have ended, or one is gone."""
+    """Copy data in both directions until both sides have finished sending, or either connection fails."""
     try:
         async with asyncio.TaskGroup() as both:
             both.create_task(_copy(client[0], leader[1]))
@@ -228,7 +234,7 @@ async def _copy(source: asyncio.StreamReader, sink: asyncio.StreamWriter) -> Non
 
 
 async def follow_leader(proxy: Proxy, client: Client, port: int) -> None:
-    """Endless: forward to this port on the host of each new leader."""
+    """Point the proxy at `port` on the host of each new leader, until cancelled."""
     while True:
         try:
             async for leader in client.watch_leader():
@@ -241,7 +247,7 @@ async def follow_leader(proxy: Proxy, client: Client, port: int) -> None:
 
 
 async def _run(client: Client, listen: HostPort, port: int, wait_s: float, report: Report) -> int:
-    """Returns the exit code, after SIGTERM, SIGINT or when the reader of the events has gone."""
+    """Run the proxy until SIGTERM, SIGINT or a broken pipe on standard output, and return the exit code."""
     stop, unread = asyncio.Event(), asyncio.Event()
     loop = asyncio.get_running_loop()
     if sys.platform != "win32":
@@ -249,7 +255,7 @@ async def _run(client: Client, listen: HostPort, port: int, wait_s: float, repor
             loop.add_signal_handler(number, stop.set)
 
     def end_unread() -> None:
-        with contextlib.suppress(RuntimeError):  # the loop has ended
+        with contextlib.suppress(RuntimeError):  # the event loop is already closed
             loop.call_soon_threadsafe(unread.set)
 
     nonblocking_output.install_stdout(end_unread)

@@ -1,7 +1,8 @@
-"""The HTTP proxy that HTTP_PROXY, HTTPS_PROXY and NO_PROXY name for a server, by the rules of Go programs as kubectl.
+"""Chooses a proxy from HTTP_PROXY, HTTPS_PROXY and NO_PROXY by the same rules as kubectl and other Go programs.
 
-Loopback is never proxied. An entry of NO_PROXY is `*`, an address, a range of addresses, or a domain with all names
-below it; `.example.com` means only these. Any may end in a port (golang.org/x/net/http/httpproxy).
+Loopback addresses are never proxied. An entry of NO_PROXY is `*`, an IP address, a CIDR range, or a domain. The entry
+`example.com` matches that domain and its subdomains, and `.example.com` matches only the subdomains. An address or
+domain may include a port. See golang.org/x/net/http/httpproxy.
 """
 
 import os
@@ -11,7 +12,7 @@ from yarl import URL
 
 
 def find_proxy(server: URL) -> URL | None:
-    """Raises `ValueError`."""
+    """Return the proxy for `server`, or `None` to connect directly. Raises `ValueError` if the proxy URL is invalid."""
     proxy = _variable(f"{server.scheme}_proxy")
     if not proxy or _is_exception(server.host or "", server.port or 0):
         return None
@@ -19,7 +20,7 @@ def find_proxy(server: URL) -> URL | None:
 
 
 def parse_proxy(text: str) -> URL:
-    """Raises `ValueError`."""
+    """Parse the URL of an HTTP or SOCKS 5 proxy. Raises `ValueError` if it is invalid."""
     proxy = URL(text)
     if proxy.scheme not in ("http", "https", "socks5", "socks5h") or not proxy.host:
         raise ValueError("not the URL of an HTTP or SOCKS 5 proxy")
@@ -57,7 +58,7 @@ def _matches(exception: str, host: str, address: IPv4Address | IPv6Address | Non
             return address is not None and address in ip_network(exception, strict=False)
         except ValueError:
             return False
-    if _parse_address(exception) is None:  # an IPv6 address has colons, too
+    if _parse_address(exception) is None:  # do not mistake the end of an IPv6 address for a port
         name, colon, wanted = exception.rpartition(":")
         if colon and wanted.isdecimal():
             if int(wanted) != port:

@@ -1,7 +1,7 @@
-"""A cluster on Kubernetes seen from a laptop: its pods by their names, through the API of the kubeconfig.
+"""Connects to the agents from outside Kubernetes, through the API server in the kubeconfig.
 
-Names of its pods lead to ports on this machine (`pod_ports.py`), also those that members name in their responses. So
-every command reaches all of them.
+`RemoteCluster` resolves pod names to forwarded ports on this machine (see `pod_ports.py`). This includes the pod names
+that members return in their responses, so every command can reach every agent.
 """
 
 import asyncio
@@ -35,23 +35,23 @@ _NAME = "app.kubernetes.io/name"
 _RELEASE = "app.kubernetes.io/instance"
 _AGENT_CONTAINER = "agent"
 _TOKEN_FOLDERS = ("/etc/raftq/token", "/etc/raftq/auth")
-"""Where the chart mounts the Secret with the clients' token: one of the user's comes first."""
+"""Directories in which the chart mounts the API token's Secret. A Secret supplied by the user takes precedence."""
 
 Pod = dict[str, Any]
 Listen: TypeAlias = Callable[[str, int], Coroutine[Any, Any, int]]
-"""Opens a port on loopback for the port of a pod."""
+"""A function that opens a loopback port for a given pod and port, and returns the loopback port's number."""
 T = TypeVar("T")
 
 
 class NoPods(KubernetesError):
-    """There is no agent to ask."""
+    """No agent pods were found in the namespace."""
 
 
 class _ApiThread:
-    """The Kubernetes API in an event loop of its own: a command may run several, one after the other."""
+    """Runs the Kubernetes API client in its own thread, because a command may use several event loops in sequence."""
 
     def __init__(self, options: ClusterOptions) -> None:
-        """Raises `KubernetesError`."""
+        """Read the kubeconfig and start the thread. Raises `KubernetesError`."""
         self.api = KubernetesApi(options)
         self._loop = asyncio.new_event_loop()
         self._is_open = threading.Event()
@@ -82,11 +82,13 @@ class _ApiThread:
 
 
 class RemoteCluster(AbstractResolver):
-    """Resolves the names of its pods, until `disconnect`."""
+    """The agents of a Helm release, reached through the kubeconfig. Resolves pod names until `disconnect` is called."""
 
     def __init__(self, options: ClusterOptions, release: str | None, *, needs_pods: bool = True) -> None:
-        """`needs_pods`: raise an error if there are none, or if the account may not list them. Raises
-        `KubernetesError`."""
+        """Connect to the Kubernetes API and find the agent pods. Raises `KubernetesError`.
+
+        If `needs_pods` is false, it is not an error if there are no pods or the account may not list them.
+        """
         self._release = release
         self._context = options.context
         thread = _ApiThread(options)
@@ -107,19 +109,21 @@ class RemoteCluster(AbstractResolver):
         pods = await self._list_pods(self._release)
         releases = {pod["metadata"]["labels"][_RELEASE] for pod in pods}
         if not releases:
-            what = f"release {self._release}" if self._release else "raftq"
-            advice = "choose with --namespace, or see raftq doctor"
+            what = f"the Helm release {self._release}" if self._release else "raftq"
+            advice = "select another namespace with --namespace, or run raftq doctor"
             if self._release and (others := await self._list_pods(None)):
                 found = ", ".join(sorted({pod["metadata"]["labels"][_RELEASE] for pod in others}))
-                advice = f"choose with --release from {found}"
-            raise NoPods(f"no pods of {what} in the namespace {self._namespace}: {advice}")
+                advice = f"use --release to select one of: {found}"
+            raise NoPods(f"found no pods of {what} in the namespace {self._namespace}; {advice}")
         if len(releases) > 1:
             found = ", ".join(sorted(releases))
-            raise KubernetesError(f"the namespace has several releases, choose with --release: {found}")
+            raise KubernetesError(
+                f"the namespace has several Helm releases of raftq; use --release to select one of: {found}"
+            )
         return pods
 
     async def _list_pods(self, release: str | None) -> list[Pod]:
-        """Of that release, or of all."""
+        """List the agent pods of a Helm release, or of all Helm releases in the namespace if `release` is `None`."""
         selector = f"{_NAME}=raftq" + (f",{_RELEASE}={release}" if release else "")
         path = f"/api/v1/namespaces/{self._namespace}/pods"
         return (await self._api.read(path, {"labelSelector": selector})).get("items") or []
@@ -131,7 +135,7 @@ class RemoteCluster(AbstractResolver):
             return []
 
     def diagnose(self) -> "Diagnosis":
-        """Why pods are not ready, as far as Kubernetes knows."""
+        """Find out from the Kubernetes objects why the agent pods are not ready."""
         from raftq_k8s.cli.findings import Finding, Severity
         from raftq_k8s.cli.stuck_release.diagnosis import Diagnosis, diagnose
         from raftq_k8s.cli.stuck_release.reading import ReleaseReader
@@ -156,9 +160,7 @@ class RemoteCluster(AbstractResolver):
         try:
             return await self._wait_for(read_selecting_services(self._api, _label_key(self._found[0]), labels))
         except AccessDenied as error:
-            raise EndpointsUnreadable(
-                "your account needs the permission to list services and endpointslices"
-            ) from error
+            raise EndpointsUnreadable("your account needs permission to list services and endpointslices") from error
         except KubernetesError as error:
             raise EndpointsUnreadable(str(error)) from error
 
@@ -166,14 +168,16 @@ class RemoteCluster(AbstractResolver):
         may = partial(self._api.allows, self._namespace)
         if await may("get", "portforward") and await may("create", "portforward"):
             return partial(pod_ports.forward, self._api, self._namespace)
-        from raftq_k8s.cli import pod_answers  # loads a server
+        from raftq_k8s.cli import pod_answers  # imported late because it loads aiohttp's web server
 
         if await may("get", "proxy"):
             return partial(pod_answers.read, self._api, self._namespace)
 
         @cache
         def explain_once() -> None:
-            fail("your account may not connect to pods, so this is what Kubernetes knows of them", 0)
+            fail(
+                "your account may not connect to pods, so this output is based only on the pods' metadata and status", 0
+            )
 
         async def describe_cluster() -> object:
             explain_once()
@@ -185,7 +189,7 @@ class RemoteCluster(AbstractResolver):
         return partial(pod_answers.tell, {"/v1/status": describe_agent, "/v1/cluster": describe_cluster})
 
     def find_token(self) -> str | None:
-        """Token of the clients, if this account may read the Secret."""
+        """Read the API token from the Helm release's Secret. Return `None` if there is none or it cannot be read."""
         if not self._found:
             return None
         pod = self._found[0]
@@ -204,19 +208,19 @@ class RemoteCluster(AbstractResolver):
         return None
 
     def has_pod(self, host: str) -> bool:
-        """Whether this names one of its pods, alone or as the cluster's DNS does: `POD.SERVICE.NAMESPACE.svc`."""
+        """Return whether `host` is an agent pod's name, or its DNS name such as `POD.SERVICE.NAMESPACE.svc`."""
         pod, *rest = host.split(".")
         if rest[1:2] not in ([], [self._namespace]):
             return False
-        if pod not in self._names:  # it may have come later
+        if pod not in self._names:  # the pod may have been created since the last listing
             with suppress(KubernetesError):
                 self._names = [each["metadata"]["name"] for each in self._run(self._pods())]
         return pod in self._names
 
     def local_address(self, host: str, port: int) -> tuple[str, int]:
-        """Where this machine reaches a port of a pod. Raises `OSError` if it is none of the cluster."""
+        """Return the loopback address that forwards to a pod's port. Raises `OSError` if `host` is not an agent pod."""
         if not self.has_pod(host):
-            raise socket.gaierror(socket.EAI_NONAME, f"no pod {host} in the namespace {self._namespace}")
+            raise socket.gaierror(socket.EAI_NONAME, f"no agent pod {host} in the namespace {self._namespace}")
         pod = host.partition(".")[0]
         if (pod, port) not in self._ports:
             self._ports[pod, port] = self._run(self._listen(pod, port))
@@ -241,7 +245,7 @@ class RemoteCluster(AbstractResolver):
         pass
 
 
-# --------------------------------------------------------------------------------------------- what the pods alone tell
+# ---------------------------------------------------------------------------------------- cluster view from pod objects
 
 
 def _is_ready(pod: Pod) -> bool:
@@ -250,10 +254,10 @@ def _is_ready(pod: Pod) -> bool:
 
 
 def _is_agent_ready(pod: Pod) -> bool:
-    """Return whether the agent works. It does so even if the application makes the pod unready."""
+    """Return whether the agent's container is ready, even if the application makes the pod unready."""
     containers = pod["status"].get("containerStatuses") or ()
     conditions = {each["type"]: each["status"] for each in pod["status"].get("conditions") or ()}
-    # When a node is lost, Kubernetes changes only the condition Ready, and the containers still look ready.
+    # When a node is lost, Kubernetes changes only the pod's Ready condition, and the containers still look ready.
     has_unready_container = conditions.get("ContainersReady") == "False"
     is_agent_ready = any(each["name"] == _AGENT_CONTAINER and each.get("ready") for each in containers)
     return _is_ready(pod) or (has_unready_container and is_agent_ready)
@@ -266,7 +270,7 @@ def _label_key(pod: Pod) -> str:
 
 
 def _describe(pods: list[Pod]) -> ClusterView:
-    """The picture of the cluster, as far as labels and annotations show it."""
+    """Build a view of the cluster from only the pods' labels, annotations and status."""
     members = tuple(map(_describe_pod, pods))
     leaders = tuple(member.name for member in members if member.label == "leader")
     annotations = [pod["metadata"].get("annotations") or {} for pod in pods]
@@ -297,7 +301,7 @@ def _describe(pods: list[Pod]) -> ClusterView:
 
 
 def _describe_pod(pod: Pod) -> MemberView:
-    labels = pod["metadata"]["labels"].values()  # the name of the role's label is a value of the chart
+    labels = pod["metadata"]["labels"].values()  # search the values, because the label's key is configurable
     label = next((role for role in ("leader", "follower") if role in labels), None)
     unknown = dict.fromkeys(MemberView.__struct_fields__)
     known = {

@@ -1,7 +1,7 @@
-"""`raftq report`: one archive for an issue, with what the members tell about themselves.
+"""`raftq report`: collects diagnostics from all members into one archive, to attach to a bug report.
 
-The document is never read, and everything passes `without_secrets` on its way into the archive. What cannot be reached
-is named in the archive, so that a report is possible during any failure.
+The document is never read, and all text passes through `without_secrets` before it is added to the archive. Unreachable
+members are listed in the archive instead of aborting the command, so a report can be made during any outage.
 """
 
 import asyncio
@@ -51,18 +51,18 @@ _FILES = {
     "readiness.txt": "/readyz",
     "metrics.txt": "/metrics",
 }
-"""Files of each member, and the paths that they come from. Errors are kept, too: they say why something is missing."""
+"""The HTTP path for each of a member's files. Error responses are saved too, because they explain missing data."""
 
 _MEMBERS = "members/"
 _CONTENTS = {
     "doctor.txt": "doctor.txt      findings of raftq doctor\n",
-    "status.txt": "status.txt      raftq status\n",
-    "history.txt": "history.txt     raftq history\n",
-    _MEMBERS: """members/NAME/   what each member tells: status, members, changes of leader, application, readiness,
-                metrics, settings that differ from their defaults, and the latest log lines of its process
+    "status.txt": "status.txt      output of raftq status\n",
+    "history.txt": "history.txt     output of raftq history\n",
+    _MEMBERS: """members/NAME/   each member's status, member list, leader history, application state, readiness,
+                metrics, non-default settings, and recent log lines
 """,
 }
-"""Lines of README.txt about the files that begin so."""
+"""The description in README.txt for each file name or path prefix in the archive."""
 
 commands = typer.Typer()
 
@@ -70,26 +70,33 @@ commands = typer.Typer()
 @commands.command(
     rich_help_panel=Panel.CLUSTER,
     epilog="For example:  [bold]raftq report[/]\n\n"
-    "from a pod:   [bold]kubectl exec raftq-0 -- raftq report - > report.tar.gz[/]",
+    "From a pod:   [bold]kubectl exec raftq-0 -- raftq report - > report.tar.gz[/]",
 )
 def report(
     file: Annotated[
         Path | None,
-        typer.Argument(metavar="FILE", help="The new file; - is standard output.", show_default="named by the time"),
+        typer.Argument(
+            metavar="FILE",
+            help="Archive to write, or - for standard output.",
+            show_default="raftq-report-DATE-TIME.tar.gz",
+        ),
     ] = None,
     server: Servers = None,
     token_file: TokenFile = None,
 ) -> None:
-    """Collect what an issue needs in one archive: versions, states, metrics, settings, log.
+    """Collect the members' status, metrics, settings and logs into an archive for a bug report.
 
-    Of all members that can be reached, with the findings of [bold]raftq doctor[/]. The
-    document, tokens and keys are left out. Read it before you publish it: names and
-    addresses are in it.
+    The archive covers all reachable members, and includes their versions and the
+    findings of [bold]raftq doctor[/]. It does not include the replicated document, tokens
+    or private keys. It does contain names and addresses, so review it before you
+    share it.
     """
     name = time.strftime("raftq-report-%Y%m%d-%H%M%S")
     target = file or Path(f"{name}.tar.gz")
     if str(target) == "-" and sys.stdout.isatty():
-        raise typer.BadParameter("the report is an archive: name a file or use a pipe", param_hint="'FILE'")
+        raise typer.BadParameter(
+            "cannot write a binary archive to a terminal; specify a file or use a pipe", param_hint="'FILE'"
+        )
     try:
         collected = asyncio.run(collect(server, token_file))
     except KeyboardInterrupt:
@@ -104,15 +111,17 @@ def report(
             target.touch(0o600, exist_ok=False)
             target.write_bytes(archive)
         except OSError as error:
-            raise typer.Exit(fail(f"{target} cannot be written: {error.strerror}", Exit.FAILURE)) from None
-        print(f"{target}: {format_bytes(len(archive))}. Read it before you publish it: names and addresses are in it")
+            raise typer.Exit(fail(f"cannot write {target}: {error.strerror}", Exit.FAILURE)) from None
+        print(f"{target}: {format_bytes(len(archive))}. It contains names and addresses, so review it before sharing")
     if not any(path.startswith(_MEMBERS) for path in collected):
-        message = "no member has responded, so the report says only why (README.txt): set --server, or see raftq doctor"
+        message = (
+            "no member responded, so the report is incomplete (see its README.txt); set --server or run raftq doctor"
+        )
         raise typer.Exit(fail(message, Exit.UNAVAILABLE))
 
 
 async def collect(servers: list[str] | None, token_file: Path | None) -> dict[str, str]:
-    """Texts by the name of their file. Raises `TokenUnreadable`."""
+    """Collect the report, and return each file's text by file name. Raises `TokenUnreadable`."""
     files = {"doctor.txt": as_text(findings.draw(await examine(servers, token_file, ())))}
     async with make_client(servers, token_file, _TIMEOUT_S) as client:
         addresses = await _name_servers(client, servers or [DEFAULT_ENDPOINT])
@@ -135,7 +144,7 @@ async def collect(servers: list[str] | None, token_file: Path | None) -> dict[st
 
 
 async def _name_servers(client: Client, servers: list[str]) -> dict[str, str]:
-    """URL of each server by the name of its member, or by its address if it does not say who it is."""
+    """Return each server's URL, keyed by its member name, or by its address if its status cannot be read."""
     addresses: dict[str, str] = {}
     for server in map(normalize_endpoint, servers):
         try:
@@ -146,7 +155,7 @@ async def _name_servers(client: Client, servers: list[str]) -> dict[str, str]:
 
 
 async def _ask(http: HttpTransport, server: str) -> dict[str, str] | str:
-    """Files of one member, or the reason why there are none."""
+    """Fetch one member's files for the report. Return an error message instead if the member does not respond."""
 
     async def get(path: str) -> HttpResponse:
         return await http.send(server, HttpRequest("GET", path), _TIMEOUT_S)
@@ -159,7 +168,7 @@ async def _ask(http: HttpTransport, server: str) -> dict[str, str] | str:
     try:
         settings = json.loads(diagnostics.body)
         log = "\n".join(settings.pop("log"))
-    except (ValueError, KeyError):  # an error: there is no token, or the member runs another release
+    except (ValueError, KeyError):  # an error response: the API token is missing, or the member has another version
         return files | {"settings.json": diagnostics.body.decode(errors="replace")}
     return files | {"settings.json": json.dumps(settings, indent=2), "log.txt": log}
 
@@ -172,8 +181,8 @@ Collected by raftq {release()} ({system})
 {"".join(text for path, text in _CONTENTS.items() if any(file.startswith(path) for file in files))}
 No response from:
 {"".join(f"  {each}{chr(10)}" for each in missing) or "  (all members responded)" + chr(10)}
-Left out: the document, tokens, keys, passwords, commands, and all of a URL after its host.
-Not in here: log lines of processes that have ended. Add them if one crashed: kubectl logs --previous POD
+Omitted: the replicated document, tokens, keys, passwords, commands, and the path and query of URLs.
+Logs of exited processes are not included. If an agent crashed, add the output of: kubectl logs --previous POD
 """
 
 
@@ -198,8 +207,9 @@ _PATTERNS = (
 
 
 def without_secrets(text: str, secrets: Collection[str]) -> str:
-    """`secrets`: known ones. Others are found by their form; rather too much is removed than too little."""
-    for secret in sorted(secrets, key=len, reverse=True):  # one may begin with another
+    """Redact the known `secrets` and anything that looks like a secret. When in doubt, redact too much."""
+    # Longest first, because one secret may be a prefix of another.
+    for secret in sorted(secrets, key=len, reverse=True):
         text = text.replace(secret, _REMOVED)
     for pattern, replacement in _PATTERNS:
         text = pattern.sub(replacement, text)
@@ -207,8 +217,11 @@ def without_secrets(text: str, secrets: Collection[str]) -> str:
 
 
 def find_secrets(token_file: Path | None) -> set[str]:
-    """Words of `RAFTQ_TOKEN`, and of the files with tokens and keys on this machine: in a pod also those of its agent.
-    Without the headers of keys, by which other keys are found."""
+    """Return the secrets to redact: the words in `RAFTQ_TOKEN` and in this machine's token and key files.
+
+    In an agent's pod, this includes the agent's own files. PEM headers are excluded, because `without_secrets` needs
+    them to recognize other private keys.
+    """
     files = [token_file]
     with contextlib.suppress(ConfigError):
         config = load_config([], os.environ)
@@ -221,7 +234,7 @@ def find_secrets(token_file: Path | None) -> set[str]:
 
 
 def pack(name: str, files: Mapping[str, str], secrets: Collection[str]) -> bytes:
-    """A compressed tar archive with these texts in the folder `name`."""
+    """Return a gzipped tar archive that contains the redacted `files` in the directory `name`."""
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w:gz") as archive:
         for path, text in files.items():

@@ -1,7 +1,7 @@
-"""Commands of earlier releases whose programs are no longer in the package, but in its repository.
+"""Commands from earlier versions that run tools which are in the repository, but not in the installed package.
 
-`raftq simulate` runs `python -m simulator`. `raftq bench` without a server, or with `failover`, runs
-`python -m benchmarks`. Both exist in a checkout and where the package was installed from one with `pip install -e`.
+`raftq simulate` runs `python -m simulator`, and `raftq bench` without `--server` runs `python -m benchmarks`. Both
+tools are available in a clone of the repository, or if the package was installed from one with `pip install -e`.
 """
 
 import sys
@@ -19,17 +19,20 @@ commands = typer.Typer()
     hidden=True, add_help_option=False, context_settings={"allow_extra_args": True, "ignore_unknown_options": True}
 )
 def simulate(context: typer.Context) -> None:
-    """Earlier name of `python -m simulator`, with the same options."""
+    """Run `python -m simulator` with the same options. This command is a deprecated alias."""
     raise typer.Exit(run_tool("raftq simulate", "simulator", context.args))
 
 
 def run_tool(command: str, tool: str, arguments: Sequence[str]) -> int:
-    """Run `python -m TOOL` in this process, for an earlier `command`. Returns the exit code."""
+    """Run `python -m TOOL` in this process in place of the deprecated `command`, and return the exit code."""
     try:
         program = import_module(f"{tool}.__main__")
     except ModuleNotFoundError as error:
         if error.name != tool:
             raise
-        return fail(f"{command} is now python -m {tool}, in a checkout of the repository of raftq", Exit.USAGE)
-    print(f"raftq: {command} is now python -m {tool}", file=sys.stderr)
+        return fail(
+            f"{command} has been replaced by python -m {tool}, which you run in a clone of the raftq repository",
+            Exit.USAGE,
+        )
+    print(f"raftq: {command} has been replaced by python -m {tool}", file=sys.stderr)
     return int(program.main(arguments))

@@ -1,4 +1,4 @@
-"""`raftq services`: to which pod each leader Service leads, why, and who could take over."""
+"""`raftq services`: lists leader Services with their active and standby pods, moves them, and creates them."""
 
 import asyncio
 from collections.abc import Callable
@@ -22,8 +22,8 @@ services = typer.Typer(name="services")
 commands.add_typer(services, rich_help_panel=Panel.CLUSTER)
 
 _SWITCHED_OFF = (
-    "this agent has no leader Services: switch them on with the value leaderServices.enabled=true of the chart, and "
-    "name their namespaces in leaderServices.namespaces"
+    "leader Services are disabled on this agent; set the chart value leaderServices.enabled=true, and "
+    "list the Services' namespaces in leaderServices.namespaces"
 )
 
 
@@ -35,13 +35,16 @@ async def list_services(
     client: Client,
     as_json: bool,
     context: typer.Context,
-    watch: Annotated[bool, typer.Option("--watch", "-w", help="Refresh until interrupted.")] = False,
+    watch: Annotated[bool, typer.Option("--watch", "-w", help="Refresh the output until interrupted.")] = False,
 ) -> int:
-    """Show the leader Services: to which pod each one leads, since when, why, and how many spares there are.
+    """Show the active pod of each leader Service, why it was chosen, and the number of standbys.
 
-    The exit code is 1 if one leads nowhere, or something else is wrong. In a pipe,
-    --watch prints them again whenever that changes; with --json it prints one
-    object per line.
+    A leader Service routes all connections to one pod of a workload. The exit
+    code is 1 if a leader Service has no healthy active pod or has another
+    problem.
+
+    When the output is piped, --watch prints the table again after each change.
+    With --json, it prints one object per line.
     """
     if context.invoked_subcommand is not None:
         refuse_group_options(context)
@@ -55,47 +58,63 @@ async def list_services(
 
 
 @services.command(
-    epilog="For example:  [bold]raftq services move orders-leader[/]   or   "
-    "[bold]raftq services move orders-leader orders-7d9c5b6f4-x2x7k[/]"
+    epilog="To the best standby:  [bold]raftq services move orders-leader[/]\n\n"
+    "To a specific pod:    [bold]raftq services move orders-leader orders-7d9c5b6f4-x2x7k[/]"
 )
 @client_command()
 async def move(
     client: Client,
     as_json: bool,
     name: Annotated[str, typer.Argument(metavar="NAME", help="Name of the leader Service.")],
-    pod: Annotated[str | None, typer.Argument(metavar="POD", help="The next leader (default: the best spare).")] = None,
+    pod: Annotated[
+        str | None, typer.Argument(metavar="POD", help="Pod to route to (default: the best standby).")
+    ] = None,
     namespace: Annotated[
-        str | None, typer.Option("--namespace", "-n", metavar="NAME", help="Namespace, if several have such a Service.")
+        str | None,
+        typer.Option(
+            "--namespace",
+            "-n",
+            metavar="NAME",
+            help="Namespace of the Service, if its name exists in several namespaces.",
+        ),
     ] = None,
 ) -> None:
-    """Route a Service to another pod, for example before maintenance of a node.
+    """Route a leader Service to another pod, for example before node maintenance.
 
-    New connections go there. Open ones stay where they are.
+    New connections go to the new pod. Open connections stay with the old pod.
     """
     with switched_on_or(_SWITCHED_OFF):
         leader = await client.move_service(name, pod, namespace=namespace)
-    print_result(as_json, {"leader": leader}, f"{name} leads to {leader}")
+    print_result(as_json, {"leader": leader}, f"{name} now routes to {leader}")
 
 
 @services.command(
-    epilog="For example:  [bold]raftq services create orders -n shop --apply[/]   or   "
-    "[bold]raftq services create orders > orders-leader.yaml[/]"
+    epilog="Create the Service:  [bold]raftq services create orders -n shop --apply[/]\n\n"
+    "Save the manifest:   [bold]raftq services create orders > orders-leader.yaml[/]"
 )
 def create(
     chosen: typer.Context,
-    source: Annotated[str, typer.Argument(metavar="SERVICE", help="The Service whose pods may lead.")],
+    source: Annotated[
+        str, typer.Argument(metavar="SERVICE", help="Existing Service that selects the workload's pods.")
+    ],
     namespace: Annotated[
-        str | None, typer.Option("--namespace", "-n", metavar="NAME", help="Its namespace (default: the kubeconfig's).")
+        str | None,
+        typer.Option(
+            "--namespace", "-n", metavar="NAME", help="Namespace of the Service (default: from the kubeconfig)."
+        ),
     ] = None,
     context: Annotated[
-        str | None, typer.Option(metavar="NAME", help="Context of the kubeconfig (default: the current one).")
+        str | None, typer.Option(metavar="NAME", help="Kubeconfig context (default: the current context).")
     ] = None,
-    apply: Annotated[bool, typer.Option("--apply", help="Create it, instead of printing it.")] = False,
+    apply: Annotated[
+        bool, typer.Option("--apply", help="Create the leader Service instead of printing its manifest.")
+    ] = False,
     json: AsJson = False,
 ) -> None:
-    """Print the leader Service for a Service, with its ports, or create it.
+    """Generate a leader Service from an existing Service, and print or apply its manifest.
 
-    Reads the Service with the credentials of kubectl, and asks no agent.
+    The leader Service gets the same ports as the existing Service. The command
+    uses your kubeconfig, and does not contact the agents.
     """
     from raftq_k8s.cli.kubeconfig import ClusterOptions, KubernetesError
     from raftq_k8s.cli.kubernetes_api import KubernetesApi
@@ -114,7 +133,7 @@ def create(
     except (KubernetesError, InvalidService) as error:
         raise typer.Exit(fail(str(error), Exit.FAILURE)) from None
     if apply:
-        text = f"{created['metadata']['name']} is created: raftq services shows where it leads"
+        text = f"created {created['metadata']['name']}; run raftq services to see its active pod"
     else:
         import yaml
 
@@ -128,7 +147,7 @@ async def _fetch(client: Client) -> ServiceList:
 
 
 def _essentials(found: ServiceList) -> object:
-    """What `--watch` prints again when it changes."""
+    """Return the fields whose change makes `--watch` print the table again when the output is piped."""
     states = [
         (each.namespace, each.name, each.leader, bool(each.spares), describe_problem(each)) for each in found.services
     ]
@@ -136,16 +155,17 @@ def _essentials(found: ServiceList) -> object:
 
 
 def draw(found: ServiceList) -> RenderableType:
-    """Red leads nowhere or to a pod that does not work, yellow has no spare or a problem."""
+    """Draw the table of leader Services. Red means no healthy active pod, and yellow means no standby or a problem."""
     parts: list[RenderableType] = []
     if found.services:
         parts.append(FittedTable(_COLUMNS, found.services, lambda each: "" if each.works else "red", _MIN_COLUMNS))
     elif not found.problems:
-        parts.append(Text("no leader Services yet: create a Service with the label raftq.io/leader-of"))
+        parts.append(Text("no leader Services found; create a Service with the label raftq.io/leader-of"))
     problems = dict(found.problems)
     for each in found.services:
         problem = describe_problem(each)
-        if problem is not None and problem != found.problems.get(each.namespace):  # it is said once for all of them
+        # A problem that affects the whole namespace is shown once, not for each Service.
+        if problem is not None and problem != found.problems.get(each.namespace):
             problems[f"{each.namespace}/{each.name}"] = problem
         elif problem is None and each.advice is not None:
             problems[f"{each.namespace}/{each.name}"] = each.advice
@@ -160,19 +180,19 @@ def describe_problem(each: ServiceStatus) -> str | None:
     if each.problem is not None or each.works:
         return each.problem
     if each.leader is not None:
-        return f"{each.leader} does not work, and no other pod of the Service {each.source} can take over"
+        return f"the active pod {each.leader} is unhealthy, and no other pod of the Service {each.source} can take over"
     if each.follows:
-        return f"leads nowhere: no pod of the Service {each.source} is the leader by {each.follows}"
-    return f"leads nowhere: no pod of the Service {each.source} works"
+        return f"no active pod, because no pod of the Service {each.source} is the leader according to {each.follows}"
+    return f"no active pod, because the Service {each.source} has no healthy pod"
 
 
 _COLUMNS: dict[str, Callable[[ServiceStatus], str | Text]] = {
     "service": lambda each: f"{each.namespace}/{each.name}",
-    "leads to": lambda each: each.leader or "nowhere",
-    "for": lambda each: format_age(each.since),
-    "spares": lambda each: str(len(each.spares)) if each.spares else Text("none", "yellow"),
+    "active pod": lambda each: each.leader or "none",
+    "active for": lambda each: format_age(each.since),
+    "standbys": lambda each: str(len(each.spares)) if each.spares else Text("none", "yellow"),
     "node": lambda each: each.node or "-",
     "reason": lambda each: f"follows {each.follows}" if each.follows else describe(each.reason or "-"),
 }
-"""Cell of a leader Service, by heading."""
+"""For each column heading, the function that returns a leader Service's cell."""
 _MIN_COLUMNS = 2

@@ -1,6 +1,6 @@
-"""`raftq status`: who leads, since when, and what can fail next.
+"""`raftq status`: shows the leader, the members, and how many more failures the cluster can tolerate.
 
-Any member shows the whole cluster, because it asks the others (`api/cluster_view.py`).
+Any member can report on the whole cluster, because it queries the other members (see `api/cluster_view.py`).
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -35,13 +35,20 @@ commands = typer.Typer()
 async def status(
     client: Client,
     as_json: bool,
-    watch: Annotated[bool, typer.Option("--watch", "-w", help="Refresh until interrupted.")] = False,
+    watch: Annotated[bool, typer.Option("--watch", "-w", help="Refresh the output until interrupted.")] = False,
 ) -> int:
-    """Show the leader, the members and how many failures the cluster tolerates.
+    """Show the leader, the members, and how many more failures the cluster can tolerate.
 
-    Also shows if traffic does not reach the leader's application. The exit code is
-    1 only without a leader or quorum. In a pipe, --watch prints the status again
-    whenever it changes; with --json it prints one object per line.
+    In the table, ● marks the leader, and ✗ marks an unreachable member, whose
+    role is shown as "away". The column "lag" counts the log entries that a member
+    has not acknowledged, and "rtt" is its round-trip time.
+
+    The command also reports if traffic does not reach the leader's application,
+    but this does not affect the exit code. The exit code is 1 if the cluster has
+    no leader or no quorum.
+
+    When the output is piped, --watch prints the status again after each change.
+    With --json, it prints one object per line.
     """
     if watch:
         await LiveView(partial(fetch_cluster, client), draw, _essentials).watch(as_json=as_json)
@@ -52,7 +59,7 @@ async def status(
 
 
 def _essentials(view: ClusterView) -> tuple[object, ...]:
-    """What `--watch` prints again when it changes."""
+    """Return the fields whose change makes `--watch` print the status again when the output is piped."""
     members = tuple((each.name, each.role, each.pod_ready, each.application_healthy) for each in view.members)
     raft = view.cluster, view.waiting_for, view.term, view.leader, view.voters, view.tolerates, view.paused
     return raft, members, view.routing_problems
@@ -62,7 +69,7 @@ _SYMBOLS = {"leader": ("●", "green"), "away": ("✗", "red")}
 
 
 def draw(view: ClusterView) -> RenderableType:
-    """Draw a working leader in green, outages in red, and reduced failure tolerance in yellow."""
+    """Draw the cluster's status, with a healthy leader in green, outages in red, and warnings in yellow."""
     return Padding(Group(*_draw_parts(view)), (1, 1), expand=False)
 
 
@@ -70,7 +77,7 @@ def _draw_parts(view: ClusterView) -> Iterable[RenderableType]:
     yield _title(view)
     if view.paused is not None:
         reason = f": {view.paused}" if view.paused else ""
-        yield Text(f"paused{reason} (raftq resume ends it)", style="yellow")
+        yield Text(f"paused{reason} (run raftq resume to end the pause)", style="yellow")
     if view.waiting_for is not None:
         yield Text(f"{view.asked}: {view.waiting_for}", style="yellow")
     slow = {member.name: member.slow_sync_ms for member in view.members if member.slow_sync_ms}
@@ -99,7 +106,7 @@ def _routing_problems(view: ClusterView) -> RenderableType:
 
 
 def describe_slow_disks(sync_times_ms: Mapping[MemberId, float]) -> str:
-    """`sync_times_ms`: time that a write takes, by member."""
+    """Describe the members with slow disks. `sync_times_ms` maps each member to the duration of a disk write."""
     return ", ".join(f"{name} takes {format_milliseconds(taken)} per write" for name, taken in sync_times_ms.items())
 
 
@@ -124,7 +131,7 @@ def _tolerance(view: ClusterView) -> tuple[str, str]:
     if view.tolerates < 0:
         return "no quorum: writes unavailable", "bold red"
     if view.tolerates == 0:
-        return "tolerates no failure", "yellow" if view.voters > 1 else ""
+        return "tolerates 0 failures", "yellow" if view.voters > 1 else ""
     return f"tolerates {_count(view.tolerates, 'failure')}", ""
 
 
@@ -133,7 +140,7 @@ def _count(count: int, what: str) -> str:
 
 
 class _Facts:
-    """Facts on one line, separated by dots. On a narrow terminal lines break between facts only."""
+    """A line of facts separated by dots. On a narrow terminal, it wraps between facts and never within one."""
 
     def __init__(self, *facts: Text) -> None:
         self._facts = facts
@@ -183,7 +190,7 @@ _COLUMNS: dict[str, Callable[[MemberView], str]] = {
     "address": lambda member: member.address or "-",
     "log entries": _log,
 }
-"""Cell of a member, by heading."""
+"""For each column heading, the function that returns a member's cell."""
 _OPTIONAL = {"ready", "health check", "label", "node"}
 """Columns that are left out if no member has a value, for example outside of Kubernetes."""
 _MIN_COLUMNS = 2

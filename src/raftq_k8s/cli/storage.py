@@ -1,4 +1,4 @@
-"""`raftq snapshot` and `raftq storage`: backups of a cluster, and volumes that no agent uses."""
+"""`raftq snapshot` backs up and restores a cluster. `raftq storage` checks the volume of a stopped agent."""
 
 import json as json_module
 import secrets
@@ -30,11 +30,11 @@ from raftq_k8s.storage.volume import VolumeUnusable, WriteFailed
 
 _DAMAGED = (SnapshotDamaged, VolumeNotRecoverable, VolumeUnusable, WriteFailed)
 _STANDARD_OUTPUT = ("-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1")
-"""Its names. The line that reports a saved file would become a part of the backup there."""
+"""Paths that refer to standard output. No summary is printed for these, because it would corrupt the backup."""
 
 commands = typer.Typer()
-snapshot = typer.Typer(name="snapshot", help="Back up a cluster, and restore backups.", no_args_is_help=True)
-storage = typer.Typer(name="storage", help="Check volumes that no agent uses.", no_args_is_help=True)
+snapshot = typer.Typer(name="snapshot", help="Back up a cluster, and inspect or restore backups.", no_args_is_help=True)
+storage = typer.Typer(name="storage", help="Check the volume of a stopped agent.", no_args_is_help=True)
 commands.add_typer(snapshot, rich_help_panel=Panel.CLUSTER)
 commands.add_typer(storage, rich_help_panel=Panel.FILES)
 
@@ -44,24 +44,26 @@ commands.add_typer(storage, rich_help_panel=Panel.FILES)
 async def save(
     client: Client,
     as_json: bool,
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="The new file; - is standard output.")],
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="File to write, or - for standard output.")],
     force: Annotated[bool, typer.Option("--force", help="Replace an existing file.")] = False,
 ) -> int:
-    """Save the document and the client sessions of one moment. The cluster keeps running."""
+    """Back up the document and the client sessions to a snapshot file while the cluster runs."""
     if str(file) in _STANDARD_OUTPUT:
         if sys.stdout.isatty():
-            raise typer.BadParameter("a snapshot is binary: name a file or use a pipe", param_hint="'FILE'")
+            raise typer.BadParameter(
+                "cannot write a binary snapshot to a terminal; specify a file or use a pipe", param_hint="'FILE'"
+            )
         async with client.snapshot() as received:
             await _write(received, sys.stdout.buffer)
         return 0
     if file.exists() and not force:
-        raise typer.BadParameter(f"{file} already exists: choose another name or use --force", param_hint="'FILE'")
+        raise typer.BadParameter(f"{file} already exists; choose another name or use --force", param_hint="'FILE'")
     try:
         with complete_file(file) as opened:
             async with client.snapshot() as received:
                 size = await _write(received, opened)
     except OSError as error:
-        return fail(f"{file} cannot be written: {error.strerror}", Exit.FAILURE)
+        return fail(f"cannot write {file}: {error.strerror}", Exit.FAILURE)
     index = int(received.headers.get("x-raftq-applied-index", "0"))
     result = {"file": str(file), "bytes": size, "applied_index": index}
     print_result(as_json, result, f"{file}: {size:,} bytes, up to revision {index:,}")
@@ -82,18 +84,18 @@ class _Contents(NamedTuple):
 
 
 @snapshot.command(
-    epilog="For example:   [bold]raftq snapshot show backup.raftq[/]\n\n"
-    "the document:  [bold]raftq snapshot show backup.raftq --document > document.json[/]\n\n"
-    "of a volume:   [bold]raftq snapshot show /data[/]"
+    epilog="Summarize a backup:   [bold]raftq snapshot show backup.raftq[/]\n\n"
+    "Export its document:  [bold]raftq snapshot show backup.raftq --document > document.json[/]\n\n"
+    "Summarize a volume:   [bold]raftq snapshot show /data[/]"
 )
 def show(
-    path: Annotated[Path, typer.Argument(metavar="FILE|DIR", help="Saved snapshot, or the volume of a stopped agent.")],
+    path: Annotated[Path, typer.Argument(metavar="FILE|DIR", help="Snapshot file, or the volume of a stopped agent.")],
     document: Annotated[bool, typer.Option("--document", help="Print only the document, as JSON.")] = False,
     json: AsJson = False,
 ) -> None:
-    """Verify a snapshot and summarize its contents. Nothing is changed.
+    """Verify a snapshot and summarize its contents, without changing it.
 
-    The exit code is 1 if it is damaged.
+    The exit code is 1 if the snapshot is damaged.
     """
     try:
         contents = _read_volume(path) if path.is_dir() else _Contents(*offline_recovery.read_backup(path))
@@ -112,9 +114,9 @@ def show(
 def _read_volume(directory: Path) -> _Contents:
     report = inspect_volume(directory)
     if not report.sound:
-        raise VolumeUnusable(f"damaged: {report.problems[0]}; see raftq storage check")
+        raise VolumeUnusable(f"the volume is damaged: {report.problems[0]}; run raftq storage check for details")
     if report.member is None or report.cluster is None or report.term is None:
-        raise VolumeUnusable("empty: it does not belong to a cluster yet")
+        raise VolumeUnusable("the volume is empty, because its member has not joined a cluster yet")
     with copied_volume(directory) as copy, closing(SqliteVolume(copy, report.member, reserve_bytes=0)) as volume:
         state = offline_recovery.read_state(volume, volume.open())
     return _Contents(BackupHeader(report.cluster, Index(report.last_index), report.term), state, is_volume=True)
@@ -137,7 +139,7 @@ def _summarize(contents: _Contents) -> dict[str, object]:
 
 def _print_contents(path: Path, contents: _Contents) -> None:
     summary = _summarize(contents)
-    keys = "not an object" if summary["keys"] is None else f"{summary['keys']} keys"
+    keys = "not a JSON object" if summary["keys"] is None else f"{summary['keys']} keys"
     size = format_bytes(contents.state.document.size_bytes)
     facts = {
         "cluster": summary["cluster"],
@@ -149,7 +151,7 @@ def _print_contents(path: Path, contents: _Contents) -> None:
         facts["paused"] = summary["paused"]
     _print_facts(f"{escape(str(path))} is a [green]valid[/] {'volume' if contents.is_volume else 'snapshot'}", facts)
     if contents.is_volume:
-        print("\n This includes log entries that may not be committed: one volume alone cannot tell.")
+        print("\n This summary may include uncommitted log entries, which a single volume cannot identify.")
 
 
 def _print_facts(title: str, facts: dict[str, object]) -> None:
@@ -161,29 +163,33 @@ def _print_facts(title: str, facts: dict[str, object]) -> None:
 
 @snapshot.command(epilog="For example:  [bold]raftq snapshot restore backup.raftq --data /data --name raftq-0[/]")
 def restore(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="A saved snapshot.")],
-    data: Annotated[Path, typer.Option(metavar="DIR", help="Empty folder, which becomes the member's volume.")],
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="Snapshot file written by raftq snapshot save.")],
+    data: Annotated[Path, typer.Option(metavar="DIR", help="Empty directory that becomes the member's volume.")],
     name: Annotated[str, typer.Option(metavar="NAME-0", help="Name of the first member.")],
     first_ordinal: Annotated[
-        int, typer.Option(min=0, metavar="N", envvar="RAFTQ_FIRST_ORDINAL", help="Ordinal of the first member.")
+        int,
+        typer.Option(min=0, metavar="N", envvar="RAFTQ_FIRST_ORDINAL", help="StatefulSet ordinal of the first member."),
     ] = 0,
     json: AsJson = False,
 ) -> None:
-    """Start a new cluster from a snapshot: create the volume of its first member.
+    """Restore a snapshot by creating the volume for the first member of a new cluster.
 
-    Restore only this one, unlike with etcd: each restored volume is a cluster of
-    its own. Start it first, then the others with empty volumes: they join it and
-    receive the data. Terms and revisions begin well above those of the snapshot.
+    Unlike with etcd, restore the snapshot for the first member only, because each
+    restored volume forms a separate cluster. Start that member first. Then start
+    the other members with empty volumes, so that they join it and receive the
+    data.
+
+    The new cluster's terms and revisions start well above those in the snapshot.
     """
     if sys.platform == "win32":
-        raise typer.Exit(fail("volumes need Linux or macOS, as agents do", Exit.USAGE))
+        raise typer.Exit(fail("restoring a volume requires Linux or macOS", Exit.USAGE))
     cluster = ClusterId(secrets.token_hex(8))
     try:
         prefix, ordinal = split_member_name(name)
         if ordinal != first_ordinal:
             raise ConfigError(
-                f"{name} is not the first member: restore the snapshot for {prefix}-{first_ordinal} only, and start "
-                "the others with empty volumes: they receive the data from it. Nothing was changed"
+                f"{name} is not the first member. Restore the snapshot for {prefix}-{first_ordinal} only, and start "
+                "the other members with empty volumes, so that they receive the data from it. Nothing was changed"
             )
         heading, state = offline_recovery.read_backup(file)
         data.mkdir(parents=True, exist_ok=True)
@@ -200,26 +206,28 @@ def restore(
     print_result(
         json,
         {"cluster": begun.cluster, "member": name, "term": begun.term, "index": begun.index},
-        f"{data} is the volume of {name}, the only member of the new cluster {begun.cluster}\n"
-        "start it first, then the others with empty volumes: they join it",
+        f"{data} is now the volume of {name}, the only member of the new cluster {begun.cluster}\n"
+        "start this member first, then start the other members with empty volumes so that they join it",
     )
 
 
 @storage.callback()
 def _storage_group() -> None:
-    """Keeps `check` a subcommand: typer would merge a single one into its group."""
+    """Keep `check` as a subcommand. Without this callback, typer would merge the only command into its group."""
 
 
 @storage.command(epilog="For example:  [bold]raftq storage check /data[/]")
 def check(
-    directory: Annotated[Path, typer.Argument(metavar="DIR", help="Folder of the volume (setting data).")],
+    directory: Annotated[
+        Path, typer.Argument(metavar="DIR", help="Directory of the volume (the agent's --data setting).")
+    ],
     json: AsJson = False,
 ) -> None:
-    """Verify every record of a volume and summarize its contents. Nothing is changed.
+    """Verify every record on a volume and summarize its contents, without changing it.
 
-    The check needs space for a copy in the folder for temporary files (TMPDIR).
-    The exit code is 1 if the volume is damaged, and 2 if it does not exist or an
-    agent uses it.
+    The check copies the volume, so it needs enough free space in the temporary
+    directory (TMPDIR). The exit code is 1 if the volume is damaged, and 2 if it
+    does not exist or an agent is using it.
     """
     try:
         report = inspect_volume(directory)
@@ -234,23 +242,23 @@ def check(
 
 def _print_report(directory: Path, report: VolumeReport) -> None:
     if report.sound:
-        verdict = "empty: it was never used" if report.blank else "[green]valid[/]"
+        verdict = "empty: it has never been used" if report.blank else "[green]valid[/]"
     else:
-        verdict = "[red]damaged[/]: no agent starts on it"
+        verdict = "[red]damaged[/]: an agent cannot start with this volume"
     _print_facts(f"{escape(str(directory))} is {verdict}", _volume_facts(report))
     for problem in report.problems:
         Console(highlight=False, soft_wrap=True).print(f"   [red]✗[/] {escape(problem)}")
     if not report.sound:
         print(
-            "\n Check the disk. If the other members have a quorum, start this one with an empty volume.\n"
-            " See docs/failures.md."
+            "\n Check the disk. If the other members have a quorum, start this member with an empty volume.\n"
+            " See docs/recovery.md#one-volume-is-lost."
         )
 
 
 def _volume_facts(report: VolumeReport) -> dict[str, object]:
     facts: dict[str, object] = {}
     if report.member is not None:
-        facts["member"] = f"{report.member}, incarnation {report.incarnation}, start {report.generation}"
+        facts["member"] = f"{report.member}, incarnation {report.incarnation}, generation {report.generation}"
         facts["cluster"] = report.cluster or "none yet"
     if report.term is not None:
         facts["term"] = f"{report.term}, {f'voted for {report.vote}' if report.vote else 'no vote'}"
@@ -259,10 +267,10 @@ def _volume_facts(report: VolumeReport) -> dict[str, object]:
         if report.membership.learners:
             facts["learners"] = ", ".join(member.name for member in report.membership.learners)
     if report.member is not None:
-        log = f"{report.base_index + 1} to {report.last_index}, last term {report.last_term}"
-        facts["log"] = f"empty, after {report.base_index}" if report.last_index == report.base_index else log
+        log = f"entries {report.base_index + 1} to {report.last_index}, last term {report.last_term}"
+        facts["log"] = f"no entries after index {report.base_index}" if report.last_index == report.base_index else log
     if report.snapshot_index is not None and report.snapshot_bytes is not None:
-        facts["snapshot"] = f"up to {report.snapshot_index}, {format_bytes(report.snapshot_bytes)}"
+        facts["snapshot"] = f"up to index {report.snapshot_index}, {format_bytes(report.snapshot_bytes)}"
     if report.files:
         facts["files"] = ", ".join(f"{name} {format_bytes(size)}" for name, size in report.files.items())
     return facts
