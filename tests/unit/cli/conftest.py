@@ -18,7 +18,9 @@ from tests.support.kube.closed_port import closed_port
 
 
 class NodeInThread:
-    """Cluster of one member with two HTTP APIs: one open, one that needs a token and has leader Services."""
+    """A one-member cluster with two HTTP APIs: one is open, and the other requires an API token and has leader
+    Services.
+    """
 
     def __init__(self, token_file):
         self.token_file = token_file
@@ -56,7 +58,7 @@ class NodeInThread:
 
 @pytest.fixture(autouse=True)
 def no_system_certificates(monkeypatch):
-    """No test trusts them, and each connection to a Kubernetes API would spend most of its time loading them."""
+    """Skip the system's CA certificates, which no test needs and which slow down every Kubernetes connection."""
     monkeypatch.setenv("SSL_CERT_FILE", os.devnull)
 
 
@@ -78,7 +80,7 @@ def node(tmp_path_factory):
 
 @pytest.fixture
 def raftq(node, monkeypatch, capsys):
-    """Runs a command; returns exit code, standard output and standard error."""
+    """Return a function that runs a command and returns its exit code, standard output and standard error."""
     monkeypatch.setenv("RAFTQ_SERVER", node.url)
     monkeypatch.delenv("RAFTQ_TOKEN_FILE", raising=False)
     monkeypatch.delenv("RAFTQ_TOKEN", raising=False)

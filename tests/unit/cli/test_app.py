@@ -11,7 +11,7 @@ from raftq_k8s.cli.app import cluster_options_first, load_application, run
 from raftq_k8s.release import release
 
 WITHOUT_JSON = {"agent", "run", "report"}
-"""They run programs, or write an archive."""
+"""Commands without `--json`, because they run a process or write an archive."""
 
 
 RAFTQ = get_command(load_application())
@@ -40,7 +40,7 @@ def test_every_command_has_examples_in_its_help():
     ],
 )
 def test_examples_in_the_help_are_valid(example):
-    """Parses each one, and runs none."""
+    """Parse each example without running it."""
     arguments = shlex.split(re.sub(r" [<>] \S+", "", example.replace("\\[", "[")))
     context = RAFTQ.make_context("raftq", arguments)
     while isinstance(context.command, TyperGroup) and (left := [*context._protected_args, *context.args]):

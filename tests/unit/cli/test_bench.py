@@ -1,4 +1,4 @@
-"""`raftq bench`: its load, its arguments and its exit codes. People run the measurements themselves."""
+"""Tests of the load generator, arguments and exit codes of `raftq bench`. Performance itself is not tested."""
 
 import asyncio
 import json
@@ -19,7 +19,7 @@ class SmallServer:
     def __init__(self, status: bytes = b"200 OK") -> None:
         self._status = status
         self.requests: list[tuple[str, str, bytes]] = []
-        """Request line, Authorization header and body."""
+        """The request line, Authorization header and body of each request."""
 
     async def __aenter__(self) -> Server:
         self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
@@ -56,7 +56,7 @@ async def test_fill_reports_refused_requests():
 
 
 async def test_load_counts_answers_and_failures():
-    """It ends with the last request."""
+    """The measurement finishes after the last request, without waiting for `seconds`."""
     async with SmallServer() as address:
         result = await load(address, REQUESTS, clients=4, seconds=60.0)
     assert result.per_second > 0
@@ -108,7 +108,7 @@ def test_bad_arguments_are_refused_before_any_request(arguments, named, capsys, 
 
 @pytest.fixture
 def benchmarks_called_with(monkeypatch):
-    """Arguments of each call of `python -m benchmarks`, which measures nothing here."""
+    """Replace `python -m benchmarks` with a stub, and return the list that records each call's arguments."""
     calls = []
     monkeypatch.setattr("benchmarks.__main__.main", lambda arguments: calls.append(" ".join(arguments)) or 0)
     return calls

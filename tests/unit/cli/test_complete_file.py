@@ -1,4 +1,4 @@
-"""Backups are where they belong, whole, or the earlier one is still there."""
+"""`complete_file` either writes the whole file or leaves the previous file untouched."""
 
 import os
 import stat
@@ -19,7 +19,7 @@ def test_link_is_followed(tmp_path):
     storage, link = tmp_path / "storage", tmp_path / "backup"
     storage.mkdir()
     link.symlink_to(storage / "backup")
-    for content in (b"first", b"second"):  # the second one replaces what the link leads to
+    for content in (b"first", b"second"):  # the second write replaces the link's target
         write(link, content)
         assert (storage / "backup").read_bytes() == content
     assert link.is_symlink()
@@ -58,7 +58,7 @@ def test_part_that_a_killed_job_has_left_is_deleted_later(tmp_path):
     for left in (killed, other):
         left.touch()
     write(tmp_path / "backup[1]")
-    assert killed.exists()  # it may still be written
+    assert killed.exists()  # another process may still be writing it
     for left in (killed, other):
         os.utime(left, (0, 0))
     write(tmp_path / "backup[1]")
@@ -76,7 +76,7 @@ def test_pipe_is_written_and_not_replaced(tmp_path):
 
 
 def test_pipe_without_a_name_is_written():
-    """As a shell makes it for `>(gzip > backup.gz)`."""
+    """A shell creates such a pipe for `>(gzip > backup.gz)`."""
     reading, writing = os.pipe()
     with os.fdopen(reading, "rb") as pipe:
         with os.fdopen(writing, "wb"):

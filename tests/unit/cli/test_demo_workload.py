@@ -16,7 +16,7 @@ class Entry(NamedTuple):
 
 
 class FakeAgent:
-    """Agent with a document. `fails_with`: errors or statuses for the next puts."""
+    """A fake agent with a document. `fails_with` lists the errors or HTTP statuses for the next puts."""
 
     name = "raftq-0"
 

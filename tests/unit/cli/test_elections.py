@@ -1,4 +1,4 @@
-"""`raftq elections` shows where programs run once, and what is wrong with that."""
+"""`raftq elections` shows where singletons run, and any problems with them."""
 
 import io
 import re

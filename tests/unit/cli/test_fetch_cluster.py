@@ -1,4 +1,4 @@
-"""One member shows the whole cluster. Servers of earlier releases have no such route: there the members are asked."""
+"""One member reports the whole cluster. Version 0.1.0 lacks that route, so each of its members is queried."""
 
 import pytest
 
@@ -20,7 +20,7 @@ async def test_server_shows_the_cluster(node):
 
 
 class EarlierServer:
-    """Reaches itself, raftq-0, and the leader raftq-1."""
+    """A fake client for agents of version 0.1.0. It can reach raftq-0 and the leader raftq-1, but not raftq-2."""
 
     def __init__(self, error=404):
         self.error = RequestRejected if error == 404 else Unauthorized

@@ -1,4 +1,4 @@
-"""`raftq history` lists each change of leader once, although several members remember it."""
+"""`raftq history` lists each leader change once, although several members record it."""
 
 import io
 import json
@@ -42,7 +42,7 @@ def test_later_lines_continue_the_table() -> None:
 
 
 class LateServer:
-    """Tells of the last leader before its history has the failover."""
+    """Announces the latest leader before the failover appears in its history."""
 
     def __init__(self) -> None:
         self.failovers = [FIRST]

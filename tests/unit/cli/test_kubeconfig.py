@@ -7,7 +7,7 @@ from raftq_k8s.cli.kubeconfig import ClusterOptions, KubernetesError, read_kubec
 
 
 def contents(name, **more):
-    """A kubeconfig with one context, whose cluster, user and namespace have its name."""
+    """Return a kubeconfig with one context. The context and its cluster, user and namespace are all called `name`."""
     context = {"cluster": name, "user": name, "namespace": name}
     return {
         "clusters": [{"name": name, "cluster": {"server": f"https://{name}", "certificate-authority": "ca.crt"}}],
@@ -19,7 +19,7 @@ def contents(name, **more):
 
 @pytest.fixture
 def write(tmp_path, monkeypatch):
-    """Writes a file. `KUBECONFIG` lists none."""
+    """Return a function that writes a file into a temporary home directory. `KUBECONFIG` is empty."""
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("KUBECONFIG", "")
     monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
@@ -83,7 +83,7 @@ def test_options_choose_each_part(write):
 
 @pytest.fixture
 def pod(write, tmp_path, monkeypatch):
-    """This process is in a pod."""
+    """Make this process appear to run in a pod."""
     monkeypatch.setattr(kubeconfig, "SERVICE_ACCOUNT", tmp_path)
     monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "10.0.0.1")
     monkeypatch.setenv("KUBERNETES_SERVICE_PORT", "443")

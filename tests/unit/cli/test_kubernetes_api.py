@@ -1,4 +1,4 @@
-"""Connections to the API server: certificates and proxies. `test_remote_cluster.py` has what is asked there."""
+"""Tests of certificates and proxies for API server connections. `test_remote_cluster.py` tests the requests."""
 
 import asyncio
 import json
@@ -21,7 +21,7 @@ SELECTOR = {"labelSelector": "app.kubernetes.io/name=raftq"}
 
 @pytest.fixture
 async def echo():
-    """Port of a pod that repeats what it gets."""
+    """Yield the port of an echo server that stands in for a pod."""
 
     async def answer(reader, writer):
         writer.write(await reader.read(100))
@@ -33,7 +33,7 @@ async def echo():
 
 @pytest.fixture
 def api(echo, tmp_path):
-    """Its certificate has as few extensions as those of EKS and MicroK8s."""
+    """Yield a fake API server whose certificate has as few extensions as those of EKS and MicroK8s."""
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority = ClusterAuthority(key_usage=False)
     authority.issue(tls, tmp_path)
@@ -45,7 +45,7 @@ def api(echo, tmp_path):
 
 @pytest.fixture
 def connect(api, tmp_path, monkeypatch):
-    """Function that writes the kubeconfig, with more about the cluster."""
+    """Return a function that writes a kubeconfig with extra cluster fields, and creates a client from it."""
 
     def connect_with(user=None, **cluster):
         known = {
@@ -72,7 +72,7 @@ async def copy(reader, writer):
 
 @pytest.fixture
 async def proxy(api):
-    """Speaks HTTP and SOCKS 5, and leads to the API. Has a list of what was asked."""
+    """Yield an HTTP and SOCKS 5 proxy for the fake API server. Its list `asked` records the connection requests."""
 
     async def serve(reader, writer):
         tasks.append(asyncio.current_task())
@@ -100,7 +100,7 @@ async def proxy(api):
 
 
 async def exchange(kubernetes):
-    """One request, and one message through a forwarded port."""
+    """Make one API request, then send a message through a forwarded port and return the echo."""
     async with kubernetes:
         assert len((await kubernetes.read(PODS, SELECTOR))["items"]) == 3
         async with kubernetes.forward_port("shop", "raftq-0", 5432) as channels:
@@ -136,7 +136,7 @@ async def test_any_number_of_ports_is_forwarded_at_once(connect):
 
 
 async def test_idle_connections_are_probed(connect):
-    """Otherwise firewalls forget them."""
+    """Without TCP keepalives, firewalls drop idle connections."""
     async with connect() as kubernetes, kubernetes.forward_port("shop", "raftq-0", 5432) as channels:
         connection = channels.get_extra_info("socket")
         assert connection.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)

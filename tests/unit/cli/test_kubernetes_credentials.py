@@ -26,7 +26,7 @@ def credentials_of(user, cluster=None):
 
 @pytest.fixture
 def plugin(tmp_path):
-    """Prints what it is told, and remembers what it was asked."""
+    """Return a fake credential plugin that prints the given credentials and records its requests."""
 
     class FakePlugin:
         asked = tmp_path / "asked"
@@ -86,7 +86,7 @@ async def test_failing_plugin_is_named(plugin, tmp_path, snapshot):
     with pytest.raises(KubernetesError) as raised:
         await authorization(credentials_of(plugin.user()))
     snapshot(str(raised.value), {str(tmp_path): "TMP"})
-    plugin.issue(token="fresh", expirationTimestamp="2030-01-01T00:00:00")  # in which time zone?
+    plugin.issue(token="fresh", expirationTimestamp="2030-01-01T00:00:00")  # invalid: no time zone
     with pytest.raises(KubernetesError, match="ExecCredential"):
         await authorization(credentials_of(plugin.user()))
     with pytest.raises(KubernetesError, match=r"false.*\b1\b"):
@@ -150,7 +150,7 @@ async def test_unusable_certificates_are_explained():
 
 
 async def test_key_is_read_from_a_closed_and_private_file(tmp_path, monkeypatch):
-    """Windows lets OpenSSL open no temporary file that is still open."""
+    """On Windows, OpenSSL cannot read a temporary file that is still open."""
     issue_certificate(load_or_create_authority(tmp_path), tmp_path / "me", ["me"], 1)
     load, loaded = ssl.SSLContext.load_cert_chain, []
 

@@ -1,4 +1,4 @@
-"""`raftq leases` shows who holds the Leases that the agents release, and why one ran out."""
+"""`raftq leases` shows the holders of the monitored Kubernetes Leases, and why a Lease expired."""
 
 import io
 import json
@@ -38,7 +38,7 @@ def picture(*leases, width=120):
 
 
 def test_holder_is_shown_by_its_pod(snapshot):
-    taken = ago(3 * 3_600 + 750)  # not when this file was loaded: that may be long ago
+    taken = ago(3 * 3_600 + 750)  # computed here, because the module may have been imported long ago
     orders = replace(ORDERS, since=taken, last=HolderEnd("released", taken, "its holder is dead"))
     text = picture(orders, FREE)
     assert "orders-operator-7d9c5b6f4-x2x7k " in text

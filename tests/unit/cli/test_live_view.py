@@ -1,4 +1,4 @@
-"""What `--watch` prints on a terminal, in a pipe and as JSON."""
+"""Tests of the output of `--watch` on a terminal, in a pipe and as JSON."""
 
 import asyncio
 import re
@@ -21,7 +21,7 @@ def no_delay(monkeypatch):
 
 
 async def watch(*answers, as_json=False):
-    """Until all of them were shown."""
+    """Run a `LiveView` until it has shown all of the answers."""
     left = iter(answers)
 
     async def fetch():
@@ -81,6 +81,6 @@ async def rejected():
 
 
 async def test_later_rejection_may_pass(capsys):
-    """During an upgrade, for example."""
+    """A rejection can be temporary, for example during an upgrade."""
     await watch(seen("a"), REJECTED, seen("b"))
     assert "b leads" in capsys.readouterr().out

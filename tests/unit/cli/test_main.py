@@ -7,7 +7,7 @@ from raftq_k8s.cli import main
 
 @pytest.fixture
 def arguments(monkeypatch):
-    """Sets the command line. Signals are handled as before, and none stays blocked for later tests."""
+    """Return a function that sets the command line. Signal setup is stubbed so that it cannot affect later tests."""
     monkeypatch.setattr(main.signal, "signal", lambda *_: None)
     monkeypatch.setattr(main.signal, "pthread_sigmask", lambda *_: set())
     return lambda *words: monkeypatch.setattr(sys, "argv", ["raftq", *words])

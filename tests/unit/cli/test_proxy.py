@@ -1,4 +1,4 @@
-"""The proxy over real sockets: where it forwards to, and what happens to sessions when the leader changes."""
+"""Tests of `raftq proxy` with real sockets, including what happens to connections when the leader changes."""
 
 import asyncio
 import re
@@ -25,7 +25,7 @@ from raftq_k8s.client import Unreachable
 
 
 class Leader:
-    """Sends its name, then echoes what it receives until the client has ended."""
+    """Sends its name, then echoes what it receives until the client stops sending."""
 
     def __init__(self, name):
         self.name = name

@@ -19,7 +19,7 @@ def test_proxy_of_the_scheme_is_used():
 @pytest.mark.parametrize("proxy", ["http://proxy:99999", "http://[::1", "socks4://proxy", "http://"])
 def test_unusable_proxy_is_an_error(monkeypatch, proxy):
     monkeypatch.setenv("https_proxy", proxy)
-    with pytest.raises(ValueError):  # noqa: PT011  (also those of yarl)
+    with pytest.raises(ValueError):  # noqa: PT011  (yarl's messages vary)
         find_proxy(URL("https://api.example.com"))
 
 

@@ -25,7 +25,7 @@ from tests.support.cli.stuck_objects import pod as crashed_pod
 
 @pytest.fixture
 def api(node, monkeypatch, tmp_path, capsys):
-    """A kubeconfig leads to it, and its pods to a server that has a leader."""
+    """Yield a fake Kubernetes API that the kubeconfig points to. Its pods forward to an agent that has a leader."""
     monkeypatch.setenv("RAFTQ_SERVER", node.url)
     assert run(["data", "replace", "{}"]) == 0
     api = FakePodsApi(urlsplit(node.guarded_url).port)

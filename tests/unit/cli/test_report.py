@@ -1,4 +1,4 @@
-"""What `raftq report` removes before anything is written."""
+"""`raftq report` redacts secrets before it writes anything."""
 
 import io
 import tarfile

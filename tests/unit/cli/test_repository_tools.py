@@ -1,4 +1,4 @@
-"""Commands of earlier releases whose programs are in the repository now."""
+"""Tests of the deprecated commands that run tools from the repository."""
 
 import sys
 

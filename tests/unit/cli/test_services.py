@@ -1,4 +1,4 @@
-"""`raftq services` shows where leader Services lead, and what is wrong with them."""
+"""`raftq services` shows the active pod of each leader Service, and any problems."""
 
 import io
 import json
@@ -75,7 +75,7 @@ def test_workload_that_elects_its_leader_is_named(snapshot):
 
 
 def test_pod_that_does_not_work_is_named(snapshot):
-    """It leads on, because no other one can."""
+    """The unhealthy pod stays active, because no other pod can take over."""
     text = picture(replace(ORDERS, works=False, spares=()))
     assert re.search(f"✗ shop/orders-leader: .*{ORDERS.leader}", text)
     snapshot(text)
@@ -97,7 +97,7 @@ def test_first_steps_are_named():
 def test_services_are_listed_and_moved(raftq, node):
     here = ("--server", node.guarded_url, "--token-file", str(node.token_file))
     code, output, _ = raftq("services", *here)
-    assert code == 1, "one leads nowhere"
+    assert code == 1, "one Service has no active pod"
     assert "shop/orders-leader" in output
     assert [each["name"] for each in json.loads(raftq("services", "--json", *here)[1])["services"]] == [
         "mail-leader",

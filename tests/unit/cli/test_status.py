@@ -1,4 +1,4 @@
-"""`raftq status` shows who leads, since when, and what can fail next."""
+"""`raftq status` shows the leader, how long it has led, and how many failures the cluster can tolerate."""
 
 import io
 import re
