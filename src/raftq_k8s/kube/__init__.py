@@ -1,1 +1,1 @@
-"""Kubernetes from inside a pod: a small API client, the leader label, and the bootstrap record."""
+"""The agent's Kubernetes integration: a small API client, the leader label, and the bootstrap record."""

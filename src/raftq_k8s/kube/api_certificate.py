@@ -1,11 +1,12 @@
-"""Which certificate of the Kubernetes API server is accepted.
+"""Verifies the TLS certificate of the Kubernetes API server.
 
-It must be valid now, name the address that was asked, and come from an authority in the file `ca.crt` of the pod. That
-is what the Go clients of Kubernetes check. Python 3.13 checks more by default (`VERIFY_X509_STRICT`): extensions that
-RFC 5280 demands, and that certificates of EKS, MicroK8s and other distributions lack. So that check is turned off.
+The certificate must be within its validity period, match the requested address, and be issued by a certificate
+authority (CA) in the pod's `ca.crt`. The Go clients of Kubernetes check the same. By default, Python 3.13 also requires
+extensions from RFC 5280 (`VERIFY_X509_STRICT`), which the certificates of EKS, MicroK8s and other distributions lack.
+That check is therefore disabled.
 
-The kubelet replaces `ca.crt` when the cluster gets a new authority. Connections that are opened afterwards trust the
-new file alone.
+The kubelet replaces `ca.crt` when the cluster's CA is rotated. Connections that are opened afterwards trust only the
+new file.
 """
 
 import ssl
@@ -15,12 +16,14 @@ from typing import TypeAlias
 from raftq_k8s.reloading_file import ReloadingFile
 
 TlsOption: TypeAlias = ssl.SSLContext | bool
-"""Value of aiohttp's parameter `ssl`."""
+"""The type of aiohttp's `ssl` parameter."""
 
 
 def api_tls(url: str, authority: Path | None) -> ReloadingFile[TlsOption]:
-    """How to connect to the API at `url`, loaded again when the file `authority` changes. Without `authority`, the
-    authorities of the operating system are trusted."""
+    """Return the TLS settings for the API server at `url`, which are reloaded when the CA file `authority` changes.
+
+    If `authority` is `None`, the CA certificates of the operating system are trusted.
+    """
 
     def load() -> TlsOption:
         return create_context(authority) if url.startswith("https://") else True
@@ -29,10 +32,9 @@ def api_tls(url: str, authority: Path | None) -> ReloadingFile[TlsOption]:
 
 
 def create_context(authority: Path | None = None, data: str = "") -> ssl.SSLContext:
-    """`authority` names a file with certificates in PEM, and `data` has them."""
+    """Create a TLS context that trusts the PEM certificates in the file `authority` and in the string `data`."""
     context = ssl.create_default_context(cafile=authority, cadata=data or None)
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    context.verify_flags |= (
-        ssl.VERIFY_X509_PARTIAL_CHAIN
-    )  # `ca.crt` may hold an intermediate authority without its root
+    # `ca.crt` may contain an intermediate CA certificate without its root.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     return context

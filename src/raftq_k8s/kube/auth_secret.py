@@ -1,15 +1,17 @@
-"""The Secret `NAME-auth`: the shared secret of the members and the bearer token of the clients.
+"""Fills and copies the Secret `NAME-auth`, which holds the members' shared secret and the clients' API token.
 
-The chart renders it without data, so that two renderings are equal and upgrades keep the values. The first agent draws
-them. Every write names the resourceVersion on which it was decided, so the API accepts one of several, and agents that
-start at the same time end with the same values.
+The chart renders the Secret without data, so that rendering is reproducible and upgrades keep the values. The first
+agent generates the values. Every write is conditional on the resourceVersion that the agent read, so the Kubernetes API
+accepts only one of several competing writes, and agents that start together end up with the same values.
 
-Each agent keeps a copy on its volume, in files that the transport, the HTTP API and commands in the pod read. With a
-copy it starts without the Kubernetes API. `kubectl replace` and `helm upgrade --force` may empty the Secret: then an
-agent writes its copy back. One without a copy waits for that if there are members of a cluster.
+Each agent copies the values to files on its volume, where the transport, the HTTP API and commands in the pod read
+them. An agent that has a copy can start without the Kubernetes API. If `kubectl replace` or `helm upgrade --force`
+empties the Secret, an agent restores the values from its copy. If a cluster already exists, an agent without a copy
+waits for that to happen.
 
-The Secret is also mounted. The kubelet updates a mount within a minute or two: too late for the first start, but
-without any request by the agents. So they ask the API only while the mount lacks a value.
+The Secret is also mounted in the pod. The kubelet updates the mount within a minute or two, which is too slow for the
+first start but needs no requests from the agents. The agents therefore query the Kubernetes API only while a value is
+missing from the mount.
 """
 
 import asyncio
@@ -32,32 +34,33 @@ from raftq_k8s.storage.schema import DATABASE_FILE, replace_file
 from raftq_k8s.storage.volume import VolumeUnusable
 
 COPIES: Final = {"secret": "raftq.secret", "token": "raftq.token"}
-"""Files on the volume, by key of the Secret."""
+"""Maps each key of the Secret to the name of the file on the volume that holds a copy of its value."""
 
 _RANDOM_BYTES: Final = 32
 
 Values: TypeAlias = Mapping[str, bytes]
-"""Values by key of the Secret; none is empty."""
+"""The non-empty values of the Secret, by key."""
 
 log = logging.getLogger(__name__)
 
 
 class AuthTimings(msgspec.Struct, frozen=True):
-    """Intervals in seconds."""
+    """Intervals for reading and filling the Secret `NAME-auth`, in seconds."""
 
     retry: float = 0.5
-    """First delay after a failed attempt at the start; doubled up to `poll`."""
+    """Delay after the first failed attempt to get the Secret's values at startup. It doubles up to `poll`."""
     poll: float = 5.0
-    """Poll interval of the mount."""
+    """Interval between two reads of the mounted Secret."""
     write_back: float = 180.0
-    """Time that members have to write their copies back: the kubelet shows them an empty Secret after up to 90 s."""
+    """Time that the members get to restore an emptied Secret from their copies. The kubelet can take up to 90 seconds
+    to show them that the Secret is empty."""
     check: float = 60.0
-    """First delay between two requests while the mount lacks a value; doubled up to `rare_check`."""
+    """Initial interval between API requests while the mounted Secret lacks a value. It doubles up to `rare_check`."""
     rare_check: float = 900.0
 
 
 class ValuesKnownElsewhere(Exception):
-    """The Secret lacks a value that members of the cluster have copied."""
+    """The Secret lacks a value that other members of the cluster may still have on their volumes."""
 
 
 class AuthSecret:
@@ -69,7 +72,7 @@ class AuthSecret:
         data: Path,
         timings: AuthTimings = AuthTimings(),  # noqa: B008 (it is frozen)
     ) -> None:
-        """`mount`: directory where the Secret is mounted; it may be empty. `data`: the volume."""
+        """Copy the Secret from `mount`, its mount directory, to `data`, the agent's volume. `mount` may be empty."""
         self._client = client
         self._pods = pods
         self._name = object_names.auth_secret(pods.statefulset)
@@ -78,12 +81,12 @@ class AuthSecret:
         self._timings = timings
         self._loop = ControlLoop(log)
         self._may_draw_at = float("inf")
-        """Time after which members no longer get the chance to write their copies back."""
+        """Time after which this agent generates missing values instead of waiting for members to restore them."""
 
     async def obtain(self) -> None:
-        """Wait until the volume has a copy: of the Secret, or an earlier one if the API does not respond.
+        """Wait until the volume has a copy of the Secret's values.
 
-        Raises `VolumeUnusable`.
+        An existing copy is used if the Secret cannot be read. Raises `VolumeUnusable` if the volume cannot be written.
         """
         check_access(self._data)
         self._may_draw_at = loop_time() + self._timings.write_back
@@ -103,7 +106,7 @@ class AuthSecret:
             await asyncio.sleep(max(requested_s, self._loop.retry_delay(self._timings.retry, self._timings.poll)))
 
     async def run(self) -> None:
-        """Copy changed values, and fill the Secret again when it was emptied. Run until cancelled."""
+        """Copy changed values to the volume, and refill the Secret if it has been emptied. Run until cancelled."""
         saved = await asyncio.to_thread(self._copied)
         next_check = loop_time() + self._timings.check
         while True:
@@ -120,12 +123,12 @@ class AuthSecret:
                     if values != saved:
                         await asyncio.to_thread(self._save, values)
                         saved = values
-                    self._loop.resolved(f"Secret {self._name} is complete and copied")
+                    self._loop.resolved(f"Secret {self._name} has all its values, and they are copied to the volume")
             except (KubeError, ValuesKnownElsewhere, VolumeUnusable) as error:
                 self._report(error)
 
     async def _fill(self) -> Values:
-        """Add what the Secret lacks, and return all values. Raises `KubeError` and `ValuesKnownElsewhere`."""
+        """Add the missing values to the Secret, and return all values. Raises `KubeError` or `ValuesKnownElsewhere`."""
         while True:
             found = await self._client.get_secret(self._name)
             values = _without_empty(found.data or {})
@@ -140,7 +143,7 @@ class AuthSecret:
             state = {"uid": found.metadata.uid, "resourceVersion": found.metadata.resource_version}
             try:
                 await self._client.patch_secret(self._name, {"metadata": state, "data": added})
-                log.info("Secret %s: wrote %s", self._name, " and ".join(added))
+                log.info("Secret %s: added the missing keys: %s", self._name, " and ".join(added))
             except KubeConflict:
                 log.debug("Secret %s was changed by another agent", self._name)
 
@@ -148,7 +151,11 @@ class AuthSecret:
         return any(CLUSTER_ANNOTATION in pod.annotations for pod in await self._client.list_pods(self._pods.selector))
 
     def _is_older(self, copied: Values) -> bool:
-        """Whether this member is older than the Secret: the others copy it before they create a database."""
+        """Return whether this member's volume was created by a version that did not have the Secret.
+
+        Later versions copy the Secret before they create the database, so only such a volume has a database but no
+        copy.
+        """
         return not copied and (self._data / DATABASE_FILE).exists()
 
     def _mounted(self) -> Values:
@@ -169,13 +176,16 @@ class AuthSecret:
     def _report(self, error: Exception) -> None:
         match error:
             case KubeNotFound():
-                problem = "does not exist: create it, for example by helm upgrade"
+                problem = "does not exist: create it, for example by running helm upgrade"
             case KubeForbidden():
-                problem = f"cannot be read and patched: {log_markers.ROLE_MISSING} of the chart to this ServiceAccount"
+                problem = (
+                    f"cannot be read or patched because an RBAC permission is missing: {log_markers.ROLE_MISSING} of "
+                    "the chart to this pod's ServiceAccount"
+                )
             case ValuesKnownElsewhere():
-                problem = "lacks values: waiting three minutes for members that may have copies"
+                problem = "is incomplete; waiting up to 3 minutes for other members to restore the missing keys"
             case _:
-                problem = "cannot be copied"
+                problem = "cannot be copied to the volume"
         self._loop.report(f"Secret {self._name} {problem}", error)
 
 
@@ -192,7 +202,7 @@ def _draw() -> bytes:
 
 
 def _read(files: Mapping[str, Path]) -> Values:
-    """Contents by key, without files that are missing, empty or unreadable."""
+    """Read the files and return their contents by key. Skip files that are missing, empty or unreadable."""
     contents = {}
     for key, file in files.items():
         with contextlib.suppress(OSError):

@@ -1,8 +1,9 @@
-"""Reads and writes the bootstrap record in the ConfigMap `NAME-bootstrap`, as `bootstrap_record` decides.
+"""Reads and writes the bootstrap record in the ConfigMap `NAME-bootstrap`, following the rules in `bootstrap_record`.
 
-A blank node is told what the ConfigMap shows: at once when it proposes a cluster, and every few seconds otherwise.
-Nothing is bootstrapped while the ConfigMap cannot be read and written. Afterwards a leader updates the record after
-each election, and checks it every ten minutes; nothing in Raft waits for that.
+While a node belongs to no cluster, the controller passes it the contents of the ConfigMap every few seconds, and
+immediately when the node proposes a cluster. No cluster is bootstrapped while the ConfigMap cannot be read and written.
+Once the cluster exists, the leader updates the record after each election and checks it every 10 minutes. Raft never
+waits for these updates.
 """
 
 import asyncio
@@ -44,25 +45,26 @@ from raftq_k8s.raft.types import NO_TERM, ClusterId, Milliseconds, Term
 log = logging.getLogger(__name__)
 
 _MAX_ROUNDS: Final = 10
-"""Decisions in a row before a rest: two, and one more for each concurrent write."""
+"""Maximum number of consecutive decisions before a pause. An update needs two, plus one for each competing write."""
 
 
 class BootstrapTimings(msgspec.Struct, frozen=True):
-    """Intervals in seconds."""
+    """Intervals of the bootstrap controller, in seconds."""
 
     poll: float = 0.2
-    """Poll interval of a blank node."""
+    """Interval at which the local node's state is polled while it belongs to no cluster."""
     upkeep: float = 1.0
-    """Poll interval of a node of a cluster. Only what two polls show is recorded, so that a new leader writes its
-    label and its address first."""
+    """Interval at which the local node's state is polled once it belongs to a cluster. A state is recorded only after
+    two consecutive polls have shown it, so that a new leader writes its label and its address first."""
     lookup: float = 2.0
-    """Between two reads of the ConfigMap while the node is blank."""
+    """Interval between reads of the ConfigMap while the node belongs to no cluster."""
     check: float = 600.0
-    """Between two checks of the record by a leader."""
+    """Interval at which the leader checks the bootstrap record."""
     leaderless_check: float = 60.0
-    """Between two checks while there is no leader: a person may have recovered the cluster."""
+    """Interval between checks of the bootstrap record while there is no leader. These checks detect that an
+    administrator has recovered the cluster."""
     retry: float = 1.0
-    """First delay after a failed check; doubled up to `leaderless_check`."""
+    """Delay after the first failed check of the bootstrap record. It doubles up to `leaderless_check`."""
 
 
 class BootstrapController:
@@ -77,8 +79,10 @@ class BootstrapController:
         recovered: RecoveryRecord | None = None,
         timings: BootstrapTimings = BootstrapTimings(),  # noqa: B008 (it is frozen)
     ) -> None:
-        """`join` is called with the recovered cluster when this node's own cluster was given up for it, and no leader
-        was seen for `leaderless_ms`. `recovered` is the last recovery on this node's volume.
+        """Create the controller of the bootstrap record for `node`.
+
+        `join` is called with the ID of a recovered cluster if that cluster has replaced this node's cluster and the
+        node has seen no leader for `leaderless_ms`. `recovered` is the last recovery recorded on this node's volume.
         """
         self._client = client
         self._node = node
@@ -91,15 +95,15 @@ class BootstrapController:
         self._timings = timings
         self._loop = ControlLoop(log)
         self._may_ask_at = float("-inf")
-        """Time until which the API asked to wait."""
+        """Earliest time for the next request, according to the `Retry-After` header of the Kubernetes API."""
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Take part in the bootstrap, and then keep the bootstrap record up to date until cancelled."""
         await self._bootstrap()
         await self._maintain()
 
     async def _bootstrap(self) -> None:
-        """Until this node belongs to a cluster."""
+        """Pass the contents of the ConfigMap to the node until the node belongs to a cluster."""
         proposed: BootstrapRecord | None = None
         next_lookup = loop_time()
         while self._node.bootstrap_record is None:
@@ -125,16 +129,17 @@ class BootstrapController:
         for _ in range(_MAX_ROUNDS):
             found = await self._read()
             highest_term = await self._highest_pod_term() if found.record is None else NO_TERM
-            # The proposal of this moment: meanwhile a member may have left, or returned with the volume of a cluster.
+            # Use the node's current proposal. During the requests above, a member may have left, or may have returned
+            # with the volume of an existing cluster.
             match bootstrap_record.decide_bootstrap(found, BlankNode(self._node.bootstrap_proposal, highest_term)):
                 case bootstrap_record.InformNode(lookup):
                     return lookup
                 case RecordWrite() as write:
                     await self._write(write)
-        return RecordUnavailable(f"ConfigMap {self._name} is changed by others all the time")
+        return RecordUnavailable(f"cannot write ConfigMap {self._name} because other writers keep changing it")
 
     async def _read(self) -> BootstrapConfigMap:
-        """The ConfigMap, with the record of release 8fbebe1 if it had no data. Raises `KubeError`."""
+        """Read the ConfigMap. If it has no data, first migrate the record from `NAME-birth`. Raises `KubeError`."""
         found = await self._client.get_config_map(self._name)
         earlier = None if found.data else await self._read_earlier()
         while earlier is not None and (patch := earlier_record_patch(found, earlier)):
@@ -145,14 +150,17 @@ class BootstrapController:
         return parse_config_map(found)
 
     async def _read_earlier(self) -> ConfigMap | None:
-        """`None` in a release that was never 8fbebe1: it has no such ConfigMap, and needs no right to read it."""
+        """Read the ConfigMap `NAME-birth` of the first 0.1.0 release. Return `None` if it is missing or forbidden.
+
+        An installation that never ran that version has neither the ConfigMap nor the RBAC permission to read it.
+        """
         try:
             return await self._client.get_config_map(self._earlier_name)
         except (KubeNotFound, KubeForbidden):
             return None
 
     async def _highest_pod_term(self) -> Term:
-        """Highest term in the annotations of our pods; `NO_TERM` without the right to read them."""
+        """Return the highest term in the annotations of the agents' pods, or `NO_TERM` if listing them is rejected."""
         try:
             pods = await self._client.list_pods(self._pods.selector)
         except KubeRejected:
@@ -160,17 +168,20 @@ class BootstrapController:
         return max((pod.annotations.term for pod in map(self._pods.pod, pods) if pod.ours), default=NO_TERM)
 
     def _describe(self, error: KubeError) -> str:
-        waiting = "no cluster is bootstrapped meanwhile"
+        waiting = "no cluster can be bootstrapped"
         match error:
             case KubeNotFound():
-                return f"ConfigMap {self._name} does not exist, {waiting}: create it, as the chart does ({error})"
+                return (
+                    f"ConfigMap {self._name} does not exist, so {waiting}: create it without data, as the chart does "
+                    f"({error})"
+                )
             case KubeForbidden():
                 return (
-                    f"no right to get and patch ConfigMap {self._name}, {waiting}: {log_markers.ROLE_MISSING} of the "
-                    f"chart to this ServiceAccount ({error})"
+                    f"the agent lacks the RBAC permission to get and patch ConfigMap {self._name}, so {waiting}: "
+                    f"{log_markers.ROLE_MISSING} of the chart to this pod's ServiceAccount ({error})"
                 )
             case _:
-                return f"cannot read or write ConfigMap {self._name}, {waiting}: {error}"
+                return f"cannot read or write ConfigMap {self._name}, so {waiting} yet: {error}"
 
     async def _maintain(self) -> None:
         seen: ClusterNode | None = None
@@ -198,7 +209,7 @@ class BootstrapController:
         record, status, recovered = self._node.bootstrap_record, self._node.status(), self._recovered
         assert record is not None  # a node never forgets its cluster while it runs
         if status.waiting_for is not None:
-            recovered = None  # it is open whether the recovered cluster counts
+            recovered = None  # it is not yet decided whether the recovered cluster is the valid one
         return ClusterNode(
             record,
             leading_term=status.term if leads_for_sure(status) else None,
@@ -211,7 +222,7 @@ class BootstrapController:
             match bootstrap_record.decide_upkeep(await self._read(), node):
                 case RecordWrite() as write:
                     if self._cluster_node() != node:
-                        return  # decided for a state that is over: the next round decides again
+                        return  # the node's state has changed since the decision, so the next round decides again
                     await self._write(write)
                 case bootstrap_record.JoinRecovered(cluster):
                     self._join(cluster)

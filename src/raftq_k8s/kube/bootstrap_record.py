@@ -1,28 +1,30 @@
-"""Bootstrap record: which cluster was created, stored outside of its volumes in the ConfigMap `NAME-bootstrap`.
+"""The bootstrap record, which identifies the cluster outside its volumes, in the ConfigMap `NAME-bootstrap`.
 
-Each volume knows to which cluster it belongs. If all volumes are lost, only this ConfigMap remembers the cluster, and
-prevents that an empty one replaces it unnoticed and reuses its terms. It holds the id of the cluster, its first
-members, the highest term that had a leader, and the clusters from which this one was recovered. The chart creates it
-without `data`, and only agents write it. `decide_bootstrap` and `decide_upkeep` return what a node does next, given
-the ConfigMap and the state of the node.
+Each volume records which cluster it belongs to. If all volumes are lost, only this ConfigMap remembers the cluster. It
+prevents an empty cluster from silently replacing the old one and reusing its terms. The ConfigMap holds the cluster's
+ID, its initial members, the highest term that had a leader, and the clusters from which this one was recovered. The
+chart creates it without `data`, and only agents write to it. `decide_bootstrap` and `decide_upkeep` return a node's
+next action, given the ConfigMap and the state of the node.
 
 Rules:
 
- 1. *Conditional writes.* Every write names the uid and resourceVersion that it was decided on, so the API accepts one
-    of several competing writes (409 for the others), however late they arrive. A record counts when it is read back,
-    also for the node that wrote it: a lost response or a crash after the write changes nothing.
- 2. *One cluster.* A recorded cluster is replaced only by one that a person recovered from it. A node that finds a
-    cluster other than its own reports it and writes nothing.
+ 1. *Conditional writes.* Every write specifies the uid and resourceVersion on which it was decided. The Kubernetes API
+    therefore accepts only one of several competing writes, however late they arrive, and rejects the others with 409. A
+    record takes effect only when it is read back, even for the node that wrote it, so a lost response or a crash after
+    the write makes no difference.
+ 2. *One cluster.* A recorded cluster is replaced only by a cluster that an administrator recovered from it. A node that
+    finds a cluster other than its own reports the conflict and writes nothing.
  3. *The term never decreases.*
- 4. *Invalid data is not an empty ConfigMap.* Nothing is bootstrapped and nothing overwritten until a person has
-    removed it.
- 5. *A recovered cluster replaces the old one.* A member of the old cluster joins the recovered one only while nobody
-    leads the old one: a leader has a quorum, which the recovery assumed to be lost.
+ 4. *Invalid data does not count as an empty ConfigMap.* Nothing is bootstrapped or overwritten until an administrator
+    has removed the invalid data.
+ 5. *A recovered cluster replaces the old one.* A member of the old cluster joins the recovered cluster only while the
+    old one has no leader. A leader implies a quorum, and the recovery assumed that the quorum was lost.
 
-The ConfigMap is empty if it names no `cluster`. To start with an empty cluster after a loss of all volumes, a person
-removes that key; the `term` stays, and the new cluster begins above it.
+The ConfigMap counts as empty if it has no `cluster` key. To start an empty cluster after all volumes are lost, an
+administrator removes that key. The `term` key remains, and the new cluster starts with a higher term.
 
-Release 8fbebe1 kept the record in the ConfigMap `NAME-birth`. `earlier_record_patch` copies it into one without data.
+The first 0.1.0 release kept the record in the ConfigMap `NAME-birth`. `earlier_record_patch` copies that record to
+`NAME-bootstrap` if the latter has no data.
 """
 
 from collections.abc import Mapping
@@ -36,7 +38,7 @@ from raftq_k8s.raft.membership import BootstrapRecord, Member
 from raftq_k8s.raft.types import MAX_TERM_JUMP, NO_TERM, ClusterId, Incarnation, MemberId, Term
 
 MAX_PREVIOUS_CLUSTERS: Final = 16
-"""Number of clusters in `recovered-from`; the oldest are dropped."""
+"""Maximum number of clusters in the ConfigMap's `recovered-from` key. The oldest are dropped first."""
 
 _CLUSTER: Final = "cluster"
 _RECORD: Final = "record"
@@ -44,60 +46,60 @@ _TERM: Final = "term"
 _RECOVERED_FROM: Final = "recovered-from"
 
 _EARLIER_KEYS: Final = {_CLUSTER: "cluster", _RECORD: "birth", _TERM: "term", _RECOVERED_FROM: "former"}
-"""Keys in the ConfigMap of release 8fbebe1."""
+"""Maps each key to its name in the ConfigMap `NAME-birth` of the first 0.1.0 release."""
 
 
 class RecoveryRecord(msgspec.Struct, frozen=True):
-    """A cluster that a person recovered from another one."""
+    """The IDs of a recovered cluster and of the cluster from which an administrator recovered it."""
 
     cluster: ClusterId
     recovered_from: ClusterId
 
 
 class BootstrapConfigMap(msgspec.Struct, frozen=True):
-    """One state of the ConfigMap."""
+    """The parsed contents of the ConfigMap `NAME-bootstrap` at one resourceVersion."""
 
     name: str
     uid: Uid
     resource_version: ResourceVersion
     record: BootstrapRecord | None = None
-    """`None` if no cluster is recorded."""
+    """The bootstrap record, or `None` if no cluster is recorded."""
     term: Term = NO_TERM
     recovered_from: tuple[ClusterId, ...] = ()
-    """Clusters that were given up for the recorded one, oldest first."""
+    """The clusters that the recorded cluster has replaced through recoveries, oldest first."""
     invalid: str | None = None
-    """Reason why the data is invalid; the other fields mean nothing then."""
+    """The reason why the ConfigMap's data is invalid, or `None`. If it is set, ignore the other parsed fields."""
 
 
 class BlankNode(msgspec.Struct, frozen=True):
-    """A node that belongs to no cluster."""
+    """The state of a node that does not belong to a cluster yet."""
 
     proposal: BootstrapRecord | None
-    """Record of the cluster that this node may create now."""
+    """The record of the cluster that this node may create now, or `None` if it may not create one."""
     highest_term: Term = NO_TERM
-    """Highest term in the annotations of the pods."""
+    """The highest term in the annotations of the agents' pods."""
 
 
 class ClusterNode(msgspec.Struct, frozen=True):
-    """A node that belongs to a cluster."""
+    """The state of a node that belongs to a cluster."""
 
     record: BootstrapRecord
     leading_term: Term | None = None
-    """Term in which this node leads with a quorum."""
+    """The term in which this node leads with a quorum, or `None` if it does not."""
     recovered_from: ClusterId | None = None
-    """Cluster from which a person recovered this node's."""
+    """The cluster from which an administrator recovered this node's cluster, if any."""
     leaderless: bool = False
-    """Whether there was no leader for the time after which the quorum may be lost."""
+    """Whether the node has seen no leader for so long that the quorum may be lost."""
 
 
 class InformNode(msgspec.Struct, frozen=True):
-    """Tell the blank node what the ConfigMap shows."""
+    """The decision to pass the contents of the ConfigMap to a node that belongs to no cluster."""
 
     lookup: RecordLookup
 
 
 class RecordWrite(msgspec.Struct, frozen=True):
-    """One conditional write. After it, read the ConfigMap and decide again."""
+    """A conditional write to the ConfigMap. After sending it, read the ConfigMap and decide again."""
 
     on: BootstrapConfigMap
     record: BootstrapRecord
@@ -106,19 +108,19 @@ class RecordWrite(msgspec.Struct, frozen=True):
 
 
 class JoinRecovered(msgspec.Struct, frozen=True):
-    """Leave the own cluster for the one that was recovered from it."""
+    """The decision to leave this node's cluster and join the cluster that was recovered from it."""
 
     cluster: ClusterId
 
 
 class ReportProblem(msgspec.Struct, frozen=True):
-    """Only a person can solve this."""
+    """The decision to log a problem that only an administrator can fix."""
 
     sentence: str
 
 
 class UpToDate(msgspec.Struct, frozen=True):
-    """Nothing to do for this node."""
+    """The decision that this node has nothing to write or report."""
 
 
 def decide_bootstrap(found: BootstrapConfigMap, node: BlankNode) -> InformNode | RecordWrite:
@@ -166,12 +168,15 @@ def _appended(clusters: tuple[ClusterId, ...], cluster: ClusterId | None) -> tup
 
 
 def _plausible(term: Term) -> Term:
-    """`NO_TERM` for a term that no leader can have written: a cluster could not begin above it."""
+    """Return `term`, or `NO_TERM` if it is implausibly large (`MAX_TERM_JUMP` or more).
+
+    No leader can have written such a term, and a new cluster could not start above it.
+    """
     return term if term < MAX_TERM_JUMP else NO_TERM
 
 
 class _RecordData(msgspec.Struct, frozen=True, rename="camel"):
-    """JSON in the key `record`."""
+    """The JSON value of the ConfigMap's `record` key."""
 
     members: dict[MemberId, Incarnation]
     first_term: Term
@@ -192,7 +197,10 @@ def parse_config_map(found: ConfigMap) -> BootstrapConfigMap:
 
 
 def earlier_record_patch(found: ConfigMap, earlier: ConfigMap) -> dict[str, Any] | None:
-    """Merge patch that copies the record of release 8fbebe1 into a ConfigMap without data. `None`: nothing to copy."""
+    """Return a merge patch that copies the bootstrap record from the legacy ConfigMap `earlier` to `found`.
+
+    Return `None` if `found` already has data or `earlier` has no record.
+    """
     data = {key: (earlier.data or {}).get(old, "") for key, old in _EARLIER_KEYS.items()}
     if found.data or not any(data.values()):
         return None
@@ -201,7 +209,7 @@ def earlier_record_patch(found: ConfigMap, earlier: ConfigMap) -> dict[str, Any]
 
 
 def record_patch(write: RecordWrite) -> dict[str, Any]:
-    """Merge patch (RFC 7396) that the API applies only to the named state of the ConfigMap."""
+    """Return the merge patch (RFC 7396) for a write. It applies only if the ConfigMap is still in state `write.on`."""
     record = write.record
     members = _RecordData({member.name: member.incarnation for member in record.members}, record.first_term)
     return {
@@ -216,23 +224,23 @@ def record_patch(write: RecordWrite) -> dict[str, Any]:
 
 
 def _parse_record(data: Mapping[str, str]) -> BootstrapRecord | None:
-    """Raises `ValueError`."""
+    """Parse the bootstrap record. Return `None` if no cluster is recorded. Raises `ValueError` if it is invalid."""
     cluster = data.get(_CLUSTER, "")
     if not cluster:
         return None
     try:
         found = msgspec.json.decode(data.get(_RECORD, ""), type=_RecordData)
-    except ValueError as error:  # includes those of msgspec
+    except ValueError as error:  # includes msgspec's decoding errors
         raise ValueError(f"invalid bootstrap record: {error}") from None
     members = tuple(Member(name, found.members[name]) for name in sorted(found.members))
     record = BootstrapRecord(ClusterId(cluster), members, found.first_term)
     if not record.is_valid:
-        raise ValueError("impossible bootstrap record")
+        raise ValueError("the bootstrap record has an invalid member list or first term")
     return record
 
 
 def _parse_term(data: Mapping[str, str]) -> Term:
-    """Raises `ValueError`."""
+    """Parse the ConfigMap's `term` key, which defaults to 0. Raises `ValueError` if it is invalid."""
     text = data.get(_TERM, "") or "0"
     if not text.isascii() or not text.isdecimal() or len(text) > 10 or int(text) > MAX_TERM_JUMP:
         raise ValueError(f"invalid term {text[:40]!r}")
@@ -241,22 +249,23 @@ def _parse_term(data: Mapping[str, str]) -> Term:
 
 def _lost_volumes(found: BootstrapConfigMap, record: BootstrapRecord) -> str:
     return (
-        f"ConfigMap {found.name} names cluster {record.cluster}, but all volumes are empty: no new cluster is created. "
-        f"Restore its volumes or a backup. To start with an empty cluster instead: {_remove_cluster(found)}"
+        f"ConfigMap {found.name} records the existing cluster {record.cluster}, but all volumes are empty, so the "
+        "agents refuse to create a new cluster. Restore the volumes or a backup. To start an empty cluster instead, "
+        f"run: {_remove_cluster(found)}"
     )
 
 
 def _invalid_data(found: BootstrapConfigMap) -> str:
     return (
-        f"ConfigMap {found.name} has data that no agent wrote ({found.invalid}). "
-        f"Remove it: kubectl patch configmap {found.name} --type merge --patch '{{\"data\":null}}'"
+        f"ConfigMap {found.name} contains invalid data ({found.invalid}). "
+        f"To remove the data, run: kubectl patch configmap {found.name} --type merge --patch '{{\"data\":null}}'"
     )
 
 
 def _another_cluster(found: BootstrapConfigMap, recorded: ClusterId, mine: ClusterId) -> str:
     return (
-        f"ConfigMap {found.name} names cluster {recorded}, but this is the leader of cluster {mine}. "
-        f"Make sure that the other cluster is gone for good, then: {_remove_cluster(found)}"
+        f"ConfigMap {found.name} records cluster {recorded}, but this agent is the leader of cluster {mine}. Make sure "
+        f"that cluster {recorded} is permanently gone, and then run: {_remove_cluster(found)}"
     )
 
 

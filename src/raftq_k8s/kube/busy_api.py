@@ -1,24 +1,25 @@
-"""Patience with a busy Kubernetes API: how long a request waits for its response, and when it is sent again.
+"""Timeouts and retry delays for requests to a busy Kubernetes API.
 
-Kubernetes may take many seconds for a list of pods, and lets requests queue for up to 15 s; a client that gives up
-loses its place. But a load balancer may also hold a request for a server that is gone, and then only another attempt
-helps. Rules:
+Kubernetes may take many seconds to list pods, and it queues requests for up to 15 s. A client that gives up loses its
+place in the queue. On the other hand, a load balancer may hold a request for an API server that is down, and then only
+a new attempt helps. These rules cover both cases:
 
- 1. *Growing time limits.* The first attempt of a request waits 2 s for the response. After each timeout the next one
-    waits twice as long, up to 15 s, and after a success 2 s again. The client itself makes the second attempt of a
-    read, and its callers make all others. Connecting is not part of this: it takes at most 1 s, because another attempt
-    may reach another server.
- 2. *Each request on its own.* Requests to different objects or with different selectors have separate limits. So a
-    write does not wait longer because lists are slow, and a list does not get less time because writes are quick.
- 3. *A new role begins with 2 s.* When this member is elected or deposed, all limits start again, and requests under way
-    end within 2 s without being repeated. So a new leader does not pay for an outage before its election, and a deposed
-    one does not wait for a slow list before it removes its label.
- 4. *`Retry-After` is obeyed.* If a response with status 429 or 503 has this header, a controller waits at least that
-    long before the next attempt, but at most 10 s.
- 5. *Except by a member that does not lead and may still have the leader's label or address.* It tries to remove them
-    with its usual short delays.
+ 1. *Timeouts grow.* The first attempt of a request waits 2 s for the response. After each timeout, the next attempt
+    waits twice as long, up to 15 s. A success resets the timeout to 2 s. The client itself makes the second attempt of
+    a read, and its callers make all other attempts. Connecting has a fixed timeout of 1 s, because another attempt may
+    reach another server.
+ 2. *Each request has its own timeout.* Requests for different objects or with different selectors are tracked
+    separately. Slow lists therefore do not lengthen the timeout of a write, and fast writes do not shorten that of a
+    list.
+ 3. *A change of role resets the timeouts.* When this member is elected or deposed, all timeouts return to 2 s, and
+    requests in flight finish or time out within 2 s without being retried. A new leader is therefore not slowed down by
+    an outage before its election, and a deposed leader does not wait for a slow list before it removes its label.
+ 4. *`Retry-After` is obeyed.* If a response with status 429 or 503 has this header, a controller waits for the
+    requested time, up to 10 s, before the next attempt.
+ 5. *Stale routes are the exception to rule 4.* A member that does not lead, but may still have the leader label or its
+    address in the direct route, retries their removal with its usual short delays.
 
-A process that starts or ends waits for the API within its own timeouts, whatever these limits are.
+During startup and shutdown, the agent applies its own overall timeouts, regardless of these rules.
 """
 
 import asyncio
@@ -35,7 +36,7 @@ LONGEST_LIMIT_S: Final = 15.0
 LONGEST_RETRY_AFTER_S: Final = 10.0
 
 RequestKey: TypeAlias = tuple[str, ...]
-"""What makes two requests the same."""
+"""Identifies requests that share a timeout: the method, the URL and the query values."""
 
 
 def request_key(method: str, url: str, query: Mapping[str, str] | None) -> RequestKey:
@@ -43,22 +44,23 @@ def request_key(method: str, url: str, query: Mapping[str, str] | None) -> Reque
 
 
 class TimeLimits:
-    """Rules 1 to 3."""
+    """Tracks the timeout of each Kubernetes API request, which grows when the request times out (rules 1 to 3)."""
 
     def __init__(self, first_s: float = FIRST_LIMIT_S) -> None:
         self._first_s = first_s
         self._timeouts: Counter[RequestKey] = Counter()
-        """Timeouts in a row."""
+        """The number of consecutive timeouts of each request."""
         self._running: set[asyncio.Timeout] = set()
-        """Requests under way, without those from before the last `start_again`: their timeouts do not count."""
+        """The timers of the requests in flight. Requests that began before the last `start_again` are excluded, so that
+        their timeouts are not counted."""
 
     def limit_s(self, request: RequestKey) -> float:
-        """Seconds that the next attempt may take."""
+        """Return the timeout for the next attempt of a request, in seconds."""
         return backoff(self._timeouts[request] + 1, self._first_s, LONGEST_LIMIT_S)
 
     @contextlib.asynccontextmanager
     async def apply(self, request: RequestKey) -> AsyncIterator[None]:
-        """Raises `TimeoutError` if the body takes too long."""
+        """Run the body of the `async with` block under the request's timeout. Raises `TimeoutError` if it expires."""
         async with asyncio.timeout(self.limit_s(request)) as timeout:
             self._running.add(timeout)
             try:
@@ -75,7 +77,7 @@ class TimeLimits:
         del self._timeouts[request]
 
     def start_again(self) -> None:
-        """To be called when the role of this member changes."""
+        """Reset all timeouts, and shorten those of requests in flight. Call this when the member's role changes."""
         self._timeouts.clear()
         latest = loop_time() + self._first_s
         for timeout in self._running:
@@ -85,8 +87,11 @@ class TimeLimits:
 
 
 def requested_delay_s(status: int, headers: Mapping[str, str]) -> float:
-    """Seconds that a response asks to wait before the next attempt, as far as rule 4 obeys it; 0 if it does not ask.
-    The API server never sends a date instead."""
+    """Return the seconds to wait according to a response's `Retry-After` header, up to `LONGEST_RETRY_AFTER_S`.
+
+    Return 0 if the header is missing or the status is not 429 or 503. The header may also contain a date, but the API
+    server never sends one.
+    """
     seconds = headers.get("Retry-After", "")
     if status not in (429, 503) or not (seconds.isascii() and seconds.isdecimal()):
         return 0.0

@@ -1,8 +1,8 @@
-"""Client for the few Kubernetes API calls that a pod needs, on plain aiohttp.
+"""A client for the few Kubernetes API calls that an agent needs, built directly on aiohttp.
 
-Each call has a time limit and raises a typed error. It repeats a request whose token had expired, and a read that timed
-out for the first time (`busy_api`); callers decide about all other retries. Reads are sent without `resourceVersion`,
-so the API answers them from its newest state and not from a cache.
+Each call has a timeout and raises a subclass of `KubeError` on failure. The client retries a request if the service
+account token was rejected, and retries a read after its first timeout (see `busy_api`). All other retries are left to
+the callers. Reads are sent without `resourceVersion`, so the API answers them from its latest state, not from a cache.
 """
 
 import copy
@@ -28,9 +28,9 @@ from raftq_k8s.uvloop_workaround import create_client_socket
 SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 
 SERVICE_LABEL: Final = "kubernetes.io/service-name"
-"""Label of an EndpointSlice."""
+"""The label that specifies which Service an EndpointSlice belongs to."""
 MANAGER_LABEL: Final = "endpointslice.kubernetes.io/managed-by"
-"""Label of an EndpointSlice: who writes it."""
+"""The label that specifies which controller manages an EndpointSlice."""
 
 _OBJECT: Final = "application/json"
 _MERGE_PATCH: Final = "application/merge-patch+json"
@@ -41,24 +41,24 @@ _METADATA_LIST: Final = "application/json;as=PartialObjectMetadataList;g=meta.k8
 _REVIEW: Final = {"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview"}
 
 KEEP_ALIVE_S: Final = 80.0
-"""Time after which an idle connection is closed. Longer than between two checks of the pods, so that a new leader need
-not connect first. The API server closes idle connections after 90 s."""
+"""Seconds after which the client closes an idle connection. This exceeds the interval between checks of the pods, so
+that a new leader already has a connection. The API server closes idle connections after 90 seconds."""
 
 if sys.platform == "darwin":
     KEEP_IDLE: Final = socket.TCP_KEEPALIVE
 else:
     KEEP_IDLE: Final = socket.TCP_KEEPIDLE
 _PROBES: Final = {KEEP_IDLE: 8, socket.TCP_KEEPINTVL: 2, socket.TCP_KEEPCNT: 2}
-"""How the kernel finds out that the API server of an idle connection is gone: it asks after 8 s, and closes the
-connection 4 s later. A new leader would wait for an answer otherwise."""
+"""TCP keep-alive options. The kernel probes an idle connection after 8 seconds, and closes it 4 seconds later if the
+API server is gone. Otherwise, a new leader would wait for a response on a dead connection."""
 
 _Decoded = TypeVar("_Decoded")
 
 Uid: TypeAlias = str
-"""Identity of an object: one that is created again under the same name has another."""
+"""The unique ID of a Kubernetes object. An object that is recreated with the same name gets a new uid."""
 
 ResourceVersion: TypeAlias = str
-"""State of an object: every write that changes the object changes it."""
+"""The version of a Kubernetes object, which changes with every write that modifies the object."""
 
 
 class OwnerReference(msgspec.Struct, frozen=True, rename="camel"):
@@ -76,7 +76,7 @@ class ObjectMeta(msgspec.Struct, frozen=True, rename="camel"):
     owner_references: tuple[OwnerReference, ...] = ()
     creation_timestamp: str | None = None
     deletion_timestamp: str | None = None
-    """Set as soon as the deletion of the object was requested."""
+    """The deletion timestamp, which is set as soon as the deletion of the object has been requested."""
 
 
 class PartialObjectMetadata(msgspec.Struct, frozen=True, rename="camel"):
@@ -90,7 +90,7 @@ class PartialObjectMetadataList(msgspec.Struct, frozen=True, rename="camel"):
 class PodCondition(msgspec.Struct, frozen=True):
     type: str
     status: str
-    """`True`, `False` or `Unknown`."""
+    """The status of the condition: `True`, `False` or `Unknown`."""
 
 
 class PodStatus(msgspec.Struct, frozen=True):
@@ -118,7 +118,7 @@ class ConfigMap(msgspec.Struct, frozen=True, rename="camel"):
 class Secret(msgspec.Struct, frozen=True, rename="camel"):
     metadata: ObjectMeta
     data: dict[str, bytes] | None = None
-    """Decoded from Base64."""
+    """The Secret's values, decoded from Base64."""
 
 
 class PodOrdinals(msgspec.Struct, frozen=True):
@@ -127,7 +127,7 @@ class PodOrdinals(msgspec.Struct, frozen=True):
 
 class StatefulSetSpec(msgspec.Struct, frozen=True):
     replicas: int | None = None
-    """Number of pods wanted."""
+    """The desired number of pods."""
     ordinals: PodOrdinals = PodOrdinals()
 
 
@@ -137,7 +137,7 @@ class StatefulSet(msgspec.Struct, frozen=True):
 
 
 class PodReference(msgspec.Struct, frozen=True):
-    """The object behind an address. `kind` is another one if no agent wrote the endpoint."""
+    """The `targetRef` of an endpoint. In an endpoint that no agent wrote, `kind` may be something other than `Pod`."""
 
     name: str = ""
     uid: Uid = ""
@@ -145,15 +145,15 @@ class PodReference(msgspec.Struct, frozen=True):
     kind: str = "Pod"
 
     def as_owner(self) -> dict[str, str]:
-        """Owner reference: Kubernetes deletes what this pod owns together with it."""
+        """Return an owner reference to this pod, so that Kubernetes deletes the owned object along with the pod."""
         return {"apiVersion": "v1", "kind": self.kind, "name": self.name, "uid": self.uid}
 
 
 class EndpointConditions(msgspec.Struct, frozen=True, omit_defaults=True):
     ready: bool | None = None
-    """`None` counts as ready."""
+    """Whether the endpoint is ready. `None` counts as ready."""
     serving: bool | None = None
-    """Like `ready`, also for a pod that terminates, and whatever `publishNotReadyAddresses` says."""
+    """Whether the pod is ready. Unlike `ready`, this ignores termination and `publishNotReadyAddresses`."""
     terminating: bool | None = None
 
 
@@ -163,7 +163,7 @@ class Endpoint(msgspec.Struct, frozen=True, rename="camel"):
     node_name: str | None = None
     target_ref: PodReference | None = None
     zone: str | None = None
-    """Zone of the node."""
+    """The zone of the endpoint's node."""
 
 
 class EndpointPort(msgspec.Struct, frozen=True):
@@ -173,7 +173,7 @@ class EndpointPort(msgspec.Struct, frozen=True):
 
 
 class EndpointSlice(msgspec.Struct, frozen=True, rename="camel"):
-    """Addresses of a Service, all of one IP family. A Service may have several."""
+    """Addresses of a Service, all of the same IP family. A Service can have several EndpointSlices."""
 
     metadata: ObjectMeta
     address_type: str = "IPv4"
@@ -186,7 +186,7 @@ class EndpointSlice(msgspec.Struct, frozen=True, rename="camel"):
 
     @property
     def pods(self) -> frozenset[PodReference]:
-        """Objects behind the addresses, as far as they are named."""
+        """The objects that the endpoints refer to. Endpoints without a `targetRef` are skipped."""
         return frozenset(each.target_ref for each in self.endpoints or () if each.target_ref is not None)
 
 
@@ -195,7 +195,7 @@ class EndpointSliceList(msgspec.Struct, frozen=True):
 
 
 def empty_endpoint_slice(name: str, service: str, address_type: str, manager: str) -> dict[str, Any]:
-    """EndpointSlice without endpoints, for a server-side apply."""
+    """Return the manifest of an EndpointSlice without endpoints, for a server-side apply."""
     return {
         "apiVersion": "discovery.k8s.io/v1",
         "kind": "EndpointSlice",
@@ -209,7 +209,7 @@ class ServicePort(msgspec.Struct, frozen=True, rename="camel"):
     protocol: str = "TCP"
     port: int = 0
     target_port: int | str = 0
-    """Number or name of the pods' port. The API sets it to `port` if it is missing."""
+    """The number or name of the port on the pods. The Kubernetes API defaults it to `port`."""
 
 
 class ServiceSpec(msgspec.Struct, frozen=True, rename="camel"):
@@ -257,7 +257,7 @@ class TokenKeys(msgspec.Struct, frozen=True):
 
 
 class EventSubject(NamedTuple):
-    """A Pod, a Service or a Lease."""
+    """The Pod, Service or Lease that a Kubernetes Event is about."""
 
     kind: str
     name: str
@@ -266,42 +266,42 @@ class EventSubject(NamedTuple):
 
 
 class KubeError(Exception):
-    """The Kubernetes API did not carry out a request."""
+    """A request to the Kubernetes API failed."""
 
     retry_after_s = 0.0
-    """Time that the API asks to wait before the next attempt, as limited by `busy_api`."""
+    """Seconds to wait before the next attempt, from the `Retry-After` header and capped by `busy_api`."""
 
 
 class KubeUnreachable(KubeError):
-    """No response in time, or a temporary error. A write may have taken effect. Try again soon."""
+    """The Kubernetes API did not respond in time or failed temporarily. A write may still have taken effect."""
 
 
 class KubeBusy(KubeUnreachable):
-    """The API is there, and asks to be called later."""
+    """The Kubernetes API is overloaded, and asks the client to retry later (status 429)."""
 
 
 class KubeTimeout(KubeUnreachable):
-    """The connection is open, but no response came in time: the API is busy, frozen or gone."""
+    """The connection is open, but the request timed out. The API server is busy, frozen or down."""
 
 
 class KubeNotFound(KubeError):
-    """The object did not exist when the request was carried out."""
+    """The object did not exist when the Kubernetes API processed the request."""
 
 
 class KubeConflict(KubeError):
-    """The object has another uid or resourceVersion than the write named. Nothing was written: read it again."""
+    """The object's uid or resourceVersion differs from the one in the write. Nothing was written, so read it again."""
 
 
 class KubeRejected(KubeError):
-    """The API will reject this request until rights or configuration change."""
+    """The Kubernetes API will keep rejecting this request until RBAC permissions or the configuration change."""
 
 
 class KubeUnauthorized(KubeRejected):
-    """The token is missing or not accepted, even after it was read again."""
+    """The service account token is missing, or was rejected even after it was reloaded."""
 
 
 class KubeForbidden(KubeRejected):
-    """The ServiceAccount lacks a right, or an admission policy rejected the request."""
+    """The ServiceAccount lacks an RBAC permission, or an admission policy rejected the request."""
 
 
 class KubeInvalid(KubeRejected):
@@ -316,7 +316,7 @@ _ERRORS_BY_STATUS: dict[int, type[KubeError]] = {
     409: KubeConflict,
     429: KubeBusy,
 }
-"""Any other status from 400 to 499 means `KubeInvalid`, and the rest `KubeUnreachable`."""
+"""Error types by HTTP status. Any other 4xx status means `KubeInvalid`, and all the rest mean `KubeUnreachable`."""
 
 
 class _Response(NamedTuple):
@@ -326,25 +326,25 @@ class _Response(NamedTuple):
 
 
 class NotInCluster(Exception):
-    """This process has no credentials of a pod."""
+    """This process does not run in a pod, or cannot read the pod's credentials for the Kubernetes API."""
 
 
 class KubeClientConfig(msgspec.Struct, frozen=True):
-    """Address of the API and credentials."""
+    """The address of the Kubernetes API and the credentials for it."""
 
     url: str
     namespace: str
     token: Path | None = None
-    """File with the bearer token; read again when the kubelet replaces it."""
+    """The file with the service account token. It is reloaded when the kubelet replaces it."""
     authority: Path | None = None
-    """File with the CA certificates of the API server; read again when the kubelet replaces it, and not read for an
-    `http://` address."""
+    """The file with the API server's CA certificates. It is reloaded when the kubelet replaces it, and is not used for
+    an `http://` URL."""
 
     @classmethod
     def in_cluster(
         cls, account: Path = SERVICE_ACCOUNT, environment: Mapping[str, str] = os.environ
     ) -> "KubeClientConfig":
-        """Credentials that the kubelet provides in a pod. Raises `NotInCluster`."""
+        """Build the configuration from the credentials that the kubelet mounts in a pod. Raises `NotInCluster`."""
         host = environment.get("KUBERNETES_SERVICE_HOST", "")
         port = environment.get("KUBERNETES_SERVICE_PORT", "443")
         if not host:
@@ -352,15 +352,15 @@ class KubeClientConfig(msgspec.Struct, frozen=True):
         try:
             namespace = (account / "namespace").read_text().strip()
         except (OSError, UnicodeDecodeError) as error:
-            raise NotInCluster(f"cannot read the credentials of the pod: {error}") from None
+            raise NotInCluster(f"cannot read the pod's service account credentials: {error}") from None
         bracketed = f"[{host}]" if ":" in host else host
         return cls(f"https://{bracketed}:{port}", namespace, account / "token", account / "ca.crt")
 
 
 class KubeClient:
-    """Create it inside the event loop that uses it. It connects at the first call.
+    """A client for the Kubernetes API. Create it inside the event loop that uses it. It connects on the first call.
 
-    Raises `NotInCluster` if the CA certificates of the API server cannot be read.
+    The constructor raises `NotInCluster` if the API server's CA certificates cannot be read.
     """
 
     def __init__(self, config: KubeClientConfig, *, first_limit_s: float = FIRST_LIMIT_S) -> None:
@@ -369,7 +369,7 @@ class KubeClient:
         try:
             self._tls.get()
         except UnusableFile as error:
-            raise NotInCluster(f"no CA certificates of the Kubernetes API: {error}") from None
+            raise NotInCluster(f"cannot load the CA certificates of the Kubernetes API: {error}") from None
         self._token = _token(config.token) if config.token is not None else None
         self._reviews = f"{config.url}/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
         self._use_namespace(config.namespace)
@@ -380,15 +380,16 @@ class KubeClient:
         )
         self.time_limits = TimeLimits(first_limit_s)
         self.last_success = time.time()
-        """Time of the last request that the API processed, in seconds since the epoch; at first, that of the start.
-        404 and 409 count as processed.
-        """
+        """Unix time of the last request that the Kubernetes API processed, including responses with status 404 or 409.
+        Initially, it is the time at which the client was created."""
         self.requests: Counter[tuple[str, str]] = Counter()
-        """Requests by method and status code, which is `none` without a response."""
+        """Request counts by method and status code. The code is `none` if there was no response."""
 
     def in_namespace(self, namespace: str) -> "KubeClient":
-        """Client for the objects of another namespace, which shares connections, limits and counters. Do not close
-        it."""
+        """Return a client for another namespace that shares this client's connections, timeouts and request counts.
+
+        Do not close the returned client.
+        """
         client = copy.copy(self)
         client._use_namespace(namespace)
         return client
@@ -413,7 +414,7 @@ class KubeClient:
         return found.metadata
 
     async def read_pod(self, name: str, kind: type[_Decoded]) -> _Decoded:
-        """What `kind` needs of a whole pod."""
+        """Read a complete pod, and decode the fields that the type `kind` declares."""
         return await self._call("GET", f"{self._pods}/{name}", _OBJECT, kind)
 
     async def list_pods(self, selector: str) -> tuple[ObjectMeta, ...]:
@@ -453,7 +454,7 @@ class KubeClient:
         return (await self._call("GET", self._leases, _OBJECT, LeaseList)).items
 
     async def read_lease(self, name: str, kind: type[_Decoded]) -> _Decoded:
-        """What `kind` needs of a Lease."""
+        """Read a Lease, and decode the fields that the type `kind` declares."""
         return await self._call("GET", f"{self._leases}/{name}", _OBJECT, kind)
 
     async def patch_lease(self, name: str, patch: Mapping[str, Any]) -> Lease:
@@ -461,7 +462,7 @@ class KubeClient:
         return await self._patch(f"{self._leases}/{name}", patch, _OBJECT, Lease)
 
     async def list_written_endpoint_slices(self, manager: str) -> tuple[EndpointSlice, ...]:
-        """Those that a manager has written, by their label."""
+        """List the EndpointSlices whose `managed-by` label has the value `manager`."""
         query = {"labelSelector": f"{MANAGER_LABEL} in ({manager})"}
         return (await self._call("GET", self._endpoint_slices, _OBJECT, EndpointSliceList, query=query)).items
 
@@ -470,9 +471,9 @@ class KubeClient:
         return (await self._call("GET", self._endpoint_slices, _OBJECT, EndpointSliceList, query=query)).items
 
     async def apply_endpoint_slice(self, name: str, fields: Mapping[str, Any]) -> EndpointSlice:
-        """Create an EndpointSlice, or set these fields of it (server-side apply).
+        """Create an EndpointSlice, or set the given fields on an existing one, with a server-side apply.
 
-        Only for this request can a Role limit the right to create to certain names.
+        A server-side apply is the only way to create an object under a Role that is limited to certain names.
         """
         return await self._patch(f"{self._endpoint_slices}/{name}", fields, _OBJECT, EndpointSlice, _APPLY_PATCH)
 
@@ -483,8 +484,7 @@ class KubeClient:
     async def create_event(
         self, name: str, subject: EventSubject, reason: str, message: str, *, warning: bool = False
     ) -> None:
-        """Create an event that `kubectl describe` shows with its subject. Raises `KubeConflict` if there is one with
-        this `name`."""
+        """Create a Kubernetes Event about `subject`. Raises `KubeConflict` if an Event with this name exists."""
         now = rfc3339()
         event = {
             "metadata": {"name": name, "namespace": self._namespace},
@@ -506,12 +506,14 @@ class KubeClient:
         await self._call("POST", self._events, _METADATA, PartialObjectMetadata, body=msgspec.json.encode(event))
 
     async def get_token_keys(self) -> tuple[dict[str, Any], ...]:
-        """Public keys of service account tokens (RFC 7517). Each ServiceAccount may read them."""
+        """Fetch the public keys (RFC 7517) that verify service account tokens. Any ServiceAccount may read them."""
         return (await self._call("GET", f"{self.config.url}/openid/v1/jwks", "*/*", TokenKeys)).keys
 
     async def is_allowed(self, verb: str, resource: str, name: str = "") -> bool:
-        """Whether the ServiceAccount has a right in its namespace; with an empty `name`, on all objects. `resource` is
-        followed by its API group, as in `statefulsets.apps`."""
+        """Return whether the ServiceAccount may perform `verb` on a resource in this client's namespace.
+
+        `resource` includes the API group, as in `statefulsets.apps`. An empty `name` means all objects.
+        """
         plural, _, group = resource.partition(".")
         attributes = {"namespace": self._namespace, "verb": verb, "group": group, "resource": plural, "name": name}
         body = msgspec.json.encode({**_REVIEW, "spec": {"resourceAttributes": attributes}})
@@ -568,12 +570,13 @@ class KubeClient:
             try:
                 headers["Authorization"] = f"Bearer {self._token.get()}"
             except UnusableFile as error:
-                raise KubeUnauthorized(f"no service account token: {error}") from None
+                raise KubeUnauthorized(f"cannot load the service account token: {error}") from None
         if body is not None:
             headers["Content-Type"] = content
         code = "none"
         try:
-            # Not aiohttp's own total timeout: it swallows a cancellation that comes in the same turn of the event loop.
+            # aiohttp's own total timeout is not used, because it swallows a cancellation that arrives in the same
+            # iteration of the event loop.
             async with (
                 self.time_limits.apply(request_key(method, url, query)),
                 self._session.request(
@@ -590,9 +593,9 @@ class KubeClient:
                 code = str(response.status)
                 return _Response(response.status, answer, requested_delay_s(response.status, response.headers))
         except aiohttp.ConnectionTimeoutError:
-            raise KubeUnreachable(f"{method} {url}: no connection in time") from None
+            raise KubeUnreachable(f"{method} {url}: timed out while connecting") from None
         except TimeoutError:
-            raise KubeTimeout(f"{method} {url}: no response in time") from None
+            raise KubeTimeout(f"{method} {url}: timed out waiting for a response") from None
         except (aiohttp.ClientError, OSError) as error:
             raise KubeUnreachable(f"{method} {url}: {error or type(error).__name__}") from None
         finally:
@@ -611,7 +614,7 @@ def _token(path: Path) -> ReloadingFile[str]:
     def load() -> str:
         token = path.read_text().strip()
         if not all("!" <= letter <= "~" for letter in token):
-            raise ValueError("not a token: it contains characters that an HTTP header cannot hold")
+            raise ValueError("the token contains characters that are not allowed in an HTTP header")
         return token
 
     return ReloadingFile("service account token", [path], load)

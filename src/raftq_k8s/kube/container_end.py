@@ -1,19 +1,19 @@
-"""Whether a process in a container has ended, by the kubelet's record.
+"""Determines from the pod status that the kubelet writes whether all processes of a container have exited.
 
-When process 1 of a container ends, the kernel ends all others of its PID namespace before anybody is told
-(pid_namespaces(7)). The kubelet then writes the end into the status of the pod: as `state.terminated`, and as
-`lastState.terminated` once the next instance of the container waits or runs. Such a record proves that nothing of that
-instance runs any more, except in three cases:
+An *instance* is one run of a container, from a start to the next exit. When PID 1 of an instance exits, the kernel
+kills all other processes in its PID namespace before it reports the exit (pid_namespaces(7)). The kubelet then records
+the exit in the pod's status: first as `state.terminated`, and as `lastState.terminated` once the next instance is
+waiting or running. Such a record proves that no process of that instance is still running, except in three cases:
 
- 1. *Nobody saw the end.* containerd and CRI-O write exit code 255 and the present time for an instance that they have
-    lost. The kubelet writes `ContainerStatusUnknown`, without the ID of the container.
- 2. *Processes outlive their container*, where they share the PID namespace of the node or of the pod. Other runtimes
-    than the default one have rules and clocks of their own: gVisor reports the end of process 1 before the others have
-    ended.
- 3. *It is the record of another instance.* The caller says how it knows the one of its process: by the termination
-    message that the process has written, or by times.
+ 1. *The exit was not observed.* containerd and CRI-O report exit code 255 and the current time for an instance that
+    they have lost track of. The kubelet reports `ContainerStatusUnknown`, without a container ID.
+ 2. *Processes can outlive their container* if they share the PID namespace of the node or of the pod. Runtimes other
+    than the default one have their own rules and clocks. For example, gVisor reports the exit of PID 1 before the other
+    processes have exited.
+ 3. *The record belongs to another instance.* The caller specifies how to recognize the instance that ran its process:
+    by the termination message that the process wrote, or by timestamps.
 
-Nothing else proves an end: neither that the pod was deleted or has failed, nor that its node is lost.
+Nothing else proves an exit: not a deleted pod, not a failed pod, and not a lost node.
 """
 
 from collections.abc import Callable
@@ -26,9 +26,9 @@ import msgspec
 from raftq_k8s.kube.client import ObjectMeta
 
 _OVER: Final = ("PodCompleted", "PodFailed")
-"""Reasons that only the kubelet writes, together with the last states of the containers."""
+"""Reasons of the `Ready` condition that only the kubelet writes, together with the containers' final states."""
 _SEEN: Final = ("Completed", "Error", "OOMKilled")
-"""Reasons that runtimes give for an end that they have seen."""
+"""The termination reasons that container runtimes report for an exit that they have observed."""
 _LOST_EXIT_CODE: Final = 255
 
 
@@ -37,13 +37,13 @@ class Running(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class Terminated(msgspec.Struct, frozen=True, rename="camel"):
-    """End of an instance. Times come from the clock of its node, in whole seconds, rounded down."""
+    """The state of a container that has exited. Times come from the node's clock, rounded down to whole seconds."""
 
     container_id: str = msgspec.field(default="", name="containerID")
     exit_code: int = 0
     reason: str = ""
     message: str = ""
-    """What the program has written to its termination log."""
+    """The text that the program wrote to its termination log."""
     started_at: datetime | None = None
     finished_at: datetime | None = None
 
@@ -53,7 +53,7 @@ class Terminated(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class ContainerState(msgspec.Struct, frozen=True):
-    """Neither of both: the container waits."""
+    """The state of a container. If neither field is set, the container is waiting."""
 
     running: Running | None = None
     terminated: Terminated | None = None
@@ -67,7 +67,7 @@ class ContainerStatus(msgspec.Struct, frozen=True, rename="camel"):
 
     @property
     def instances(self) -> tuple[Running | Terminated, ...]:
-        """Those that the kubelet has on record, the newest first."""
+        """The instances (runs) of this container that the kubelet has recorded, newest first."""
         found = (self.state.running, self.state.terminated, self.last_state.terminated)
         return tuple(each for each in found if each is not None)
 
@@ -75,7 +75,7 @@ class ContainerStatus(msgspec.Struct, frozen=True, rename="camel"):
 class Container(msgspec.Struct, frozen=True, rename="camel"):
     name: str
     restart_policy: str | None = None
-    """`Always` makes an init container a sidecar."""
+    """The container's restart policy. `Always` makes an init container a sidecar."""
 
 
 class PodSpec(msgspec.Struct, frozen=True, rename="camel"):
@@ -105,11 +105,11 @@ class PodStatus(msgspec.Struct, frozen=True, rename="camel"):
 
 class PodMeta(ObjectMeta, frozen=True, rename="camel"):
     generate_name: str = ""
-    """Set if the API has added a random ending to the name."""
+    """The prefix of the pod's name if the Kubernetes API added a random suffix to it. Otherwise empty."""
 
 
 class PodRecord(msgspec.Struct, frozen=True):
-    """A pod with what the kubelet has written about its containers."""
+    """A pod, including the container statuses that the kubelet has recorded."""
 
     metadata: PodMeta
     spec: PodSpec = PodSpec()
@@ -117,24 +117,27 @@ class PodRecord(msgspec.Struct, frozen=True):
 
     @property
     def is_over(self) -> bool:
-        """Whether the kubelet has ended it, after a deletion, an eviction or its last program. Then it starts no
-        container any more. The phase alone does not say so: the control plane calls the pods of a lost node failed."""
+        """Whether the kubelet has terminated the pod, and so will never start one of its containers again.
+
+        This happens after a deletion, an eviction or the exit of the last container. The phase alone is not enough,
+        because the control plane also marks the pods of a lost node as failed.
+        """
         is_final = self.status.phase in ("Succeeded", "Failed")
         return is_final and any(each.type == "Ready" and each.reason in _OVER for each in self.status.conditions)
 
     @property
     def programs(self) -> tuple[str, ...]:
-        """Names of the containers that run for as long as the pod. Other init containers have ended before."""
+        """The names of the regular, sidecar and ephemeral containers. Other init containers exit before these start."""
         sidecars = [each for each in self.spec.init_containers if each.restart_policy == "Always"]
         return tuple(each.name for each in (*self.spec.containers, *sidecars, *self.spec.ephemeral_containers))
 
     @property
     def running(self) -> frozenset[str]:
-        """IDs of the containers that run."""
+        """The IDs of the running containers."""
         return frozenset(each.container_id for each in self._statuses if each.state.running is not None)
 
     def container(self, name: str) -> ContainerStatus:
-        """Without any instance if the kubelet has not written about it."""
+        """Return the status of a container. The status has no instances if the kubelet has not reported on it."""
         return next((each for each in self._statuses if each.name == name), ContainerStatus(name))
 
     @property
@@ -144,7 +147,7 @@ class PodRecord(msgspec.Struct, frozen=True):
 
 
 class Doubt(StrEnum):
-    """Why the record does not prove an end."""
+    """The reason why a pod's status does not prove that a container has exited."""
 
     RUNS = "runs"
     UNSEEN_END = "unseen-end"
@@ -152,7 +155,7 @@ class Doubt(StrEnum):
 
 
 class Unproven(Exception):
-    """The process may still run. The message says why, for people."""
+    """A process cannot be proven to have exited, so it may still be running. The message explains why to the user."""
 
     def __init__(self, reason: StrEnum, message: str) -> None:
         super().__init__(message)
@@ -160,7 +163,7 @@ class Unproven(Exception):
 
 
 def check_isolation(pod: PodRecord) -> None:
-    """Raises `Unproven` if processes of this pod may outlive their container."""
+    """Raise `Unproven` if the pod has a setting that lets processes outlive their container."""
     settings = {
         "hostPID": pod.spec.host_pid,
         "shareProcessNamespace": pod.spec.share_process_namespace,
@@ -168,20 +171,26 @@ def check_isolation(pod: PodRecord) -> None:
     }
     if found := next((name for name, value in settings.items() if value), None):
         raise Unproven(
-            Doubt.OUTLIVES_CONTAINER, f"processes of {pod.metadata.name} may outlive their container: it has {found}"
+            Doubt.OUTLIVES_CONTAINER,
+            f"processes in pod {pod.metadata.name} may outlive their container, because the pod sets {found}",
         )
 
 
 def recorded_end(
     pod: PodRecord, container: str, is_instance: Callable[[Running | Terminated], bool] = lambda instance: True
 ) -> Terminated:
-    """End of the newest instance of a container, or of the newest one for which `is_instance` is true. Raises
-    `Unproven`."""
+    """Return the recorded exit of a container's newest instance (run) for which `is_instance` is true.
+
+    Raises `Unproven` if the pod's status does not prove that the instance has exited.
+    """
     check_isolation(pod)
-    named = f"the container {container} of {pod.metadata.name}"
+    named = f"container {container} of pod {pod.metadata.name}"
     found = next((each for each in pod.container(container).instances if is_instance(each)), None)
     if not isinstance(found, Terminated):
-        raise Unproven(Doubt.RUNS, f"{named} runs, or no end of it is on record")
+        raise Unproven(Doubt.RUNS, f"{named} is still running, or the kubelet has not recorded its exit")
     if not found.container_id or found.reason not in _SEEN or found.exit_code == _LOST_EXIT_CODE:
-        raise Unproven(Doubt.UNSEEN_END, f"nobody saw how {named} ended: {found}")
+        raise Unproven(
+            Doubt.UNSEEN_END,
+            f"the container runtime may have lost track of {named}, so its recorded {found} cannot be trusted",
+        )
     return found

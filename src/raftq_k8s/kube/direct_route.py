@@ -1,37 +1,38 @@
-"""Direct route: the Service `NAME-leader-direct`, whose endpoints the leader writes itself.
+"""The direct route: the Service `NAME-leader-direct`, whose endpoints the leader writes itself.
 
 No pod has the labels that this Service selects, so Kubernetes adds no endpoints. A new leader replaces the address in
-an EndpointSlice by its own. That is one change of one object, and traffic moves within a tenth of a second. The route
-by label takes over a second: the old label goes before the new one comes, and kube-proxy applies the second of two
-changes a second after the first.
+an EndpointSlice with its own. That is a single change to a single object, and traffic moves within 0.1 seconds. Routing
+by label takes over a second: the old label is removed before the new one is added, and kube-proxy applies the second
+change one second after the first.
 
-Each IP family of the pods has an EndpointSlice. `decide_route_write` returns the next write to one of them, given its
-state and the role of this member. It keeps no state.
+There is one EndpointSlice for each IP family of the pods. `decide_route_write` returns the next write to a slice, given
+the slice's state and this member's role. The function keeps no state.
 
 Rules:
 
- 1. *Conditional writes.* If the slice was changed or replaced since the decision, nothing happens (`slice_writes`).
- 2. *A higher term wins.* A leader writes its term beside its address. If it finds a higher one there, it writes nothing
-    and steps down, as for the label (`label_protocol`).
- 3. *One address.* A leader replaces the whole list of endpoints by its own address, or by nothing as long as the
-    application beside it is not promoted.
- 4. *Others only remove.* A member that does not lead removes at most the address of its own pod, or of a pod that no
-    longer exists, and leaves the term as it is.
+ 1. *Conditional writes.* A write has no effect if the slice was changed or replaced after the decision (see
+    `slice_writes`).
+ 2. *A higher term wins.* A leader writes its term along with its address. If it finds a higher term on the slice, it
+    writes nothing and steps down, as it does for the leader label (see `label_protocol`).
+ 3. *One address.* A leader replaces the whole list of endpoints with its own address, or with an empty list while the
+    application in its pod has not been promoted.
+ 4. *Other members only remove.* A member that does not lead may remove only the address of its own pod or of a pod that
+    no longer exists. It leaves the term unchanged.
 
-By rules 3 and 4 there is never more than one address, and it is that of the leader of the term beside it. An older
-leader never replaces a newer one: by rule 1 its write was decided on the slice as the newer one left it, and by rule 2
-it was not sent. The proof needs no clocks and no order of requests; a write may arrive hours late.
-`tests/unit/kube/test_direct_route_model.py` searches for counterexamples.
+By rules 3 and 4, a slice never has more than one address, and that address belongs to the leader of the term on the
+slice. An older leader never overwrites a newer one: by rule 1, its write would have been decided on the slice as the
+newer leader left it, and by rule 2 such a write is not sent. The proof does not depend on clocks or on the order of
+requests, so a write may arrive hours late. `tests/unit/kube/test_direct_route_model.py` searches for counterexamples.
 
-*Deleted slices.* A slice that is created again has no term. A deposed leader that does not know it yet could write its
-address there, until its quorum expires or the new leader overwrites it. A slice belongs to the pod whose address it
-has, and is deleted with it, so that no client waits for a pod that is gone. Before Kubernetes 1.34 the garbage
-collector may delete a slice just when a new leader has taken it over (kubernetes/kubernetes#114603); so the leader
-looks again a few seconds after its election.
+*Deleted slices.* A recreated slice has no term. A leader that does not yet know that it was deposed could write its
+address there, until its leader lease expires or the new leader overwrites the address. A slice is owned by the pod
+whose address it contains and is deleted with that pod, so that no client waits for a pod that is gone. Before
+Kubernetes 1.34, the garbage collector may delete a slice just after a new leader has taken it over
+(kubernetes/kubernetes#114603). The leader therefore checks the slices again a few seconds after its election.
 
-*Leaving.* A deposed leader leaves its address to its successor: it forwards requests meanwhile, and a gap would cost
-another second. It removes the address only if no leader is known for some seconds, or if there is an application that
-must not be reached any more.
+*Stepping down.* A deposed leader leaves its address in place for the successor to replace. It forwards requests in the
+meantime, and an empty slice would delay the switch by another second. It removes the address only if no leader is known
+for several seconds, or if its pod has an application that must no longer receive traffic.
 """
 
 import asyncio
@@ -67,25 +68,25 @@ from raftq_k8s.raft.types import MemberId, Term
 log = logging.getLogger(__name__)
 
 _MAX_ROUNDS: Final = 10
-"""Decisions in a row before a rest. A first election takes three: read, create, write."""
+"""Maximum number of consecutive decisions before a pause. The first election needs three: read, create and write."""
 
 # --------------------------------------------------------------------------------------------------------------- rules
 
 
 class OwnEndpoint(msgspec.Struct, frozen=True):
-    """What this pod writes into one EndpointSlice while it leads."""
+    """The endpoint and ports that this agent writes to one EndpointSlice while it leads."""
 
     service: str
     slice_name: str
     address_type: str
-    """`IPv4` or `IPv6`."""
+    """The IP family of the EndpointSlice: `IPv4` or `IPv6`."""
     pod: PodReference
     endpoint: Endpoint
     ports: tuple[EndpointPort, ...]
 
 
 class OwnRoute(msgspec.Struct, frozen=True):
-    """What this pod writes for the Service `service` while it leads."""
+    """The endpoints that this agent writes for a Service while it leads, one for each IP family."""
 
     service: str
     pod: PodReference
@@ -93,29 +94,29 @@ class OwnRoute(msgspec.Struct, frozen=True):
 
 
 class Serving(msgspec.Struct, frozen=True):
-    """This member leads, and clients may reach it."""
+    """The role of a member that leads and is ready to receive client traffic."""
 
     leader: LeaderAnnotations
 
 
 class Promoting(msgspec.Struct, frozen=True):
-    """This member leads, but the application beside it is not promoted in this term."""
+    """The role of a member that leads, but whose application has not been promoted in this term."""
 
     leader: LeaderAnnotations
 
 
 class Following(msgspec.Struct, frozen=True):
-    """This member does not lead."""
+    """The role of a member that does not lead."""
 
     withdrawn: frozenset[Uid] = frozenset()
-    """Pods whose addresses no successor will replace soon."""
+    """The pods whose addresses must be removed from the route without waiting for a new leader to replace them."""
 
 
 RouteRole: TypeAlias = Serving | Promoting | Following
 
 
 class HigherTerm(msgspec.Struct, frozen=True):
-    """The slice shows a term that wins over ours. Raft must step down and continue at this term or above."""
+    """The EndpointSlice has a term that supersedes this leader's, so Raft must step down and advance to `term`."""
 
     term: Term
 
@@ -124,7 +125,10 @@ RouteDecision: TypeAlias = SliceWrite | HigherTerm | None
 
 
 def decide_route_write(observed: EndpointSlice | None, own: OwnEndpoint, role: RouteRole) -> RouteDecision:
-    """The next write to a slice; `None` if it is as it should be. `observed` is `None` if the slice does not exist."""
+    """Return the next write to an EndpointSlice, or `None` if the slice is already correct.
+
+    Return `HigherTerm` if a newer leader has written the slice. Pass `None` as `observed` if the slice does not exist.
+    """
     match role:
         case Following(withdrawn):
             return _withdraw(observed, withdrawn)
@@ -143,7 +147,7 @@ def decide_route_write(observed: EndpointSlice | None, own: OwnEndpoint, role: R
 
 
 def _withdraw(observed: EndpointSlice | None, pods: frozenset[Uid]) -> WriteSlice | None:
-    """Rule 4."""
+    """Return a write that empties the slice if it contains the address of one of `pods` (rule 4)."""
     if observed is None or not any(pod.uid in pods for pod in observed.pods):
         return None
     return WriteSlice(observed, ())
@@ -155,7 +159,10 @@ def _withdraw(observed: EndpointSlice | None, pods: frozenset[Uid]) -> WriteSlic
 def own_route(
     service: str, pod: PodReference, node_name: str, addresses: Iterable[str], ports: tuple[EndpointPort, ...]
 ) -> OwnRoute:
-    """A pod has at most one address of each IP family. Raises `ValueError` for what is no address."""
+    """Build the endpoints that this pod publishes while it leads. Raises `ValueError` for an invalid IP address.
+
+    `addresses` must contain at most one address of each IP family.
+    """
     endpoints = []
     for address in addresses:
         family = f"IPv{ipaddress.ip_address(address).version}"
@@ -168,22 +175,23 @@ def own_route(
 
 
 class RouteTimings(RetryDelays, frozen=True):
-    """Intervals and timeouts in seconds."""
+    """Intervals and timeouts of the direct route controller, in seconds."""
 
     rejected_cap: float = 60.0
     leaderless: float = 5.0
-    """Time without a known leader after which an address is withdrawn."""
+    """Time without a known leader after which a stale address is removed from the route."""
     recheck: float = 6.0
-    """From a change of leader to the next check, which finds what must be withdrawn. It also reads the slices, so that
-    the next leader needs a single request."""
+    """Delay between a change of leader and the next check for addresses that must be removed. The check also refreshes
+    the cached slices, so that the next leader needs only a single request."""
     check: float = 600.0
-    """Between two checks while nothing changes."""
+    """Interval between checks of the EndpointSlices while nothing changes."""
     release: float = 1.0
-    """Timeout of `release`."""
+    """Timeout for removing this pod's address during shutdown."""
 
 
 class DirectRouteController:
-    """Keeps the leader's address in the EndpointSlices of one Service. Errors of the API never reach the caller."""
+    """Keeps the leader's address in the EndpointSlices of one Service. API errors are logged and retried, not
+    raised."""
 
     def __init__(
         self,
@@ -200,32 +208,38 @@ class DirectRouteController:
         self._application = application
         self._timings = timings
         self._slices: dict[str, EndpointSlice] | None = None
-        """By name, as the API last returned them. `None`: to be read."""
+        """The EndpointSlices by name, as the API last returned them, or `None` if they must be read again."""
         self._leadership: tuple[RouteRole, MemberId | None] | None = None
-        """Our role and the leader, at their last change."""
+        """This member's role and the known leader, as of the last change of either."""
         self._may_be_routed = True
-        """Whether a slice may have our address, as far as the API last showed."""
+        """Whether an EndpointSlice may contain this pod's address, according to the latest API responses."""
         self._releasing = False
         self._lock = asyncio.Lock()
         self._loop = ControlLoop(log)
         self.pending = False
-        """Whether the slices may differ from what Raft wants."""
+        """Whether the EndpointSlices may not yet reflect the current Raft leadership."""
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Keep the direct route up to date until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(watch_serving_role(self._node, self._application, self._leadership_changed))
             tasks.create_task(self._reconcile_until_cancelled())
 
     async def release(self) -> None:
-        """Write no address from here on, because the process is about to exit. Removes ours if no other member leads,
-        within a limited time."""
+        """Stop publishing this pod's address, because the process is about to exit.
+
+        If no other member leads, also try to remove the address, for a limited time.
+        """
         self._releasing = True
         try:
             async with asyncio.timeout(self._timings.release), self._lock:
                 await self._reconcile()
         except (TimeoutError, KubeError) as error:
-            log.warning("the Service %s may still have the address of this pod: %r", self._own.service, error)
+            log.warning(
+                "could not remove this pod's address from the Service %s, which may still route to this pod: %r",
+                self._own.service,
+                error,
+            )
 
     def _leadership_changed(self) -> None:
         leadership = (self._role(), self._node.leadership().leader)
@@ -236,7 +250,7 @@ class DirectRouteController:
             self._loop.wake()
 
     def _role(self, absent: Iterable[Uid] = ()) -> RouteRole:
-        """`absent`: pods that do not exist."""
+        """Return this member's role for the direct route. `absent` lists the pods that no longer exist."""
         leading = serving_role(self._node, None)
         if isinstance(leading, Leading) and not self._releasing:
             promoted = self._application is None or self._application.promoted_in() == leading.term
@@ -276,7 +290,7 @@ class DirectRouteController:
                 self._slices = None
 
     async def _reconcile(self) -> bool:
-        """Write until the slices are as they should be. Returns `False` if that must wait for something else."""
+        """Write until the EndpointSlices are correct. Return `False` if that is not possible yet."""
         for _ in range(_MAX_ROUNDS):
             slices = self._slices
             if slices is None:
@@ -286,7 +300,11 @@ class DirectRouteController:
             role = self._role(await self._absent_pods(slices.values()) if self._lacks_successor() else ())
             decisions = [decide_route_write(slices.get(own.slice_name), own, role) for own in self._own.endpoints]
             if terms := [each.term for each in decisions if isinstance(each, HigherTerm)]:
-                self._loop.report(f"the Service {self._own.service} shows a higher term: stepping down", max(terms))
+                self._loop.report(
+                    f"the Service {self._own.service} was written by a newer leader, so this member steps down; "
+                    "new term",
+                    max(terms),
+                )
                 self._node.observe_term(max(terms))
                 return False
             writes = [each for each in decisions if isinstance(each, CreateSlice | WriteSlice)]
@@ -296,7 +314,7 @@ class DirectRouteController:
         return False
 
     async def _absent_pods(self, slices: Iterable[EndpointSlice]) -> list[Uid]:
-        """Pods that have an address in these slices, but do not exist any more."""
+        """Return the pods that have an address in these EndpointSlices but no longer exist."""
         pods = {pod for each in slices for pod in each.pods} - {self._own.pod}
         return [pod.uid for pod in pods if await self._is_absent(pod)]
 
@@ -313,24 +331,27 @@ class DirectRouteController:
         except (KubeNotFound, KubeConflict):
             self._slices = None
         except KubeError:
-            self._slices = None  # it may have been written
+            self._slices = None  # the write may have taken effect despite the error
             raise
         else:
             if self._slices is not None:
                 self._slices[written.metadata.name] = written
             if isinstance(write, WriteSlice):
                 address = " ".join(address for each in write.endpoints for address in each.addresses)
-                log.info("%s: the address is now %s", written.metadata.name, address or "removed")
+                log.info(
+                    "EndpointSlice %s: the leader's address is now %s", written.metadata.name, address or "removed"
+                )
 
 
 def _describe(error: KubeError) -> str:
     match error:
         case KubeForbidden():
             return (
-                "the Kubernetes API rejects the direct route (403), and the route by label remains: bind the Role "
-                "NAME-leader-direct of the chart to this ServiceAccount, or set directRoute.enabled=false"
+                "the Kubernetes API refused access to the EndpointSlices of the direct route (403); routing by label "
+                "is not affected: bind the Role NAME-leader-direct of the chart to this pod's ServiceAccount, or set "
+                "directRoute.enabled=false"
             )
         case KubeRejected():
-            return "the Kubernetes API rejects the direct route, and the route by label remains"
+            return "the Kubernetes API rejected a request to update the direct route; routing by label is not affected"
         case _:
-            return "the Kubernetes API does not respond: the direct route is written later"
+            return "cannot update the direct route because the Kubernetes API is unavailable; retrying"

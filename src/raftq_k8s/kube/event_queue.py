@@ -1,5 +1,4 @@
-"""Kubernetes events, for `kubectl describe`: created one after the other in the background, so that an API that does
-not respond delays nothing else."""
+"""Creates Kubernetes Events one at a time in the background, so that an unresponsive API delays nothing else."""
 
 import asyncio
 import logging
@@ -24,7 +23,7 @@ class _Event(NamedTuple):
 
 class EventQueue:
     def __init__(self, about: str) -> None:
-        """`about`: what the events show, for the log."""
+        """Create an empty queue. `about` describes the topic of its Events, for the warning logged after a failure."""
         self._about = about
         self._waiting: asyncio.Queue[_Event] = asyncio.Queue(_MAX_WAITING)
         self._loop = ControlLoop(log)
@@ -32,13 +31,15 @@ class EventQueue:
     def create(
         self, client: KubeClient, subject: EventSubject, reason: str, message: str, *, is_warning: bool = False
     ) -> None:
-        """Create it soon, with one attempt. If too many wait, it is left out: the log has them all. `client`: for the
-        namespace of the subject."""
+        """Queue a Kubernetes Event for a single attempt to create it. `client` must be for the subject's namespace.
+
+        If the queue is full, the Event is dropped. The agent's log has the same information.
+        """
         if not self._waiting.full():
             self._waiting.put_nowait(_Event(client, subject, reason, message, is_warning))
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Create the queued Kubernetes Events until cancelled."""
         while True:
             event = await self._waiting.get()
             name = f"{event.subject.name}.{time.time_ns():x}"
@@ -47,6 +48,6 @@ class EventQueue:
                     name, event.subject, event.reason, event.message, warning=event.is_warning
                 )
             except KubeError as error:
-                self._loop.report(f"no Kubernetes event shows {self._about}", error)
+                self._loop.report(f"cannot create a Kubernetes Event about {self._about}", error)
             else:
                 self._loop.resolved()

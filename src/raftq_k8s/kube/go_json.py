@@ -1,8 +1,8 @@
-"""JSON as the Kubernetes API writes it.
+"""Decodes JSON as the Kubernetes API writes it.
 
-The API is written in Go, which may encode an empty list or map as `null`, and reads `null` as a missing field. So do
-these functions, for every field of every object: a list without items is empty, and not an error. They skip `null` in
-lists.
+The API server is written in Go, which may encode an empty list or map as `null`, and which treats `null` as a missing
+field. These functions do the same for every field of every object, so a list whose `items` is `null` is empty rather
+than invalid. They also skip `null` elements in lists.
 """
 
 from typing import Any, TypeVar
@@ -13,12 +13,12 @@ _Decoded = TypeVar("_Decoded")
 
 
 def decode(encoded: bytes, kind: type[_Decoded]) -> _Decoded:
-    """Raises `ValueError`."""
+    """Decode JSON into the type `kind`, ignoring `null` values. Raises `ValueError` if the JSON is invalid."""
     return convert(msgspec.json.decode(encoded), kind)
 
 
 def convert(decoded: Any, kind: type[_Decoded]) -> _Decoded:
-    """Object from JSON that is already decoded. Raises `ValueError`."""
+    """Convert parsed JSON to the type `kind`, ignoring `null` values. Raises `ValueError` if it does not fit."""
     return msgspec.convert(_without_nulls(decoded), kind)
 
 

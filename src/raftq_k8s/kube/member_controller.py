@@ -1,15 +1,16 @@
-"""Removes members whose pods were scaled away, so that they no longer count for the quorum.
+"""Removes members from the cluster after a scale-down, so that they no longer count towards the quorum.
 
-A missing pod alone says nothing: mostly it returns with its volume, and stays a member. It has left for good if its
-StatefulSet does not want it any more (`is_scaled_away`). Two processes act on that:
+A missing pod is not enough to remove a member, because the pod usually returns with its volume. A member has left
+permanently only if its ordinal is no longer in the StatefulSet's range (`is_scaled_away`). Two processes act on that:
 
-- The departing pod asks to be removed at the end of its shutdown, and waits for that (`complete_scaling`). Until then
-  it votes, and forwards requests.
-- The leader checks every 30 s whether a member is disconnected, and removes it if its pod was scaled away and is gone
-  or terminating. This finds pods that were killed, or stopped while the Kubernetes API was down.
+- The departing agent requests its own removal at the end of its shutdown, and waits for it (`complete_scaling`). Until
+  then, it keeps voting and forwarding requests.
+- Every 30 seconds, the leader checks for disconnected members. It removes a member if the scale-down affects its pod
+  and that pod is gone or terminating. This covers pods that were killed, or that stopped while the Kubernetes API was
+  down.
 
-Raft removes one member after the other, and only while the rest has a quorum. Without the Kubernetes API nobody is
-removed.
+Raft removes one member at a time, and only while the remaining members have a quorum. No member is removed while the
+Kubernetes API is unavailable.
 """
 
 import asyncio
@@ -31,21 +32,21 @@ _POLL_S: Final = 0.05
 
 
 class MemberTimings(msgspec.Struct, frozen=True):
-    """Intervals and timeouts in seconds."""
+    """Intervals and timeouts of the member controller, in seconds."""
 
     check: float = 30.0
-    """Between two checks by the leader."""
+    """Interval at which the leader checks for members to remove after a scale-down."""
     retry: float = 0.5
-    """Between two attempts of `complete_scaling` to read the StatefulSet of a busy API."""
+    """Delay between attempts of `complete_scaling` to read the StatefulSet while the Kubernetes API is busy."""
     complete: float = 15.0
-    """Timeout of `complete_scaling`. A member that ends before it has left may cost the quorum."""
+    """Timeout of `complete_scaling`. If an agent exits before it has been removed, the cluster may lose its quorum."""
 
 
 def is_scaled_away(member: MemberId, statefulset: StatefulSet | None) -> bool:
-    """Whether the StatefulSet has pods, but none for this member.
+    """Return whether the StatefulSet has been scaled down so that it no longer includes this member's pod.
 
-    One that was deleted (`None`), is being deleted or is scaled to 0 stops the whole cluster: all members stay, and may
-    return together.
+    Return `False` if the StatefulSet was deleted (`None`), is being deleted, or is scaled to 0. The whole cluster stops
+    in those cases, and all members keep their membership so that they can return together.
     """
     if statefulset is None or statefulset.metadata.deletion_timestamp is not None or not statefulset.spec.replicas:
         return False
@@ -65,7 +66,7 @@ class MemberController:
         *,
         may_lead: bool = True,
     ) -> None:
-        """`may_lead`: whether the settings allow this member to lead."""
+        """Create the member controller. `may_lead` is whether the agent's settings allow this member to lead."""
         self._client = client
         self._node = node
         self._member = member
@@ -75,28 +76,29 @@ class MemberController:
         self._loop = ControlLoop(log)
 
     def wake(self) -> None:
-        """Check now: a pod is gone."""
+        """Trigger an immediate check for members to remove. Call this when a pod has been deleted."""
         self._loop.wake()
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """While this member leads, remove the members whose pods a scale-down has deleted. Run until cancelled."""
         while True:
             self._loop.start_round()
             try:
                 await self._remove_departed_members()
             except KubeError as error:
-                self._loop.report("cannot find out whether missing members were scaled away", error)
+                self._loop.report("cannot check whether the disconnected members were removed by a scale-down", error)
                 await asyncio.sleep(error.retry_after_s)
             else:
                 self._loop.resolved()
             await self._loop.rest(self._timings.check)
 
     async def complete_scaling(self) -> None:
-        """Wait until all members whose pods were scaled away have left. To be awaited at the end of a shutdown.
+        """Wait until all members affected by a scale-down have left the cluster. Await this at the end of a shutdown.
 
-        If this member is one of them, it asks to be removed. Otherwise they may need its vote for that: an upgrade that
-        also changes the pods stops one that stays at the same time. Then that one may be elected again, although its
-        shutdown has excluded it: only a leader can remove members, and all others may be about to end.
+        If this member is affected, it requests its own removal. Otherwise, the departing members may need its vote,
+        because an upgrade that also changes the pod template stops a remaining member at the same time. That member
+        then becomes eligible for election again, although it is shutting down: only a leader can remove members, and
+        all other members may be about to exit.
         """
         if self._node.status().cluster is None:
             return
@@ -106,21 +108,29 @@ class MemberController:
                 statefulset = await self._read_statefulset_of_busy_api()
                 waiting_for = "there is no quorum, or the cluster is paused"
                 if is_scaled_away(self._member, statefulset):
-                    log.info("leaving the cluster: this pod was scaled away")
+                    log.info("leaving the cluster because a scale-down of the StatefulSet removes this pod")
                     self._node.members.leave()
                 elif self._may_lead and self._is_scaling(statefulset):
                     self._node.set_eligible(True)
                 while self._is_scaling(statefulset):  # noqa: ASYNC110 (no event to wait for)
                     await asyncio.sleep(_POLL_S)
         except TimeoutError:
-            log.warning("the leader removes scaled-away members later: %s", waiting_for)
+            log.warning(
+                "cannot complete a possible scale-down before shutdown, so the leader will remove any surplus members "
+                "later: %s",
+                waiting_for,
+            )
         except KubeError as error:
-            log.warning("the leader removes scaled-away members later: %s", error)
+            log.warning(
+                "cannot complete a possible scale-down before shutdown, so the leader will remove any surplus members "
+                "later: %s",
+                error,
+            )
 
     def _is_scaling(self, statefulset: StatefulSet | None) -> bool:
-        """Whether this member has still to leave, or others have that may need its vote."""
+        """Return whether this member has yet to leave, or whether other departing members may need its vote."""
         if is_scaled_away(self._member, statefulset):
-            return self._node.status().fenced is None  # its removal may be uncommitted until then
+            return self._node.status().fenced is None  # until it is fenced, its removal may be uncommitted
         connected = [member.name for member in self._node.members.statuses() if member.connected]
         return any(is_scaled_away(name, statefulset) for name in connected)
 
@@ -133,16 +143,16 @@ class MemberController:
         statefulset = await self._read_statefulset()
         for name in missing:
             if is_scaled_away(name, statefulset) and await self._is_pod_leaving(name):
-                log.info("removing %s: its pod was scaled away", name)
+                log.info("removing member %s because a scale-down of the StatefulSet deleted its pod", name)
                 await self._node.dispatch(RaftEvent.ACK_NODE, {"id": name, "time": 0, "leave": True})
 
     async def _read_statefulset_of_busy_api(self) -> StatefulSet | None:
-        """Try again as long as the API asks to be called later. Raises `KubeError` if it does not respond."""
+        """Read the StatefulSet, retrying while the API responds with 429. Raises `KubeError` for other failures."""
         while True:
             try:
                 return await self._read_statefulset()
             except KubeBusy as error:
-                self._loop.report("cannot find out yet whether this pod was scaled away", error)
+                self._loop.report("cannot check yet whether a scale-down removes this pod; retrying", error)
                 await asyncio.sleep(max(self._timings.retry, error.retry_after_s))
 
     async def _read_statefulset(self) -> StatefulSet | None:
@@ -152,7 +162,7 @@ class MemberController:
             return None
 
     async def _is_pod_leaving(self, name: MemberId) -> bool:
-        """Whether the pod is gone or terminating. The StatefulSet may still change before it deletes a running pod."""
+        """Return whether the pod is gone or terminating. While the pod still runs, the scale-down may be reverted."""
         try:
             return (await self._client.get_pod(name)).deletion_timestamp is not None
         except KubeNotFound:

@@ -1,9 +1,9 @@
-"""What a new leader does once its pod has the leader label: it creates an event, and checks that its Service follows.
+"""After a new leader has labelled its pod, creates a Kubernetes Event and checks that the Service routes to the pod.
 
-The EndpointSlice controller of Kubernetes reads its own last write from a cache. If it finds the label while that cache
-is outdated, by the removal of the previous leader, it waits for a second, and after some attempts for minutes, unless
-the label changes once more. So whenever the endpoints are new and wrong, the label is written again. For a moment no
-pod is labelled then.
+The EndpointSlice controller of Kubernetes reads its own last write from a cache. If it sees the new label before that
+cache reflects the removal of the previous leader, it backs off for a second, and after several attempts for minutes,
+unless the label changes again. Therefore, whenever the endpoints have changed but are still wrong, the leader removes
+and reapplies its label. This leaves no pod labelled for a moment.
 """
 
 import asyncio
@@ -21,12 +21,13 @@ from raftq_k8s.raft.types import MemberId, Term
 log = logging.getLogger(__name__)
 
 _MAX_LOOKS: Final = 60
-"""Looks at the endpoints after an election, in two minutes. Kubernetes may need more than one of them to notice the end
-of an outage of its API."""
+"""Maximum number of checks of the endpoints after an election, which take 2 minutes in total. After an outage of its
+API, Kubernetes may need more than a minute to resume updating endpoints."""
 
 
 class EndpointLooks(NamedTuple):
-    """Seconds from the label to the first look at the endpoints, doubled after each look up to `longest`."""
+    """Delays between checks of the Service's endpoints, in seconds. They start at `first` and double up to
+    `longest`."""
 
     first: float
     longest: float
@@ -45,8 +46,11 @@ class NewLeader:
         leads_in: Callable[[Term], bool],
         write_label_again: Callable[[], Awaitable[bool]],
     ) -> None:
-        """`service` selects the pod with the leader label. `write_label_again` returns whether the label was removed
-        before."""
+        """Prepare the steps that follow each election of this member.
+
+        `service` is the name of the Service that selects the leader label. `write_label_again` removes and reapplies
+        the leader label, and returns `True` if the removal succeeded.
+        """
         self._client = client
         self._node = node
         self._member = member
@@ -59,31 +63,31 @@ class NewLeader:
         self._labelled: asyncio.Queue[tuple[Term, Uid]] = asyncio.Queue()
 
     def labelled(self, term: Term, uid: Uid) -> None:
-        """Our pod, with this uid, has the label of this term."""
+        """Report that this agent's pod, which has this uid, received the leader label in this term."""
         self._labelled.put_nowait((term, uid))
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Create the Event and check the endpoints after each election of this member, until cancelled."""
         while True:
             term, uid = await self._labelled.get()
             await self._create_event(term, uid)
             await self._check_endpoints(term, uid)
 
     async def _create_event(self, term: Term, uid: Uid) -> None:
-        """Tell `kubectl describe pod` and `kubectl get events` who leads. One attempt for each election is enough."""
+        """Create the Kubernetes Event `LeaderElected` on this pod. A failed attempt is logged but not retried."""
         name = f"{self._member}.term-{term}.{uid[:8]}"
         message = _describe_election(self._member, term, self._node.failovers())
         try:
             await self._client.create_event(name, EventSubject("Pod", self._member, uid), "LeaderElected", message)
-        except KubeConflict:  # it exists: the quorum of this term was lost for a moment
+        except KubeConflict:  # the Event exists, because this leader briefly lost its quorum in the same term
             pass
         except KubeError as error:
-            self._loop.report("no Kubernetes event shows the change of leader", error, source="events")
+            self._loop.report("cannot create a Kubernetes Event about the change of leader", error, source="events")
         else:
             self._loop.resolved(source="events")
 
     async def _check_endpoints(self, term: Term, uid: Uid) -> None:
-        """Look until the Service routes to this pod and to no other member."""
+        """Poll the Service's endpoints until it routes only to this pod, and reapply the label if they are wrong."""
         seen: set[Uid] | None = None
         requested_s = 0.0
         for look in range(1, _MAX_LOOKS + 1):
@@ -106,7 +110,7 @@ class NewLeader:
 
 
 def _describe_election(member: MemberId, term: Term, failovers: Sequence[Failover]) -> str:
-    election = f"{member} leads in term {term}"
+    election = f"{member} was elected leader in term {term}"
     if failovers and failovers[-1].term == term and failovers[-1].from_ is not None:
         return f"{election}; the previous leader was {failovers[-1].from_} ({failovers[-1].reason})"
     return election

@@ -1,6 +1,6 @@
-"""Names of the objects that the agents of a release use, as the chart builds them.
+"""The names that the Helm chart gives to the Kubernetes objects that the agents use.
 
-`release`: name of the StatefulSet, and of each pod without its number.
+The parameter `release` is the name of the StatefulSet, which is also the name of each pod without its ordinal.
 """
 
 

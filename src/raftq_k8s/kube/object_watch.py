@@ -1,12 +1,12 @@
-"""Watches objects of a namespace by kopf, so that an agent notices at once what it would otherwise find within 30 s.
+"""Watches objects in a namespace with kopf, so that an agent notices changes without waiting for its next poll.
 
-kopf runs in a thread with an event loop of its own, because it cancels tasks of its loop that it did not start. Here it
-only reads: a few kinds in one namespace, no scan of the cluster, no peering, no handler that writes to an object.
-It follows the watch over timeouts, expired resource versions (410), dead connections and expired tokens. It is started
-again when the API server has a new certificate authority, because it would never read that.
+kopf runs in a thread with its own event loop, because it cancels tasks in its loop that it did not start. It is used
+only to read a few kinds of object in one namespace, without cluster scans, peering, or handlers that write to objects.
+It resumes the watch after timeouts, expired resource versions (410), dead connections and expired service account
+tokens. It is restarted when the API server's CA certificate changes, because it never reloads that certificate.
 
-Nothing depends on it. An event is only a reason to look again, so events may be late, repeated or missing.
-When kopf ends with an error, such as a missing right, it is started again later.
+Correctness does not depend on the watch. An event only triggers a reconciliation, so events may be late, repeated or
+lost. If kopf exits with an error, such as a missing RBAC permission, it is restarted after a delay.
 """
 
 import asyncio
@@ -29,9 +29,9 @@ _FIRST_RESTART_S: Final = 5.0
 _MAX_RESTART_S: Final = 300.0
 _STOP_TIMEOUT_S: Final = 1.0
 _AUTHORITY_CHECK_S: Final = 10.0
-"""Poll interval of the file with the certificate authority."""
+"""Interval in seconds at which the file with the CA certificates is checked for changes."""
 _REQUEST_DELAYS_S: Final = (0.5, 1.0, 2.0, 5.0)
-"""Between the attempts of a failing request. After the last one kopf ends, or begins to watch again."""
+"""Delays in seconds between the attempts of a failing request. After the last, kopf exits or restarts the watch."""
 
 
 class WatchedKind(NamedTuple):
@@ -39,14 +39,15 @@ class WatchedKind(NamedTuple):
     version: str
     plural: str
     decode: Callable[[Any], Any]
-    """Called in the thread of kopf with each object. What it returns is passed on."""
+    """Decodes each object, in kopf's thread. The result is passed to the listener."""
     selector: str | None = None
     name: str | None = None
-    """Of the only object to watch. A Role can limit the right to it."""
+    """The name of the only object to watch, if any. A Role can then restrict the permission to that object."""
 
 
 ObjectListener: TypeAlias = Callable[[Any, bool], None]
-"""Called with a decoded object when the watch begins and after each change, and whether it was deleted."""
+"""A callback that receives a decoded object and whether it was deleted. It is called for each object when the watch
+starts, and after each change."""
 
 
 class ObjectWatch:
@@ -57,7 +58,7 @@ class ObjectWatch:
         on_event: ObjectListener,
         first_restart_s: float = _FIRST_RESTART_S,
     ) -> None:
-        """Watches the namespace of `config`."""
+        """Prepare a watch of `kinds` in the namespace of `config`."""
         self._config = config
         self._kinds = kinds
         self._on_event = on_event
@@ -66,7 +67,7 @@ class ObjectWatch:
         self._loop = ControlLoop(log)
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Watch the objects until cancelled, and restart the watch after a failure."""
         while True:
             tls = self._tls.get_last_valid()
             error = await self._watch(tls)
@@ -74,13 +75,13 @@ class ObjectWatch:
                 continue
             reason = "" if error is None else next(iter(error.args), "")
             self._loop.report(
-                f"{self._described} are not watched: changes are noticed within 30 s",
+                f"cannot watch {self._described}, so changes may take about 30 s to be noticed",
                 f"{type(error).__name__} {reason}",
             )
             await asyncio.sleep(self._loop.retry_delay(self._first_restart_s, _MAX_RESTART_S))
 
     async def _watch(self, tls: TlsOption) -> BaseException | None:
-        """Run kopf until it ends, or the file with the certificate authority changes. Returns the error of kopf."""
+        """Run kopf until it exits or the CA file changes. Return the error that kopf exited with, if any."""
         thread = _KopfThread(self._config, tls, self._kinds, self._received)
         thread.start()
         try:
@@ -93,17 +94,20 @@ class ObjectWatch:
 
     def _received(self, observed: Any, deleted: bool) -> None:
         self._loop.succeeded()
-        self._loop.resolved(f"{self._described} are watched")
+        self._loop.resolved(f"watching {self._described} again")
         self._on_event(observed, deleted)
 
     @property
     def _described(self) -> str:
-        return f"{' and '.join(kind.plural for kind in self._kinds)} of {self._config.namespace}"
+        return f"{' and '.join(kind.plural for kind in self._kinds)} in namespace {self._config.namespace}"
 
 
 def _no_diffs() -> Any:
-    """Storage that keeps kopf from copying each object several times to find out what has changed, which no handler
-    here asks for. That took more time than everything else about an event, just when a new leader needs the CPU."""
+    """Return a kopf storage backend that disables diffs, which no handler here uses.
+
+    To compute diffs, kopf copies each object several times. That takes longer than the rest of an event's processing,
+    just when a new leader needs the CPU.
+    """
     import kopf
 
     class NoDiffs(kopf.DiffBaseStorage):
@@ -120,7 +124,7 @@ def _no_diffs() -> Any:
 
 
 async def _obey_retry_after(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
-    """kopf does that by itself for status 429, and repeats after 503 at once."""
+    """Wait for `Retry-After` after a response with status 503. kopf itself obeys the header only for status 429."""
     response = await send(request)
     if response.status == 503:
         await asyncio.sleep(busy_api.requested_delay_s(response.status, response.headers))
@@ -128,12 +132,12 @@ async def _obey_retry_after(request: aiohttp.ClientRequest, send: aiohttp.Client
 
 
 class _KopfThread(threading.Thread):
-    """One run of kopf. A daemon, because it must not keep the process from ending."""
+    """A thread that runs kopf once. It is a daemon thread, so that it cannot prevent the process from exiting."""
 
     def __init__(
         self, config: KubeClientConfig, tls: TlsOption, kinds: Sequence[WatchedKind], on_event: ObjectListener
     ) -> None:
-        """`on_event` is called in the current event loop."""
+        """Prepare the thread. `on_event` will be called in the event loop that is running now."""
         super().__init__(name=f"watch-{config.namespace}"[:15], daemon=True)
         self._config = config
         self._tls = tls
@@ -143,7 +147,7 @@ class _KopfThread(threading.Thread):
         self._loop = asyncio.new_event_loop()
         self._stopped = asyncio.Event()
         self.ended: asyncio.Future[BaseException | None] = self._caller.create_future()
-        """Result: the error that ended kopf."""
+        """Completes when kopf has exited. Its result is the error that stopped kopf, or `None`."""
 
     def stop(self) -> None:
         with contextlib.suppress(RuntimeError):  # the loop is closed
@@ -159,8 +163,8 @@ class _KopfThread(threading.Thread):
         self._call(self.ended.set_result, error)
 
     def _call(self, function: Callable[..., None], *arguments: object) -> None:
-        """Call a function in the event loop of the caller."""
-        with contextlib.suppress(RuntimeError):  # the loop is closed: the process ends
+        """Schedule a function call in the event loop that created this thread."""
+        with contextlib.suppress(RuntimeError):  # the loop is closed because the process is exiting
             self._caller.call_soon_threadsafe(function, *arguments)
 
     def _create_session(self, token: str) -> aiohttp.ClientSession:
@@ -171,9 +175,9 @@ class _KopfThread(threading.Thread):
         )
 
     async def _operate(self) -> None:
-        import kopf  # takes 5 MiB and some time, and is needed only in pods
+        import kopf  # imported late, because it is slow to load, takes 5 MiB, and is needed only in pods
 
-        # It reports each attempt; `ObjectWatch` reports the problem.
+        # kopf logs every failed attempt, whereas `ObjectWatch` logs each problem once.
         logging.getLogger("kopf").setLevel(logging.CRITICAL)
         registry = kopf.OperatorRegistry()
         credentials: kopf.AiohttpSession | None = None
@@ -181,7 +185,7 @@ class _KopfThread(threading.Thread):
 
         @kopf.on.login(registry=registry, errors=kopf.ErrorsMode.PERMANENT)
         async def login(**_: Any) -> kopf.AiohttpSession:
-            """Called at the start and whenever the API has rejected the token. kopf ends if it gets the same again."""
+            """Return the credentials at startup and after a 401. kopf exits if it gets the same credentials again."""
             nonlocal credentials, last_token
             token = self._config.token.read_text().strip() if self._config.token is not None else ""
             if credentials is None or token != last_token:
@@ -197,12 +201,12 @@ class _KopfThread(threading.Thread):
 
         @kopf.on.cleanup(registry=registry)
         async def ended(**_: Any) -> None:
-            self._stopped.set()  # after an error kopf waits 5 s for its own task that waits for this
+            self._stopped.set()  # otherwise, after an error, kopf waits 5 s for its own task that awaits this flag
 
         settings = kopf.OperatorSettings()
-        settings.scanning.disabled = True  # it needs rights for the whole cluster
+        settings.scanning.disabled = True  # scanning needs cluster-wide RBAC permissions
         settings.posting.enabled = False
-        settings.process.ultimate_exiting_timeout = None  # it would kill this process
+        settings.process.ultimate_exiting_timeout = None  # otherwise kopf would kill this process
         settings.persistence.diffbase_storage = _no_diffs()
         for kind in self._kinds:
             if kind.selector is not None:

@@ -17,7 +17,7 @@ from raftq_k8s.node.handover import PodHealth
 from raftq_k8s.raft.types import MemberId
 
 _WATCH_DELAY_S: Final = 2.0
-"""Time that a working watch gets to deliver a change that a list has already shown."""
+"""Seconds to wait for the watch to deliver a change that a list of the pods has already shown."""
 
 log = logging.getLogger(__name__)
 
@@ -34,7 +34,7 @@ class WatchedPod(NamedTuple):
 
 class PodReadiness:
     def __init__(self, client: KubeClient, pod_set: PodSet, listed_pods: Callable[[], ObservedPods]) -> None:
-        """`listed_pods` returns the metadata that the label controller has last read."""
+        """Create the tracker. `listed_pods` returns the pod metadata that the label controller last read."""
         self._client = client
         self._pod_set = pod_set
         self._listed_pods = listed_pods

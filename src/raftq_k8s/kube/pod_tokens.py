@@ -1,8 +1,8 @@
-"""Pods that ask this agent prove which one they are: by a projected service account token for the audience `raftq`.
+"""Authenticates pods by their projected service account tokens for the audience `raftq`.
 
-The kubelet writes such a token into the pod. It is checked here against the public keys of the Kubernetes API, which
-are read from time to time. So tokens are accepted while the API is away, until they expire: nobody can say then whether
-the pod still exists.
+The kubelet mounts such a token in the pod. The agent verifies it against the public keys of the Kubernetes API, which
+it fetches periodically. Tokens therefore remain valid until they expire, even while the Kubernetes API is unavailable
+and it is impossible to check whether the pod still exists.
 """
 
 import asyncio
@@ -18,7 +18,8 @@ from raftq_k8s.kube.client import KubeClient, KubeError
 AUDIENCE: Final = "raftq"
 _REFRESH_S: Final = 3600.0
 _MIN_REFRESH_S: Final = 10.0
-"""For tokens with an unknown key: Kubernetes has just begun to use another one, or the token is forged."""
+"""Minimum seconds between fetches of the keys. A token with an unknown key triggers a fetch, because Kubernetes may
+have rotated its key, but that token may also be forged."""
 _CLOCK_DIFFERENCE_S: Final = 30
 _ALGORITHMS: Final = ["RS256", "RS384", "RS512", "ES256", "ES384", "ES512"]
 
@@ -26,7 +27,7 @@ log = logging.getLogger(__name__)
 
 
 class InvalidPodToken(Exception):
-    """The message says what is wrong."""
+    """A pod's service account token was rejected. The message gives the reason."""
 
 
 class PodIdentity(msgspec.Struct, frozen=True):
@@ -49,20 +50,24 @@ class PodTokens:
     def __init__(self, client: KubeClient) -> None:
         self._client = client
         self._keys: dict[str, dict[str, Any]] = {}
-        """JSON Web Keys (RFC 7517) by their ids."""
+        """The JSON Web Keys (RFC 7517) that verify service account tokens, by key ID."""
         self._library: Any = None
-        """PyJWT. Loaded when it is needed: that takes long, and memory that most agents can save."""
+        """The PyJWT module. It is imported on first use, because it is slow to load and most agents never need it."""
         self._loop = ControlLoop(log)
 
     async def run(self) -> None:
-        """Read the keys again from time to time, until cancelled."""
+        """Fetch the public keys for service account tokens periodically, until cancelled."""
         while True:
             self._loop.start_round()
             delay_s = _REFRESH_S
             try:
                 keys = await self._client.get_token_keys()
             except KubeError as error:
-                self._loop.report("the keys of pods' tokens cannot be read; known ones remain", error)
+                self._loop.report(
+                    "cannot fetch the public keys that verify service account tokens; using the keys fetched earlier, "
+                    "if any",
+                    error,
+                )
                 delay_s = max(self._loop.retry_delay(1.0, 60.0), error.retry_after_s)
             else:
                 self._keys = {str(each.get("kid")): each for each in keys}
@@ -72,7 +77,7 @@ class PodTokens:
             await self._loop.rest(max(0.0, delay_s - _MIN_REFRESH_S))
 
     async def verify(self, token: str) -> PodIdentity:
-        """Raises `InvalidPodToken`."""
+        """Verify a service account token, and return the pod that it identifies. Raises `InvalidPodToken`."""
         if self._library is None:
             self._library = await asyncio.to_thread(import_module, "jwt")
         jwt = self._library
@@ -81,7 +86,10 @@ class PodTokens:
             key = self._keys.get(key_id)
             if key is None:
                 self._loop.wake()
-                raise InvalidPodToken("its key is not known (yet): is it a token of this Kubernetes cluster?")
+                raise InvalidPodToken(
+                    "the token's signing key is unknown or has not been fetched yet; check that this Kubernetes "
+                    "cluster issued the token"
+                )
             claims = jwt.decode(
                 token,
                 jwt.PyJWK.from_dict(key).key,
@@ -93,15 +101,16 @@ class PodTokens:
             found = msgspec.convert(claims.get("kubernetes.io"), _Claims)
         except jwt.InvalidAudienceError:
             raise InvalidPodToken(
-                f"it is for another audience: project one with serviceAccountToken.audience {AUDIENCE}"
+                "the token was issued for another audience; mount a projected token with serviceAccountToken.audience "
+                f"set to {AUDIENCE}"
             ) from None
         except jwt.ExpiredSignatureError:
             raise InvalidPodToken(
-                "it has expired: is the Kubernetes API away? With serviceAccountToken.expirationSeconds 86400 it lasts "
-                "for hours longer"
+                "the token has expired, possibly because the Kubernetes API is unavailable and the kubelet cannot "
+                "renew it; set serviceAccountToken.expirationSeconds to 86400 to tolerate longer outages"
             ) from None
         except (jwt.PyJWTError, msgspec.ValidationError) as error:
             raise InvalidPodToken(str(error)) from None
         if found.pod is None:
-            raise InvalidPodToken("it belongs to no pod: use a projected token")
+            raise InvalidPodToken("the token is not bound to a pod; use a projected service account token")
         return PodIdentity(found.namespace, found.pod.name, found.pod.uid)

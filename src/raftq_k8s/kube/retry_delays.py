@@ -1,4 +1,4 @@
-"""Delays of the controllers that write the leader's label and address, after requests that failed."""
+"""Retry delays for the controllers of the leader label and the direct route."""
 
 import msgspec
 
@@ -7,18 +7,18 @@ from raftq_k8s.kube.client import KubeError, KubeRejected
 
 
 class RetryDelays(msgspec.Struct, frozen=True):
-    """Delays after requests that failed, in seconds."""
+    """Delays before a failed Kubernetes API request is retried, in seconds."""
 
     retry: float = 0.1
-    """First delay after an API that did not respond; doubled up to `retry_cap`."""
+    """Initial retry delay when the Kubernetes API is unavailable. It doubles up to `retry_cap`."""
     retry_cap: float = 0.8
-    """So that a leader is labelled within a second after an outage."""
+    """Maximum retry delay. It is short so that the leader is labelled within a second after an API outage."""
     rejected: float = 1.0
-    """First delay after a rejected request; doubled up to `rejected_cap`."""
+    """Initial retry delay when the Kubernetes API rejects a request. It doubles up to `rejected_cap`."""
     rejected_cap: float = 10.0
 
     def after_failure(self, loop: ControlLoop, error: KubeError | None = None) -> float:
-        """Without the time that the API asked for."""
+        """Count a failure, and return the seconds until the next attempt. `Retry-After` is left to the caller."""
         if isinstance(error, KubeRejected):
             return loop.retry_delay(self.rejected, self.rejected_cap)
         return loop.retry_delay(self.retry, self.retry_cap)

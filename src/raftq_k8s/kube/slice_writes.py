@@ -1,12 +1,13 @@
-"""Writes to the EndpointSlices that agents keep: those of the direct route, and those of leader Services.
+"""Writes to the EndpointSlices that the agents manage, for the direct route and for leader Services.
 
-Kubernetes routes a Service to the addresses in its EndpointSlices, one for each IP family. What is written there is
-decided elsewhere. Three rules hold for all of these writes:
+Kubernetes routes a Service to the addresses in its EndpointSlices, and the agents keep one slice for each IP family.
+Other modules decide what to write. Three rules apply to all of these writes:
 
- 1. *Conditional writes.* Every write names the uid and resourceVersion of the slice that it was decided on. If the
-    slice was changed or replaced meanwhile, the API rejects the write (409) and nothing happens.
- 2. *All addresses at once.* A write replaces the whole list of endpoints.
- 3. *A new slice is empty.* Its creation has no field that is written later, so it may arrive at any time.
+ 1. *Conditional writes.* Every write specifies the uid and resourceVersion of the slice on which it was decided. If the
+    slice has been changed or replaced since, the API rejects the write (409) and nothing happens.
+ 2. *All addresses together.* A write replaces the whole list of endpoints.
+ 3. *A new slice is empty.* The request that creates a slice sets none of the fields that later writes set, so it is
+    harmless even if it arrives late.
 """
 
 from collections.abc import Mapping
@@ -17,35 +18,38 @@ import msgspec
 from raftq_k8s.kube.client import Endpoint, EndpointPort, EndpointSlice, KubeClient, PodReference, empty_endpoint_slice
 
 MANAGER: Final = "raftq"
-"""Value of the label by which the controllers of EndpointSlices tell theirs apart."""
+"""The value of the `managed-by` label on the EndpointSlices that the agents write."""
 
 
 class CreateSlice(msgspec.Struct, frozen=True):
-    """Create a slice without endpoints."""
+    """A write that creates an EndpointSlice without endpoints."""
 
     name: str
     service: str
     address_type: str
-    """`IPv4` or `IPv6`."""
+    """The IP family of the EndpointSlice: `IPv4` or `IPv6`."""
 
     def fields(self) -> dict[str, Any]:
-        """For a server-side apply."""
+        """Return the manifest of the empty EndpointSlice, for a server-side apply."""
         return empty_endpoint_slice(self.name, self.service, self.address_type, MANAGER)
 
 
 class WriteSlice(msgspec.Struct, frozen=True):
-    """Replace the endpoints, if the slice is still in the state `on`. What is `None` stays as it is."""
+    """A write that replaces an EndpointSlice's endpoints if it is still in the state `on`.
+
+    Fields that are `None` are left unchanged.
+    """
 
     on: EndpointSlice
     endpoints: tuple[Endpoint, ...]
     ports: tuple[EndpointPort, ...] | None = None
     annotations: Mapping[str, str | None] | None = None
-    """Those to change; `None` as a value removes one."""
+    """The annotations to change. A value of `None` removes the annotation."""
     owners: tuple[PodReference, ...] | None = None
-    """Kubernetes deletes the slice when none of them exists any more."""
+    """The pods that own the EndpointSlice. Kubernetes deletes the slice when none of them exists any more."""
 
     def patch(self) -> dict[str, Any]:
-        """Merge patch (RFC 7396) that the API applies only to that state of the slice."""
+        """Return the merge patch (RFC 7396). It applies only if the EndpointSlice is still in the state `on`."""
         metadata: dict[str, Any] = {"uid": self.on.metadata.uid, "resourceVersion": self.on.metadata.resource_version}
         if self.annotations is not None:
             metadata["annotations"] = self.annotations
@@ -59,7 +63,7 @@ SliceWrite: TypeAlias = CreateSlice | WriteSlice
 
 
 async def send(client: KubeClient, write: SliceWrite) -> EndpointSlice:
-    """Returns the slice as it is now. Raises `KubeError`."""
+    """Send a write to the Kubernetes API, and return the resulting EndpointSlice. Raises `KubeError`."""
     if isinstance(write, CreateSlice):
         return await client.apply_endpoint_slice(write.name, write.fields())
     return await client.patch_endpoint_slice(write.on.metadata.name, write.patch())

@@ -152,7 +152,7 @@ async def test_values_are_drawn_if_nobody_writes_them_back_in_time(api: FakeKube
 
 
 async def test_member_that_is_older_than_the_secret_waits_for_nobody(api: FakeKubeApi, member: Member) -> None:
-    """After an upgrade from release 8fbebe1, which had no such Secret."""
+    """After an upgrade from the first 0.1.0 release, which had no such Secret."""
     api.create("raftq-1", term=7)
     (member.data / DATABASE_FILE).touch()
     await member.secret.obtain()

@@ -193,7 +193,7 @@ async def test_nothing_is_written_until_all_members_are_present(api: FakeKubeApi
 
 
 def create_earlier_record(api: FakeKubeApi, cluster: str = "first") -> None:
-    """As release 8fbebe1 wrote it."""
+    """The bootstrap record as the first 0.1.0 release wrote it."""
     members = json.dumps({"members": {name: f"lost-{name}" for name in NAMES}, "firstTerm": 1})
     api.create_config_map("raftq-birth", cluster=cluster, birth=members, term="7", former="older,old")
 

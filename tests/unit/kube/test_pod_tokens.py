@@ -53,9 +53,9 @@ async def test_token_names_the_pod(tokens):
 @pytest.mark.parametrize(
     ("token", "reason"),
     [
-        (signed(aud=["https://kubernetes.default.svc"]), r"serviceAccountToken\.audience\W+raftq"),
+        (signed(aud=["https://kubernetes.default.svc"]), r"serviceAccountToken\.audience set to raftq"),
         (signed(aud=None), "aud"),
-        (signed(exp=time.time() - 60), r"expirationSeconds\W+86400"),
+        (signed(exp=time.time() - 60), "expirationSeconds to 86400"),
         (signed(exp=None), "exp"),
         (signed(OTHER), "ignature"),
         (signed(**{"kubernetes.io": None}), "Expected `object`"),
