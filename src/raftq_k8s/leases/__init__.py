@@ -1,1 +1,1 @@
-"""Leases of other programs, released as soon as the kubelet has recorded the end of their holder."""
+"""Releases the Kubernetes Leases of other programs as soon as the kubelet has recorded that their holder exited."""

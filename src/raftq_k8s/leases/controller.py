@@ -1,4 +1,4 @@
-"""All Leases that an agent may release, with one controller for each."""
+"""Runs one controller for each Kubernetes Lease that the agent is configured to release."""
 
 import asyncio
 from collections.abc import Iterable
@@ -17,11 +17,11 @@ from raftq_k8s.node.serving_role import watch_serving_role
 class ReleasedLeases:
     def __init__(self, client: KubeClient, node: Raftq, leases: Iterable[ReleasedLease]) -> None:
         self._node = node
-        self._events = EventQueue("how a Lease got free")
+        self._events = EventQueue("a released or expired Lease")
         self._controllers = [LeaseController(each, client, self._events, node) for each in leases]
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Run the controllers of all configured Leases until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._events.run())
             for each in self._controllers:
@@ -34,16 +34,19 @@ class ReleasedLeases:
                 each.look()
 
     def list(self) -> LeaseList:
-        """In the order of the setting."""
+        """Return the status of each Lease, in the order of the `release_leases` setting."""
         return LeaseList(tuple(each.status() for each in self._controllers))
 
     def released(self) -> dict[str, int]:
-        """How often this agent has released each Lease."""
+        """Return how many times this agent has released each Lease, by `NAMESPACE/NAME`."""
         return {each.wanted.full_name: each.released for each in self._controllers}
 
     def ran_out(self) -> dict[tuple[str, str], int]:
-        """How often the next holder had to wait, by Lease and reason. All reasons are there from the beginning:
-        Prometheus does not see the increase of a counter that begins with 1."""
+        """Return how many times a Lease expired instead of being released, by Lease and reason.
+
+        Every reason is included from the start, because Prometheus misses the first increase of a counter that first
+        appears with the value 1.
+        """
         return {
             (each.wanted.full_name, reason.value): each.ran_out[reason]
             for each in self._controllers

@@ -1,17 +1,20 @@
-"""Leases that the agents may release, as people list them:
+"""Parses the `release_leases` setting, which lists the Kubernetes Leases that the agents may release.
+
+Two example entries:
 
     orders/orders-operator
     kube-system/cert-manager-cainjector-leader-election pods=cert-manager container=cert-manager-cainjector
 
-The first word is `NAMESPACE/LEASE`. `pods` names the namespace of the programs that hold it, if it is another one, and
-`container` the only container of their pods that can.
+An entry starts with `NAMESPACE/LEASE`. The option `pods` gives the namespace of the pods that hold the Lease, if it
+differs from that of the Lease. The option `container` specifies the only container in those pods that can hold it.
 """
 
 import re
 from typing import Final, NamedTuple
 
 MAX_LEASES: Final = 50
-"""The watches of each take up to 6 MiB in every agent, whose memory the chart limits to 512 MiB."""
+"""Maximum number of Leases. The watches for each Lease take up to 6 MiB in every agent, and the chart limits an agent's
+memory to 512 MiB."""
 _NAME: Final = "[a-z0-9]([-a-z0-9]*[a-z0-9])?"
 _ENTRY: Final = re.compile(
     rf"(?P<namespace>{_NAME})/(?P<name>{_NAME}(\.{_NAME})*)"
@@ -23,9 +26,9 @@ class ReleasedLease(NamedTuple):
     namespace: str
     name: str
     pods: str
-    """Namespace of the pods that hold it."""
+    """The namespace of the pods that can hold the Lease."""
     container: str | None = None
-    """The only one that can hold it. `None`: any container of these pods."""
+    """The only container that can hold the Lease, or `None` if any container in those pods can."""
 
     @property
     def full_name(self) -> str:
@@ -33,20 +36,28 @@ class ReleasedLease(NamedTuple):
 
 
 def parse_leases(text: str) -> tuple[ReleasedLease, ...]:
-    """Entries are separated by commas. Raises `ValueError` with what to change."""
+    """Parse a comma-separated list of Leases. Raises `ValueError` with a message that explains what to correct."""
     found: dict[str, ReleasedLease] = {}
     for entry in filter(None, (" ".join(each.split()) for each in text.split(","))):
         match = _ENTRY.fullmatch(entry)
         if match is None:
-            raise ValueError(f"{entry!r} is not NAMESPACE/LEASE, with pods=NAMESPACE or container=NAME after a space")
+            raise ValueError(
+                f"invalid entry {entry!r}: expected NAMESPACE/LEASE, optionally followed by pods=NAMESPACE and "
+                "container=NAME, separated by spaces"
+            )
         options = dict(each.split("=") for each in match["options"].split())
         lease = ReleasedLease(
             match["namespace"], match["name"], options.get("pods", match["namespace"]), options.get("container")
         )
         if lease.namespace == "kube-node-lease":
-            raise ValueError(f"{lease.full_name} is the heartbeat of a node, and no program holds it: leave it out")
+            raise ValueError(
+                f"{lease.full_name} is a node's heartbeat, not a Lease for leader election: remove it from the list"
+            )
         if found.setdefault(lease.full_name, lease) != lease:
-            raise ValueError(f"{lease.full_name} is listed twice, with different options: leave one out")
+            raise ValueError(f"{lease.full_name} is listed twice with different options: remove one of the entries")
     if len(found) > MAX_LEASES:
-        raise ValueError(f"{len(found)} Leases are listed, at most {MAX_LEASES}: give the others to a second release")
+        raise ValueError(
+            f"{len(found)} Leases are listed, but the maximum is {MAX_LEASES}: move the others to a second Helm "
+            "release of raftq"
+        )
     return tuple(found.values())

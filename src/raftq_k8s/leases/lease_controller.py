@@ -1,8 +1,9 @@
-"""Releases one Lease when its holder is dead.
+"""Releases one Kubernetes Lease when its holder has exited.
 
-It reads the Lease and the holder's pod, asks `proof.py` whether that proves the end of the holder, and clears the
-holder: by one write that fails if the Lease has changed meanwhile. All agents watch, so that a new leader of Raft knows
-the holder already, but only the established leader writes. Watches only say when to look again.
+The controller reads the Lease and the holder's pod, and uses `proof.py` to decide whether they prove that the holder
+has exited. If so, it clears the holder with a single write, which fails if the Lease has changed in the meantime. All
+agents watch the Lease, so that a new Raft leader already knows the holder, but only an established Raft leader writes.
+Watch events only trigger a reconciliation.
 """
 
 import asyncio
@@ -35,14 +36,14 @@ from raftq_k8s.node.serving_role import Leading, serving_role
 from raftq_k8s.timestamp import rfc3339
 
 RELIST_S: Final = 30.0
-"""Between two looks if no watch says anything."""
+"""Seconds between checks of the Lease if there are no watch events."""
 _QUORUM_S: Final = 1.0
-"""Until a leader that hears no quorum looks again."""
+"""Seconds after which a Raft leader without a confirmed quorum tries again to release the Lease."""
 _FREE: Final = {"holderIdentity": "", "leaseDurationSeconds": 1}
-"""What client-go writes when it gives up a Lease. `null` for the holder locks some clients out for ever, and some look
-only at the duration. The times stay: several clients fail without them."""
+"""The fields that client-go writes when it releases a Lease. A `null` holder would lock some clients out permanently,
+and some clients check only the duration. The timestamps are kept, because several clients fail without them."""
 
-_UNREAD: Final = Unproven(Doubt.RUNS, "its pod was not read")
+_UNREAD: Final = Unproven(Doubt.RUNS, "the agent had not read the holder's pod yet")
 
 log = logging.getLogger(__name__)
 
@@ -52,29 +53,29 @@ class LeaseController:
         self.wanted = wanted
         self.released = 0
         self.ran_out: Counter[str] = Counter()
-        """How often the next holder had to wait, by the reason why there was no proof."""
+        """How many times the Lease expired instead of being released, by the reason why the exit was not proven."""
         self._events = events
         self._node = node
         self._leases = client.in_namespace(wanted.namespace)
         self._pods = client.in_namespace(wanted.pods)
         self._loop = ControlLoop(log)
         self._lease: HeldLease | None = None
-        """As it was read last."""
+        """The Lease as it was last read."""
         self._holder: Holder | None = None
         self._doubt = _UNREAD
-        """Why its end was not proven when it was last looked for."""
+        """The reason why the last check could not prove that the holder has exited."""
         self._release: Proof | None = None
-        """Proof by which this agent has released the Lease, or may have: there was no response."""
+        """The proof on which this agent released the Lease, or may have released it if the write got no response."""
         self._shown_pod: PodRecord | None = None
-        """Of the holder, as the watch has shown it last: with its end, it may be gone before it can be read."""
+        """The holder's pod as the watch last reported it. A pod may be deleted before its final status can be read."""
         self._pod_watch: tuple[str, asyncio.Task[None]] | None = None
-        """With the name of the pod."""
+        """The name of the watched pod, and the task that watches it."""
         self._last: HolderEnd | None = None
         self._problem: str | None = None
         self._advice: str | None = None
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Watch the Lease and release it whenever its holder has exited, until cancelled."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 kind = WatchedKind("coordination.k8s.io", "v1", "leases", _decode_holder, name=self.wanted.name)
@@ -88,7 +89,7 @@ class LeaseController:
             self._pod_watch = None
 
     def look(self) -> None:
-        """This agent may have been elected: the holder may be dead already."""
+        """Trigger an immediate check. Call this when this agent is elected, because the holder may have exited."""
         self._loop.wake()
 
     # ------------------------------------------------------------------------------------------------------------ watch
@@ -98,7 +99,7 @@ class LeaseController:
         return ObjectWatch(config, [kind], on_event).run()
 
     def _follow_pod(self, tasks: asyncio.TaskGroup) -> None:
-        """Watch the pod of the holder, and no other one: there may be thousands."""
+        """Watch the holder's pod, and no other pod, because the namespace may have thousands."""
         name = self._lease.pod if self._lease is not None else None
         if name is None or (self._pod_watch is not None and self._pod_watch[0] == name):
             return
@@ -118,7 +119,7 @@ class LeaseController:
     # ---------------------------------------------------------------------------------------------------------- release
 
     async def _round(self) -> float:
-        """Returns the seconds until the next one."""
+        """Reconcile once and handle API errors. Return the seconds until the next round."""
         name = self.wanted.full_name
         try:
             delay_s = await self._reconcile()
@@ -126,22 +127,25 @@ class LeaseController:
             return self._loop.retry_delay(0.01, 1.0)
         except KubeError as error:
             if isinstance(error, KubeForbidden):
-                self._problem = f"the agents lack a right: list {name} in releaseLeases of the chart, and apply it"
-            self._loop.report(f"the Lease {name} cannot be released", error)
+                self._problem = (
+                    f"the agents lack an RBAC permission to release the Lease: add {name} to the chart value "
+                    "releaseLeases, and apply the chart again"
+                )
+            self._loop.report(f"cannot check or release the Lease {name}", error)
             return max(self._loop.retry_delay(0.1, RELIST_S), error.retry_after_s)
         self._loop.succeeded()
-        self._loop.resolved(f"the Lease {name} can be released again")
+        self._loop.resolved(f"the Lease {name} is accessible again")
         return delay_s
 
     async def _reconcile(self) -> float:
-        """Returns the seconds until the next round. Raises `KubeError`."""
+        """Release the Lease if its holder has exited. Return the seconds until the next round. Raises `KubeError`."""
         self._advice = None
         try:
             lease = await self._leases.read_lease(self.wanted.name, HeldLease)
         except KubeNotFound:
             self._lease = None
             self._note_holder("")
-            self._problem = "there is no such Lease: correct its name, or start the program that creates it"
+            self._problem = "the Lease does not exist: correct its name, or start the program that creates it"
             return RELIST_S
         self._lease = lease
         holder = self._note_holder(lease.spec.holder_identity)
@@ -174,7 +178,7 @@ class LeaseController:
         return RELIST_S
 
     async def _read_pod(self, name: str | None) -> PodRecord | None:
-        """The last state of a pod that is gone is the one that the watch has shown."""
+        """Read a pod. If it has been deleted, return the last state that the watch reported, or `None`."""
         if name is None:
             return None
         try:
@@ -184,7 +188,8 @@ class LeaseController:
             return shown if shown is not None and shown.metadata.name == name else None
 
     def _note_holder(self, identity: str) -> Holder | None:
-        """Count and tell how the last holder has lost the Lease, if it is another one now."""
+        """Record the Lease's current holder. If it has changed, count and report how the previous one lost the
+        Lease."""
         last = self._holder
         if last is not None and last.identity == identity:
             self._release = None
@@ -192,18 +197,21 @@ class LeaseController:
         self._holder = Holder(identity, loop_time()) if identity else None
         if last is not None and self._release is not None:
             self.released += 1
-            self._announce("released", f"its holder {last.identity} is dead: {self._release}")
+            self._announce("released", f"the holder {last.identity} is no longer running: {self._release}")
         elif last is not None and identity and self._node.leadership().established:
             self.ran_out[self._doubt.reason] += 1
-            self._announce("ran-out", f"the end of {last.identity} was not proven: {self._doubt}")
+            self._announce(
+                "ran-out", f"raftq could not prove that the holder {last.identity} had exited: {self._doubt}"
+            )
         self._doubt, self._release = _UNREAD, None
         return self._holder
 
-    # ----------------------------------------------------------------------------------------------------------- people
+    # -------------------------------------------------------------------------------------------------------- reporting
 
     def _announce(self, result: Literal["released", "ran-out"], why: str) -> None:
         self._last = HolderEnd(result, rfc3339(), why)
-        log.info("Lease %s %s: %s", self.wanted.full_name, result.replace("-", " "), why)
+        outcome = "was released" if result == "released" else "expired"
+        log.info("Lease %s %s because %s", self.wanted.full_name, outcome, why)
         if self._lease is not None:
             uid = self._lease.metadata.uid
             subject = EventSubject("Lease", self.wanted.name, uid, "coordination.k8s.io/v1")
@@ -211,7 +219,7 @@ class LeaseController:
             self._events.create(self._leases, subject, reason, why, is_warning=result == "ran-out")
 
     def status(self) -> LeaseStatus:
-        """Any agent may be asked."""
+        """Return the status of the Lease as this agent sees it. This works on any agent, not only on the leader."""
         terms = self._lease.spec if self._lease is not None else LeaseTerms()
         is_held = bool(terms.holder_identity) and not terms.has_run_out
         taken = terms.acquire_time if is_held else None

@@ -1,28 +1,32 @@
-"""Whether the holder of a Lease is dead, so that the Lease can be released before it has run out.
+"""Decides whether the holder of a Kubernetes Lease has exited, so that the Lease can be released before it expires.
 
-A wrong release means two leaders for as long as the old one trusts its Lease: 10 s by the default times of client-go.
-So a Lease is released only by a proof, and in doubt it runs out as without us. The holder is dead if *every container
-that can hold the Lease has ended since it was taken*. The kubelet's record says so (`container_end.py`); what is left
-to decide is whether it speaks of the holder.
+Releasing a Lease wrongly would result in two leaders for as long as the old one trusts its Lease, which is 10 seconds
+with the defaults of client-go. A Lease is therefore released only with a proof. In case of doubt, it expires as it
+would without raftq. The holder is dead if *every container that can hold the Lease has exited since the Lease was
+acquired*. The kubelet's record shows the exits (see `container_end.py`). This module decides whether that record
+describes the holder. An *instance* is one run of a container.
 
- 1. *The holder is one pod.* Its identity is the name of a pod, or begins with it and `_`. That name must be its own
-    for ever: the API adds a random ending to those of Deployments, while a pod of a StatefulSet that was deleted by
-    force may live on beside the next one of its name. Host names that several pods share are refused.
- 2. *A pod that the kubelet has ended* starts no process any more. So all its containers must have ended. The same holds
-    for an ephemeral container.
- 3. *In a pod that goes on*, the next instance of the container may be the holder already. So only an identity counts
-    that each process draws anew (`POD_UUID`), no next instance may be on record, and two facts must say that the
-    identity belongs to the one that has ended:
+ 1. *The holder must map to one pod.* Its identity is the pod's name, optionally followed by `_` and a suffix. No other
+    pod may ever have that name. This is true for the pods of a Deployment, because the API adds a random suffix to
+    their names. It is not true for a StatefulSet, where a force-deleted pod may keep running alongside its replacement
+    of the same name. Host names that several pods can share are rejected.
+ 2. *A pod that the kubelet has terminated* never starts another process, so it is enough that all of its containers
+    have exited. The same applies to an ephemeral container, which is never restarted.
+ 3. *In a pod that keeps running*, the next instance of the container may already be the holder. Therefore, the identity
+    must be one that each process generates afresh (`<pod name>_<UUID>`), no later instance may be recorded, and two
+    facts must show that the identity belongs to the instance that has exited:
 
-    - by the clock of the node, it ran when the Lease was taken;
-    - it was on record as running `SETTLED_S` after we had seen the identity. This holds if the clock was set back
-      between both instances.
- 4. *The holder has not renewed the Lease after that end.* Recorded times have whole seconds, so this allows one more.
+    - According to the node's clock, that instance was running when the Lease was acquired.
+    - That instance was still recorded as running `SETTLED_S` after the agent first saw the identity. This check remains
+      valid even if the clock was set back between the two instances.
+ 4. *The holder has not renewed the Lease after the exit.* The recorded times are rounded down to whole seconds, so this
+    check allows one extra second.
 
-The write names the state of the Lease from before the pod was read. So if the holder changes, or renews, it fails.
+The write that releases the Lease is conditional on the state that the Lease had before the pod was read. It therefore
+fails if the holder changes or renews the Lease.
 
-Two instances of one container that run at the same time are not told apart: a kubelet can lose one that starts too
-late.
+Known limitation: two instances of one container that run at the same time cannot be distinguished. This can happen if
+the kubelet loses track of an instance that starts too late.
 """
 
 import re
@@ -37,7 +41,7 @@ from raftq_k8s.kube.client import ObjectMeta
 from raftq_k8s.kube.container_end import Doubt, PodRecord, Terminated, Unproven, check_isolation, recorded_end
 
 SETTLED_S: Final = 5.0
-"""The kubelet reports the end of a container within this time, usually within one second."""
+"""Seconds within which the kubelet reports the exit of a container. It usually takes less than 1 second."""
 _UUID: Final = re.compile("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _POD_NAME: Final = re.compile("[a-z0-9]([-a-z0-9.]{0,251}[a-z0-9])?")
 _WHOLE_SECOND: Final = timedelta(seconds=1)
@@ -46,7 +50,7 @@ _JAVA_CLIENT: Final = "Kubernetes Java Client"
 
 class FieldManager(msgspec.Struct, frozen=True, rename="camel"):
     manager: str = ""
-    """Begin of the `User-Agent` of who has written the fields."""
+    """The first part of the `User-Agent` of the client that wrote the fields."""
     fields: Mapping[str, Any] = msgspec.field(default={}, name="fieldsV1")
 
 
@@ -63,26 +67,26 @@ class LeaseTerms(msgspec.Struct, frozen=True, rename="camel"):
 
     @property
     def has_run_out(self) -> bool:
-        """By the clock of this process, so for people only."""
+        """Whether the Lease has expired. This relies on the local clock, so use it only for display."""
         age = timedelta.max if self.renew_time is None else datetime.now(UTC) - self.renew_time
         return age > timedelta(seconds=self.lease_duration_seconds)
 
 
 class HeldLease(msgspec.Struct, frozen=True):
-    """A Lease with what tells whether its holder lives."""
+    """A Kubernetes Lease, with the fields that are needed to decide whether its holder is still running."""
 
     metadata: LeaseMeta
     spec: LeaseTerms = LeaseTerms()
 
     @property
     def pod(self) -> str | None:
-        """Name of the holder's pod, if it can be one. No name of a pod contains `_`."""
+        """The pod name in the holder's identity, which is the part before any `_`, or `None` if it is not valid."""
         name = self.spec.holder_identity.partition("_")[0]
         return name if _POD_NAME.fullmatch(name) else None
 
 
 class Refusal(StrEnum):
-    """Why a record of an end does not speak of the holder."""
+    """The reason why a recorded container exit cannot be attributed to the holder of a Lease."""
 
     NO_POD = "no-pod"
     UNSUPPORTED = "unsupported"
@@ -96,43 +100,47 @@ REASONS: Final = (*Doubt, *Refusal)
 
 
 class Holder:
-    """A program that holds the Lease, and what was seen while it lived."""
+    """The holder of a Kubernetes Lease, and the containers that were seen running while it held the Lease."""
 
     def __init__(self, identity: str, now_s: float) -> None:
-        """`now_s`: when it was seen on the Lease first."""
+        """Start tracking a holder. `now_s` is the time at which its identity was first seen on the Lease."""
         self.identity = identity
         self.settled_at_s = now_s + SETTLED_S
         self.witnessed: set[str] = set()
-        """IDs of the containers that were on record as running after `settled_at_s`."""
+        """The IDs of the containers that the pod's status showed as running after `settled_at_s`."""
 
     def look(self, pod: PodRecord, asked_at_s: float) -> None:
-        """`pod`: the one of the holder, as the API answered a question of that time."""
+        """Record the running containers of the holder's pod, unless it was requested before `settled_at_s`.
+
+        `asked_at_s` is the time at which the request for `pod` was sent.
+        """
         if asked_at_s >= self.settled_at_s:
             self.witnessed |= pod.running
 
 
 class Proof(NamedTuple):
-    """The container of the holder that has ended last."""
+    """The proof that a Lease's holder has exited: the recorded exit of the last of its containers."""
 
     pod: str
     container: str
     end: Terminated
 
     def __str__(self) -> str:
-        return f"the container {self.container} of {self.pod} has ended with {self.end}"
+        return f"container {self.container} of pod {self.pod} terminated with {self.end}"
 
 
 def prove_end(lease: HeldLease, pod: PodRecord | None, container: str | None, witnessed: Collection[str]) -> Proof:
-    """Proof that the holder of a Lease is dead. Raises `Unproven`, with a reason in `OBSTACLES` if no end of it could
-    ever be proven.
+    """Return the proof that the holder of a Lease has exited.
 
-    `pod`: the one that the Lease names, if there is one. `container`: the only one of it that can hold the Lease, or
-    `None`. `witnessed`: see `Holder`.
+    `pod` is the pod in the holder's identity, or `None` if it does not exist. `container` is the only container that
+    can hold the Lease, or `None` if any can. `witnessed` is `Holder.witnessed`.
+
+    Raises `Unproven` if there is no proof. Its reason is in `OBSTACLES` if no exit of this holder could ever be proven.
     """
     pod = _pod_of_holder(lease, pod, container)
     acquired, renewed = lease.spec.acquire_time, lease.spec.renew_time
     if acquired is None or renewed is None:
-        raise Unproven(Refusal.DOUBTFUL_TIMES, "the Lease does not say when it was taken and renewed")
+        raise Unproven(Refusal.DOUBTFUL_TIMES, "the Lease has no acquireTime or no renewTime")
 
     final = pod.programs if pod.is_over else tuple(each.name for each in pod.spec.ephemeral_containers)
     names = pod.programs if container is None else (container,)
@@ -141,54 +149,67 @@ def prove_end(lease: HeldLease, pod: PodRecord | None, container: str | None, wi
         if each.container not in final:
             if not _is_drawn_anew(lease, pod):
                 raise Unproven(
-                    Refusal.KEPT_IDENTITY, f"{each}, but the next program there has the same identity, and may lead"
+                    Refusal.KEPT_IDENTITY,
+                    f"{each}, but the restarted container uses the same holder identity and may already hold the Lease",
                 )
             _check_instance(each, acquired, witnessed)
     last = max(proofs, key=lambda each: _finished(each.end))
     if renewed >= _finished(last.end) + _WHOLE_SECOND:
-        raise Unproven(Refusal.DOUBTFUL_TIMES, f"{last}, but the Lease was renewed later")
+        raise Unproven(Refusal.DOUBTFUL_TIMES, f"{last}, but the Lease was renewed after that")
     return last
 
 
 def advise(lease: HeldLease, pod: PodRecord, container: str | None) -> str | None:
-    """What to change, if some ends of this holder cannot be proven."""
+    """Return advice for the user if only some exits of this holder can be proven, or `None` if all can."""
     if container is None and len(pod.programs) > 1:
         return (
-            f"its holder has the containers {', '.join(pod.programs)}, and only the end of all of them is a proof: "
-            "name the one that holds the Lease"
+            f"the holder's pod has several containers ({', '.join(pod.programs)}), so the Lease is released only when "
+            "all of them have exited: specify the container that holds the Lease in releaseLeases"
         )
     if not _is_drawn_anew(lease, pod):
-        return "its holder keeps its identity when its container starts again: only the end of its pod is a proof"
+        return (
+            "the holder keeps the same identity when its container restarts, so the Lease is released only when the "
+            "pod terminates, not after a crash"
+        )
     return None
 
 
 def _pod_of_holder(lease: HeldLease, pod: PodRecord | None, container: str | None) -> PodRecord:
     if lease.spec.strategy:
-        raise Unproven(Refusal.UNSUPPORTED, "Kubernetes itself chooses its holder: it has a strategy")
+        raise Unproven(
+            Refusal.UNSUPPORTED,
+            "the Lease has a strategy, so Kubernetes itself chooses its holder and raftq does not release it",
+        )
     if any(each.manager == _JAVA_CLIENT and _wrote_holder(each) for each in lease.metadata.managed_fields):
         raise Unproven(
             Refusal.UNSUPPORTED,
-            "its holder uses the client kubernetes-client/java, which takes a released Lease later than one that has "
-            "run out",
+            "raftq does not release this Lease, because its holder uses kubernetes-client/java, which takes longer to "
+            "acquire a released Lease than an expired one",
         )
     if pod is None:
         raise Unproven(
             Refusal.NO_POD,
-            f"its holder {lease.spec.holder_identity[:100]!r} names no pod that is there: have the program use the "
-            "name of its pod, or name the namespace of its pods",
+            f"the Lease holder {lease.spec.holder_identity[:100]!r} does not match any pod: use the pod name as the "
+            "holder identity, or set pods in releaseLeases to the namespace of the pods",
         )
     name, spec = pod.metadata.name, pod.spec
     if spec.host_network or spec.hostname or spec.hostname_override:
-        raise Unproven(Refusal.UNSUPPORTED, f"other pods can have the host name of {name}, too")
+        raise Unproven(
+            Refusal.UNSUPPORTED,
+            f"the Lease holder cannot be identified, because pod {name} sets hostNetwork, hostname or "
+            "hostnameOverride, so other pods can have the same host name",
+        )
     if not pod.metadata.generate_name:
         raise Unproven(
             Refusal.UNSUPPORTED,
-            f"several pods can have the name {name}, one after the other: only those of a Deployment, a DaemonSet or a "
-            "Job are unique",
+            f"the Lease holder cannot be identified, because a replacement pod can reuse the name {name}: only pods "
+            "with generated names, such as those of a Deployment, a DaemonSet or a Job, are supported",
         )
     if container is not None and container not in pod.programs:
         raise Unproven(
-            Refusal.UNSUPPORTED, f"{name} has no container {container}, but {', '.join(pod.programs)}: correct the name"
+            Refusal.UNSUPPORTED,
+            f"pod {name} has no container {container} (its containers are {', '.join(pod.programs)}): correct the "
+            "container name in releaseLeases",
         )
     check_isolation(pod)
     return pod
@@ -200,12 +221,12 @@ def _wrote_holder(manager: FieldManager) -> bool:
 
 def _finished(end: Terminated) -> datetime:
     if end.finished_at is None:
-        raise Unproven(Refusal.DOUBTFUL_TIMES, "the record of the end has no time")
+        raise Unproven(Refusal.DOUBTFUL_TIMES, "the recorded exit of the container has no timestamp")
     return end.finished_at
 
 
 def _is_drawn_anew(lease: HeldLease, pod: PodRecord) -> bool:
-    """Whether each process has an identity of its own."""
+    """Return whether the holder's identity ends in a random UUID, so that each process has a different identity."""
     ending = lease.spec.holder_identity.partition("_")[2]
     return _UUID.fullmatch(ending) is not None and ending != pod.metadata.uid
 
@@ -213,9 +234,13 @@ def _is_drawn_anew(lease: HeldLease, pod: PodRecord) -> bool:
 def _check_instance(proof: Proof, acquired: datetime, witnessed: Collection[str]) -> None:
     started = proof.end.started_at
     if started is None or not started <= acquired <= _finished(proof.end):
-        raise Unproven(Refusal.DOUBTFUL_TIMES, f"{proof}, but the Lease was taken later, or within the same second")
+        raise Unproven(
+            Refusal.DOUBTFUL_TIMES,
+            f"{proof}, but the timestamps do not show that it was running when the Lease was acquired",
+        )
     if proof.end.container_id not in witnessed:
         raise Unproven(
             Refusal.HELD_BRIEFLY,
-            f"{proof}, but we had not seen it hold the Lease for {SETTLED_S:g} s, so it may be another instance",
+            f"{proof}, but the agent had not seen it hold the Lease for {SETTLED_S:g} s, so the holder may be another "
+            "run of that container",
         )

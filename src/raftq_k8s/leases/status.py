@@ -1,4 +1,4 @@
-"""What people and programs see of Leases that the agents may release."""
+"""The status of the Kubernetes Leases that the agents may release, as the HTTP API and the CLI report it."""
 
 from typing import Literal
 
@@ -6,33 +6,33 @@ import msgspec
 
 
 class HolderEnd(msgspec.Struct, frozen=True):
-    """How a Lease got free whose holder had not given it up."""
+    """What happened to a Kubernetes Lease after its holder stopped without releasing it."""
 
     result: Literal["released", "ran-out"]
     at: str
-    """Time in RFC 3339."""
+    """The time at which the agent released the Lease or noticed that it had expired, in RFC 3339 format."""
     why: str
-    """What proved the end of the holder, or why nothing did."""
+    """The evidence that the holder had exited, or the reason why its exit could not be proven."""
 
 
 class LeaseStatus(msgspec.Struct, frozen=True):
-    """A Lease as one agent sees it."""
+    """The status of a Kubernetes Lease, as seen by the agent that responds."""
 
     namespace: str
     name: str
     holder: str | None
-    """Identity of the program that holds it. `None`: nobody does."""
+    """The identity of the Lease's current holder. `None` if the Lease is free or has expired."""
     since: str | None
-    """When the holder took it, in RFC 3339."""
+    """The time at which the current holder acquired the Lease, in RFC 3339 format."""
     released: int
-    """How often this agent has released it."""
+    """The number of times that this agent has released the Lease."""
     ran_out: int
-    """How often its next holder had to wait until it had run out, while this agent led."""
+    """The number of times that the next holder had to wait for the Lease to expire while this agent was the leader."""
     last: HolderEnd | None
     problem: str | None
-    """What to change, if it cannot be released."""
+    """The reason why the agents cannot release the Lease, and how to fix it. `None` if there is no problem."""
     advice: str | None = None
-    """What to change, if some crashes do not lead to a release."""
+    """A warning that the Lease will not be released after some kinds of crash, with the remedy if there is one."""
 
     @property
     def full_name(self) -> str:
