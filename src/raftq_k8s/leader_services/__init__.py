@@ -1,1 +1,1 @@
-"""Leader Services: one working pod of any workload gets all new connections."""
+"""Leader Services, which send all new connections to one healthy pod of any workload, called the active pod."""

@@ -1,7 +1,7 @@
-"""The pods to which a leader Service may lead: those that Kubernetes lists for another Service, the *source*.
+"""Finds the pods that a leader Service may route to: the endpoints of another Service, called the *source*.
 
-Only EndpointSlices of Kubernetes' own controller count. So a Service without a selector, one of type ExternalName and
-another leader Service have no candidates.
+Only the EndpointSlices of Kubernetes' own controller are used. A source therefore provides no pods if it has no
+selector, is of type ExternalName, or is itself a leader Service.
 """
 
 from collections.abc import Iterable, Mapping
@@ -14,38 +14,41 @@ from raftq_k8s.kube.client import MANAGER_LABEL, EndpointPort, EndpointSlice, Po
 SLICE_CONTROLLER: Final = "endpointslice-controller.k8s.io"
 _LONGEST_NAME: Final = 63
 _RANDOM_PART: Final = 5
-"""Length of what is added to a prefix (`k8s.io/apiserver/pkg/storage/names`, `SimpleNameGenerator`)."""
+"""The length of the random suffix of a generated name (`SimpleNameGenerator` in `k8s.io/apiserver`)."""
 
 
 class Candidate(msgspec.Struct, frozen=True):
-    """A pod that the source lists."""
+    """A pod that a leader Service may route to, because it is an endpoint of the source Service."""
 
     pod: PodReference
     addresses: Mapping[str, str]
-    """By address type, `IPv4` or `IPv6`."""
+    """The pod's IP addresses by address type, `IPv4` or `IPv6`."""
     ports: tuple[EndpointPort, ...]
-    """With the port numbers of this pod: a named port may have another number in each."""
+    """The ports, with this pod's port numbers. A named port can have a different number in each pod."""
     serving: bool
-    """Whether the pod is ready, also while it terminates."""
+    """Whether the pod is ready. This can be true even while the pod is terminating."""
     terminating: bool = False
     node: str | None = None
     zone: str | None = None
 
     @property
     def workload(self) -> str:
-        """Name of its ReplicaSet or StatefulSet. Kubernetes cuts that name off if it is long, with the last hyphen."""
+        """The name of the pod's ReplicaSet or StatefulSet, derived from the pod's name.
+
+        If that name is long, Kubernetes truncates it in the pod's name and omits the hyphen before the random suffix.
+        """
         workload, _, last = self.pod.name.rpartition("-")
         is_cut = len(self.pod.name) == _LONGEST_NAME and len(last) > _RANDOM_PART
         return self.pod.name[:-_RANDOM_PART] if is_cut else workload
 
     @property
     def tcp_port(self) -> int | None:
-        """The first one."""
+        """The number of the pod's first TCP port, or `None` if it has no TCP port."""
         return next((port.port for port in self.ports if port.protocol == "TCP" and port.port), None)
 
 
 def candidates(slices: Iterable[EndpointSlice]) -> dict[Uid, Candidate]:
-    """Pods in the EndpointSlices of a Service, by uid. A pod has one endpoint for each IP family."""
+    """Return the pods in a Service's EndpointSlices by uid, merging each pod's IPv4 and IPv6 endpoints."""
     found: dict[Uid, Candidate] = {}
     for each in slices:
         if each.metadata.labels.get(MANAGER_LABEL) != SLICE_CONTROLLER:

@@ -1,8 +1,9 @@
-"""Attempts to connect that the program behind the port does not notice.
+"""Probes a TCP port without the listening program noticing a connection.
 
-A connection that is opened and held would block a single-threaded server, and one that is closed again would be in its
-log. So the third segment of the TCP handshake is never sent: the kernel delays it (`TCP_QUICKACK` 0), and closing with
-`SO_LINGER` 0 resets the connection first. The program sees it only if this process stalls for 40 to 200 ms meanwhile.
+A connection that is held open would block a single-threaded server, and a connection that is closed again would appear
+in the server's log. The probe therefore never sends the third segment of the TCP handshake: the kernel delays that
+segment (`TCP_QUICKACK` 0), and closing the socket with `SO_LINGER` 0 resets the connection first. The program sees a
+connection only if this process stalls for 40 to 200 ms during the probe.
 """
 
 import asyncio
@@ -29,9 +30,10 @@ async def attempt(address: str, port: int, timeout_s: float) -> Attempt:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
         error = sock.connect_ex((address, port))
         if error == errno.EINPROGRESS:
-            # In case this process was paused and finds both when it goes on: the event loop looks at sockets first.
+            # If this process was paused, both the socket and the timer may be ready when it resumes. The event loop
+            # handles sockets first, so the pause is not mistaken for a timeout.
             connected: asyncio.Future[bool] = loop.create_future()
-            descriptor = sock.fileno()  # asyncio would describe the socket in an exception that it catches itself
+            descriptor = sock.fileno()  # given the socket, asyncio would format it for an exception that it discards
             loop.add_writer(descriptor, _complete, connected, True)
             timer = loop.call_later(timeout_s, _complete, connected, False)
             try:

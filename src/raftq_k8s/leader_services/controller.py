@@ -1,4 +1,4 @@
-"""All leader Services of an agent: one view and one watch for each namespace, one controller for each Service."""
+"""Runs an agent's leader Services, with one cache and one watch per namespace and one controller per Service."""
 
 import asyncio
 from collections.abc import Iterable
@@ -26,12 +26,13 @@ _SERVICES: Final = (
     WatchedKind("discovery.k8s.io", "v1", "endpointslices", lambda found: go_json.convert(found, EndpointSlice)),
 )
 _LEASES: Final = (WatchedKind("coordination.k8s.io", "v1", "leases", lambda found: go_json.convert(found, Lease)),)
-"""Watched only where a Lease is followed: in some namespaces hundreds of them change every few seconds."""
+"""The watch of Leases. It starts only when a leader Service follows a Lease, because in some namespaces hundreds of
+Leases change every few seconds."""
 
 
 class LeaderServices:
     def __init__(self, client: KubeClient, node: Raftq, namespaces: Iterable[str], release: str) -> None:
-        """`release`: name of the agents' StatefulSet."""
+        """Manage the leader Services in `namespaces`. `release` is the name of the agents' StatefulSet."""
         self._node = node
         release = f"{client.config.namespace}/{release}"
         pace = Pace(lambda: len(self.controllers))
@@ -40,21 +41,21 @@ class LeaderServices:
         }
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Run the controllers of all leader Services until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             for name, namespace in self._namespaces.items():
-                tasks.create_task(run_with_restarts(f"leader Services of {name}", namespace.run))
+                tasks.create_task(run_with_restarts(f"leader Service (namespace {name})", namespace.run))
             tasks.create_task(watch_serving_role(self._node, None, self._role_changed))
 
     def _role_changed(self) -> None:
         for namespace in self._namespaces.values():
             namespace.leftovers.check()
-        if self._node.leadership().established:  # who does not lead has nothing else to do than before
+        if self._node.leadership().established:  # only a new Raft leader has additional work to do
             for controller in self.controllers:
                 controller.changed()
 
     def election_changed(self, namespace: str) -> None:
-        """The program of an election runs in another pod."""
+        """Wake the controllers in a namespace, because a singleton there has moved to another pod."""
         if namespace in self._namespaces:
             for controller in self._namespaces[namespace].controllers.values():
                 controller.changed()
@@ -64,8 +65,11 @@ class LeaderServices:
         return [each for namespace in self._namespaces.values() for each in namespace.controllers.values()]
 
     def changes(self) -> dict[tuple[str, str], int]:
-        """Changes that this agent made, by `NAMESPACE/NAME` and reason. All reasons are there from the beginning:
-        Prometheus does not see the increase of a counter that begins with 1."""
+        """Return how often this agent changed the active pod, by `NAMESPACE/NAME` of the leader Service and reason.
+
+        Every reason is included from the start, because Prometheus misses the first increase of a counter that first
+        appears with the value 1.
+        """
         return {
             (f"{name}/{controller.name}", reason.name.lower().replace("_", "-")): controller.changes[reason]
             for name, namespace in self._namespaces.items()
@@ -74,7 +78,7 @@ class LeaderServices:
         }
 
     def list(self) -> ServiceList:
-        """Sorted by namespace and name."""
+        """Return the status of all leader Services, sorted by namespace and name."""
         found = sorted((each.status() for each in self.controllers), key=lambda each: (each.namespace, each.name))
         problems = {name: each.view.problem for name, each in self._namespaces.items() if each.view.problem is not None}
         return ServiceList(tuple(found), problems)
@@ -97,7 +101,7 @@ class _Namespace:
         self._follows_lease = asyncio.Event()
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Watch the namespace and run the controllers of its leader Services until cancelled."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self.view.run())
@@ -116,7 +120,7 @@ class _Namespace:
         self.view.changed(found, deleted=deleted)
 
     def _changed(self, name: str) -> None:
-        """Something concerns the leader Service of this name. It may be new, or exist no more."""
+        """Start, wake or stop the controller of a leader Service that has been created, changed or deleted."""
         service = self.view.service(name)
         if service is None or SOURCE_LABEL not in service.metadata.labels:
             if name in self.controllers:

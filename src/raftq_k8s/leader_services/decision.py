@@ -1,53 +1,62 @@
-"""Which pod a leader Service leads to: every rule by which it moves from one pod to another.
+"""The rules that decide which pod a leader Service routes to. That pod is called the *active pod*.
 
-A `Decider` is told what the API shows (`look`) and what the ports of the pods have shown (`evidence`), names the pods
-to ask, and decides. It has no clock and sends nothing: `service_controller.py` carries out what it says, and so does
-`tests/unit/leader_services/test_model.py`, which searches for histories in which no working pod leads.
+A `Decider` receives the state from the Kubernetes API (`look`) and the results of port probes (`evidence`). It chooses
+the pods to probe and decides where to route. It has no clock and performs no I/O. `service_controller.py` carries out
+its decisions, and so does `tests/unit/leader_services/test_model.py`, which searches for histories in which the Service
+does not end up on a healthy pod.
 
-Each listed pod has a rank:
+Each pod that the source Service lists has a rank:
 
- 1. *Works*: it is ready and does not terminate, and its port answers or cannot be asked; for the pod that leads
-    already, it is enough that the port does not refuse.
- 2. *Drains*: it terminates, but still serves.
- 3. *Unproven*: all others. It starts, or is not ready, or its port does not answer.
- 4. *Down*: its process is gone or its node is lost, until its port answers again.
+ 1. *Healthy* (`WORKS`): the pod is ready and not terminating, and its port accepts connections or cannot be probed. For
+    the active pod, it is enough that the port does not refuse connections.
+ 2. *Draining* (`DRAINS`): the pod is terminating, but still serving.
+ 3. *Unproven* (`UNPROVEN`): the pod has none of the other ranks. It is starting, it is not ready, or its port does not
+    respond.
+ 4. *Down* (`DOWN`): the pod's process has exited or its node is lost. The pod keeps this rank until its port responds
+    again.
 
-Rules, in this order:
+Rules, in order of precedence:
 
- 1. *Only pods that are there lead* (`present`). The address of one that is gone may already belong to a pod of another
-    namespace. So an address is removed when its pod has not been there for `PATIENCE_S`: by Raft's leader, and without
-    one by any agent (`Absence`), also if the definition of the Service has become invalid.
- 2. *A workload that elects its own leader is followed.* If it names several pods or none, the last one stays.
- 3. *A person moves it* to a pod that works.
- 4. *All leader Services of a workload lead to one pod*, since its clients need the same one: they join the one that
-    follows the workload's own choice, or else the one whose route was written last.
- 5. *The leader stays while no pod has a better rank.* A leader that drains therefore leads until another pod answers:
-    moved at once, requests fail until the next one listens.
- 6. *A new leader is ready, and does not refuse connections.* Clients of any other pod would be refused, as they are
-    without a leader, and the next pod that works would have to wait for rule 8.
- 7. *Among equals* the pod comes first that led before its route was deleted by hand, then the workload that appeared
-    last, then the pod that is listed longest, then the lowest name. So a rollout changes the leader once, to a pod that
-    stays.
- 8. *One change in `CALM_S` may rest on silence or readiness*, which are opinions: when an overload makes one pod after
-    the other unready, the load must not travel along. Evidence is not limited: a deleted or terminating pod, and a port
-    that refuses. Nor does it begin the wait: a node may be lost just after another one was drained. Each agent measures
-    from the moment when it saw the last change, less its age then: an agent that was cut off sees it late. Clocks that
-    disagree can only make the wait shorter.
- 9. *In the end Kubernetes' word counts.* If no pod has worked for `PATIENCE_S`, one that Kubernetes calls ready leads,
-    whatever its port shows: that may be a port which the program has closed on purpose. Clients who are refused lose
-    nothing by it.
+ 1. *Only a pod that still exists can be active* (`present`). The address of a pod that is gone may already belong to a
+    pod in another namespace. An address is therefore removed once its pod has been absent for `PATIENCE_S`. The Raft
+    leader removes it, or any agent if there is no Raft leader (`Absence`), even if the definition of the leader Service
+    has become invalid.
+ 2. *If the workload elects its own leader, the Service follows that leader.* If the workload reports several leaders or
+    none, the active pod does not change.
+ 3. *An administrator can move the Service* to a healthy pod.
+ 4. *All leader Services of a workload route to the same pod*, because the workload's clients need the same pod. They
+    join the Service that follows the workload's own election, or else the Service whose route was written last.
+ 5. *The active pod stays active while no pod has a better rank.* A draining pod therefore stays active until another
+    pod accepts connections. If the Service moved immediately, requests would fail until the next pod listens.
+ 6. *A new active pod must be ready, and must not refuse connections.* Any other pod would refuse clients, just as an
+    empty route does, and the next healthy pod would then be delayed by rule 8.
+ 7. *Among pods of equal rank*, the order of preference is: the pod that was active before its route was deleted
+    manually, then the ReplicaSet or StatefulSet that appeared last, then the pod that has been listed longest, then the
+    lowest name. A rollout therefore changes the active pod only once, to a pod that will remain.
+ 8. *At most one change in `CALM_S` may be based on probe timeouts or on readiness*, because these signals can be wrong.
+    If an overload makes one pod after another unready, the load must not follow from pod to pod. Changes based on hard
+    evidence are not limited: a deleted or terminating pod, or a port that refuses connections. Such changes do not
+    start the calm period either, because a node may be lost just after another node was drained. Each agent measures
+    the period from the moment when it saw the last change, minus the age of the change at that moment, because an agent
+    that was partitioned sees the change late. Clock skew can only shorten the period.
+ 9. *As a last resort, trust Kubernetes.* If no pod has been healthy for `PATIENCE_S`, a pod that Kubernetes reports as
+    ready becomes active, whatever the probes of its port show. The program may have closed that port on purpose, and
+    clients that are being refused anyway lose nothing.
 
-Who is asked:
+Which pods are probed:
 
- - The leader, four times a second. Behind a proxy, where only a lost node shows, once a second.
- - The others only while the leader does not answer, those of different nodes first. From the second round on they are
-   asked together with it, and the rounds are timed so that a lost node is left after `LOST_AFTER_S` and no later. A new
-   leader of Raft has just written its own routes, and kube-proxy applies the next changes a second after those: a route
-   that misses this moment waits another second.
- - If a firewall drops all attempts, pods that become ready, and one pod after ever longer times up to `HIDDEN_S`: each
-   attempt costs an entry in the connection table of a node for two minutes, and a line in the log of some firewalls.
- - A new leader of Raft forgets all silence. It may have been cut off itself when it asked last, and has hardly asked
-   since: that would look like a firewall.
+ - The active pod is probed four times a second. Behind a proxy, where probes can detect only a lost node, it is probed
+   once a second.
+ - The other pods are probed only while the active pod does not respond, with preference for pods on different nodes.
+   From the second round on, they are probed together with the active pod, and the rounds are timed so that the Service
+   leaves a lost node after `LOST_AFTER_S` and no later. The timing matters because a new Raft leader has just written
+   its own routes, and kube-proxy applies the next changes one second after those. A route that misses that moment waits
+   for another second.
+ - If a firewall drops all probes, only pods that become ready are probed, plus one pod at growing intervals of up to
+   `HIDDEN_S`. Each dropped probe occupies an entry in a node's connection tracking table for two minutes, and some
+   firewalls log it.
+ - A new Raft leader discards all earlier probe timeouts. It may itself have been partitioned when it last probed, and
+   it has hardly probed since, so the old results would look like a firewall.
 """
 
 import math
@@ -65,18 +74,20 @@ from raftq_k8s.leader_services.reason import Reason
 
 CALM_S: Final = 10.0
 PATIENCE_S: Final = 5.0
-"""After the last pod is gone Kubernetes may list the next one in a moment. Then clients are refused at once instead of
-waiting for an address that nobody has."""
+"""Seconds to wait before the address of a missing pod is removed (rule 1), or before readiness overrides the probes
+(rule 9). Kubernetes may list a replacement pod in that time. Once the address is removed, clients are refused
+immediately instead of waiting on an unused address."""
 
 PROBE_S: Final = 0.25
 PROXY_S: Final = 1.0
 HIDDEN_S: Final = 30.0
 SEARCH_S: Final = 0.1
-"""Between two looks at all pods, while the leading one does not work, or is silent."""
+"""Seconds between rounds of probes while the active pod is unhealthy or does not respond."""
 LONG_SEARCH_S: Final = 10.0
-"""After this time the pods are asked once a second. Kubernetes tells as well when one is ready."""
+"""Seconds without a healthy pod after which probing slows down to once a second. Kubernetes also reports when a pod
+becomes ready."""
 _MAX_ASKED: Final = 16
-"""Pods that are asked at the same time. More spares are not needed."""
+"""Maximum number of pods that are probed concurrently. That is enough to find a standby."""
 
 
 class Rank(IntEnum):
@@ -94,47 +105,47 @@ _MAY_WORK: Final = frozenset({PortState.ANSWERS, PortState.UNKNOWABLE, PortState
 
 
 class Stay(msgspec.Struct, frozen=True):
-    """The route leads where it should, or nobody knows better."""
+    """The decision to keep the current route, because it is correct or no better pod is known."""
 
 
 class Lead(msgspec.Struct, frozen=True):
-    """Another pod should lead."""
+    """The decision to route the leader Service to another pod."""
 
     pod: Uid
     reason: Reason
 
     @property
     def needs_quorum(self) -> bool:
-        """Whether it may be this agent that is cut off, and not the pod."""
+        """Whether a quorum must first confirm this agent's leadership, because the agent itself may be partitioned."""
         return self.reason in _BY_SILENCE
 
 
 class Empty(msgspec.Struct, frozen=True):
-    """No pod can lead: clients should be refused."""
+    """The decision to empty the route, so that clients are refused, because no pod can become active."""
 
 
 Decision: TypeAlias = Stay | Lead | Empty
 
 
 class Seen(msgspec.Struct, frozen=True):
-    """What the API shows of a leader Service."""
+    """The state of a leader Service according to the Kubernetes API."""
 
     listed: Mapping[Uid, Candidate] = {}
-    """Pods that may lead."""
+    """The pods of the source Service that may become active, by uid."""
     leader: Uid | None = None
-    """Pod to which the route leads. It may not be listed any more."""
+    """The active pod, which the leader Service routes to. It may no longer be in `listed`."""
     reason: str | None = None
     """The `Reason` that is stored with the route. It may be a code from a newer version."""
     age_s: float = 0.0
-    """For how long it has led there."""
+    """Seconds for which the leader Service has routed to the active pod."""
     written: int = 0
-    """Place of that route in the order of all writes to the API."""
+    """The resourceVersion of the route as a number, which orders it among all writes to the Kubernetes API."""
     latest: "LatestRoute | None" = None
-    """Where the leader Services of this workload were led last."""
+    """The route that all leader Services of this workload should converge on (rule 4)."""
 
     @property
     def elsewhere(self) -> Uid | None:
-        """Rule 4: the pod to join."""
+        """The pod to move to because another leader Service of the workload routes to it (rule 4), or `None`."""
         latest = self.latest
         if latest is None or latest.pod == self.leader:
             return None
@@ -142,29 +153,35 @@ class Seen(msgspec.Struct, frozen=True):
 
 
 class LatestRoute(msgspec.Struct, frozen=True):
-    """The route that was written last, or that follows the workload's own choice."""
+    """The route that takes precedence among the leader Services of one workload.
+
+    This is the route that follows the workload's own election, or else the route that was written last.
+    """
 
     pod: Uid
     written: int
     is_elected: bool = False
-    """Whether the workload has elected that pod."""
+    """Whether the workload itself elected the pod."""
 
 
 def present(listed: Mapping[Uid, Candidate], evidence: PortEvidence) -> set[Uid]:
-    """Listed pods that are ready, or from which something is heard. Kubernetes goes on listing some that have ended and
-    were not deleted (`restartPolicy: Never`), and gives their addresses to others."""
+    """Return the listed pods that still exist: those that are ready or that responded to their last probe.
+
+    Kubernetes keeps listing some pods that have exited but were not deleted (`restartPolicy: Never`), and reassigns
+    their addresses to other pods.
+    """
     return {uid for uid, each in listed.items() if each.serving or not evidence.is_silent(uid)}
 
 
 class Absence:
-    """Rule 1: for how long the pod behind an address has not been there."""
+    """Tracks how long the active pod has been missing, so that its address can be removed (rule 1)."""
 
     def __init__(self) -> None:
         self._pod: Uid | None = None
         self._since = math.inf
 
     def left_s(self, pod: Uid | None, there: Collection[Uid], now: float) -> float | None:
-        """Seconds until its address must be removed; `None` while it is there, or if no pod leads."""
+        """Return the seconds until the address of `pod` must be removed, or `None` if `pod` is present or `None`."""
         if pod is None or pod in there:
             self._pod = None
             return None
@@ -174,7 +191,7 @@ class Absence:
 
 
 class Arrivals:
-    """Order in which pods and workloads appeared. Those that were listed together at first are equal."""
+    """Tracks the order in which pods and their workloads appeared. Those that appeared in the same update are tied."""
 
     def __init__(self) -> None:
         self._looks = 0
@@ -182,14 +199,14 @@ class Arrivals:
         self._workloads: dict[str, int] = {}
 
     def look(self, listed: Iterable[Candidate]) -> None:
-        """Call it with all pods that are listed now, and forget the others."""
+        """Record all pods that are currently listed, and forget the others."""
         self._looks += 1
         pods = {each.pod.uid: each.workload for each in listed}
         self._pods = {uid: self._pods.get(uid, self._looks) for uid in pods}
         self._workloads = {name: self._workloads.get(name, self._looks) for name in set(pods.values())}
 
     def order(self, candidate: Candidate) -> tuple[int, int, str]:
-        """Rule 7: the lowest comes first."""
+        """Return the sort key that breaks ties between pods of equal rank (rule 7). The lowest key is preferred."""
         return -self._workloads[candidate.workload], self._pods[candidate.pod.uid], candidate.pod.name
 
 
@@ -206,34 +223,34 @@ def rank(candidate: Candidate, port: PortState, *, leads: bool) -> Rank:
 
 
 def is_ready(candidate: Candidate) -> bool:
-    """Whether Kubernetes calls it ready, and keeps it."""
+    """Return whether Kubernetes reports the pod as ready and not terminating."""
     return candidate.serving and not candidate.terminating
 
 
 class Decider:
-    """For one leader Service. Times are seconds on one clock."""
+    """Decides which pod one leader Service routes to. All times are in seconds on the same clock."""
 
     def __init__(self) -> None:
         self.evidence = PortEvidence()
         self.seen = Seen()
         self.move_to: Uid | None = None
-        """Pod to which a person moves the Service."""
+        """The pod that an administrator has asked to move the leader Service to."""
         self._arrivals = Arrivals()
         self._previous: Uid | None = None
-        """Pod that led before."""
+        """The previous active pod."""
         self._has_looked = False
         self._term: int | None = None
-        """In which this agent has last led Raft."""
+        """The last term in which this agent was the Raft leader."""
         self._calm_until = -math.inf
         self._absence = Absence()
         self._troubled_since: float | None = None
-        """Since when the leader has not worked."""
+        """The time since which there has been no healthy active pod."""
         self._unheard_since: float | None = None
-        """Since when the port of the leader has not answered."""
+        """The time since which the active pod has been unready or its port has not accepted a probe."""
         self._others_asked_at = -math.inf
         self._turn = 0
         self._just_ready: set[Uid] = set()
-        """Pods that became ready and were not asked since."""
+        """The pods that have become ready and have not been probed since."""
 
     # ------------------------------------------------------------------------------------------------------------- look
 
@@ -250,18 +267,18 @@ class Decider:
         self.evidence.keep(seen.listed)
 
     def lead_in(self, term: int) -> None:
-        """Call it before each round of Raft's leader."""
+        """Discard earlier probe timeouts if the term is new. The Raft leader calls this before each round."""
         if term != self._term:
             self._term, self._troubled_since, self._unheard_since = term, None, None
             self.evidence.forget_silence()
 
     @property
     def leading(self) -> Candidate | None:
-        """The pod that leads, if it is listed."""
+        """The active pod, or `None` if there is none or the source Service no longer lists it."""
         return self.seen.listed.get(self.seen.leader or "")
 
     def spares(self) -> list[Candidate]:
-        """Other pods that are ready, the best first."""
+        """Return the standby pods, which are ready but not active, in order of preference."""
         ready = [each for each in self.seen.listed.values() if is_ready(each) and each.pod.uid != self.seen.leader]
         return sorted(ready, key=self._arrivals.order)
 
@@ -269,21 +286,21 @@ class Decider:
         return PortState.UNKNOWABLE if self.seen.listed[uid].tcp_port is None else self.evidence.state(uid, now)
 
     def rank(self, uid: Uid, now: float) -> Rank:
-        """Of a listed pod."""
+        """Return the rank of a pod, which must be listed by the source Service."""
         return rank(self.seen.listed[uid], self.state(uid, now), leads=uid == self.seen.leader)
 
     def can_take(self, uid: Uid, now: float) -> bool:
-        """Whether a pod works that does not lead yet."""
+        """Return whether a pod is healthy enough to become the active pod."""
         return rank(self.seen.listed[uid], self.state(uid, now), leads=False) is Rank.WORKS
 
     def works(self, now: float) -> bool:
-        """Whether the leader does, as far as this agent knows."""
+        """Return whether the active pod is healthy or still draining, as far as this agent knows."""
         return self.leading is not None and self.rank(self.leading.pod.uid, now) <= Rank.DRAINS
 
-    # -------------------------------------------------------------------------------------------------------------- ask
+    # ------------------------------------------------------------------------------------------------------------ probe
 
     def first_to_ask(self, now: float) -> list[Uid]:
-        """Pods to ask in each round."""
+        """Return the pods to probe at the start of a round."""
         others = self._others_to_ask(self._unheard_since, now) if self._unheard_since is not None else []
         if self.evidence.is_hidden(now):
             due = self._hidden_to_ask(now)
@@ -293,7 +310,8 @@ class Decider:
         return [*dict.fromkeys([*due, *others])]
 
     def next_to_ask(self, now: float) -> list[Uid]:
-        """Pods to ask after those, because the leader has not answered for the first time."""
+        """Return additional pods to probe in this round, if the active pod has just stopped being ready or
+        responding."""
         leader = self.leading
         if leader is not None and is_ready(leader) and self._is_heard(leader):
             self._unheard_since = None
@@ -313,23 +331,28 @@ class Decider:
         return self.spread(others)
 
     def introduction(self, now: float) -> list[Uid]:
-        """The leader, until it has answered an agent that does not lead Raft. Raft's leader and that pod may be lost
-        with one node, and only who has heard a pod can tell a lost node from a firewall."""
+        """Return the pods that an agent other than the Raft leader should probe: the active pod, until it responds.
+
+        The Raft leader and the active pod may be lost with the same node. The next Raft leader can distinguish a lost
+        node from a firewall only if it has had a response from a pod before.
+        """
         leader = self.leading
         if leader is None or self.state(leader.pod.uid, now) is PortState.ANSWERS:
             return []
         return self._hidden_to_ask(now) if self.evidence.is_hidden(now) else [leader.pod.uid]
 
     def voters(self) -> dict[Uid, Candidate]:
-        """Pods to ask whether the workload has elected them: the leader, and as many others as may be, in turn."""
+        """Return the pods whose HTTP leader check to call next: the active pod and a rotating batch of the others."""
         others = sorted(uid for uid in self.seen.listed if uid != self.seen.leader)
         turn, self._turn = self._turn % max(len(others), 1), self._turn + _MAX_ASKED - 1
         asked = (others[turn:] + others[:turn])[: _MAX_ASKED - 1]
         return {each.pod.uid: each for each in (self.leading, *map(self.seen.listed.get, asked)) if each is not None}
 
     def spread(self, candidates: Iterable[Candidate]) -> list[Uid]:
-        """As many pods as may be asked at the same time: the ready ones first, and some of each node, since all pods of
-        one node may be lost together."""
+        """Select up to `_MAX_ASKED` pods to probe concurrently.
+
+        Ready pods come first. The selection is spread across nodes, because all pods on one node may be lost together.
+        """
         on_node: Counter[str | None] = Counter()
         places = []
         for each in candidates:
@@ -346,7 +369,10 @@ class Decider:
         return candidate.tcp_port is None or self.evidence.is_heard(candidate.pod.uid)
 
     def _hidden_to_ask(self, now: float) -> list[Uid]:
-        """Pods that became ready, or the one that has waited longest."""
+        """Return the pods to probe while a firewall drops all probes.
+
+        These are the pods that have just become ready, or else the least recently probed pod once a probe is due.
+        """
         if self._just_ready:
             news, self._just_ready = self._just_ready, set()
             return self.spread(self.seen.listed[uid] for uid in news)
@@ -357,7 +383,7 @@ class Decider:
         return min(HIDDEN_S, max(PROBE_S, self.evidence.silent_s(now) / 2))
 
     def rest_s(self, now: float) -> float:
-        """Seconds until the next round, if nothing changes."""
+        """Return the seconds until the next round, provided that nothing changes."""
         if self._troubled_since is not None:
             return SEARCH_S if now - self._troubled_since < LONG_SEARCH_S else 1.0
         if self.evidence.is_hidden(now):
@@ -372,7 +398,10 @@ class Decider:
     # ----------------------------------------------------------------------------------------------------------- decide
 
     def decide(self, now: float, elected: Collection[Uid] | None = None) -> Decision:
-        """`elected`: pods that the workload has elected by itself; `None` if it does not."""
+        """Decide where the leader Service should route.
+
+        `elected` contains the pods that the workload reports as its leader, or is `None` if the agents choose the pod.
+        """
         works = self.works(now)
         if works:
             self._troubled_since = None
@@ -386,7 +415,7 @@ class Decider:
         return decision or (Empty() if absent_s == 0.0 else Stay())
 
     def target(self, decision: Decision) -> Uid | None:
-        """Pod to which the route leads after this decision."""
+        """Return the pod that the leader Service routes to after this decision, or `None` if the route is empty."""
         match decision:
             case Lead(pod):
                 return pod
@@ -396,12 +425,13 @@ class Decider:
                 return None
 
     def _follow(self, elected: Collection[Uid]) -> Decision | None:
-        """Rule 2."""
+        """Decide to route to a pod that the workload elected, unless one is already active or none is listed (rule
+        2)."""
         listed = [uid for uid in elected if uid in self.seen.listed]
         return Lead(min(listed), Reason.FOLLOWED) if listed and self.seen.leader not in listed else None
 
     def _believe_kubernetes(self, now: float) -> Decision | None:
-        """Rule 9."""
+        """Fall back to a pod that Kubernetes reports as ready, if no pod has been healthy for a while (rule 9)."""
         is_patient = self._troubled_since is None or now - self._troubled_since < PATIENCE_S
         if is_patient or (self.leading is not None and is_ready(self.leading)):
             return None
@@ -409,7 +439,10 @@ class Decider:
         return Lead(spares[0].pod.uid, self._reason(now)) if spares else None
 
     def _choose(self, now: float, *, is_gone: bool) -> Decision | None:
-        """Rules 3 to 8; `None` if no pod can take over. `is_gone`: whether the leader may not keep its address."""
+        """Choose the active pod by rules 3 to 8. Return `None` if no other pod should take over.
+
+        `is_gone` is whether the active pod has been missing for so long that its address must be removed.
+        """
         leader, listed = self.seen.leader, self.seen.listed
         for wanted, reason in ((self.move_to, Reason.MOVED), (self.seen.elsewhere, Reason.JOINED)):
             if wanted is not None and wanted in listed and wanted != leader and self.can_take(wanted, now):
@@ -425,7 +458,7 @@ class Decider:
         return Stay() if is_opinion and now < self._calm_until else Lead(best, reason)
 
     def _place(self, uid: Uid, now: float) -> tuple[Rank, bool, tuple[int, int, str]]:
-        """The lowest comes first."""
+        """Return the sort key for choosing the active pod. The lowest key is preferred."""
         favourite = self.seen.leader if self.seen.leader is not None else self._previous
         return self.rank(uid, now), uid != favourite, self._arrivals.order(self.seen.listed[uid])
 
@@ -433,7 +466,7 @@ class Decider:
         return self.state(self.leading.pod.uid, now) if self.leading is not None else None
 
     def _reason(self, now: float) -> Reason:
-        """Why another pod should lead."""
+        """Return the reason for replacing the active pod."""
         if self.seen.leader is None:
             return Reason.FIRST
         if self.leading is None:

@@ -1,10 +1,10 @@
-"""Leader Services as people write them: a Service with a label, and what is wrong with it.
+"""Parses and validates the definition of a leader Service, which is a Service with the label `raftq.io/leader-of`.
 
     metadata: {name: orders-leader, labels: {raftq.io/leader-of: orders}}
     spec: {selector: {raftq.io/direct: written-by-the-leader}, ports: [{name: http, port: 80}]}
 
-The label names the source: the Service whose pods are the candidates. No pod has the labels of the selector, so
-Kubernetes adds no endpoints of its own. The annotation `raftq.io/follow` leaves the choice to the workload.
+The label's value is the *source*: the Service from whose pods the active pod is chosen. The selector matches no pod, so
+Kubernetes adds no endpoints of its own. With the annotation `raftq.io/follow`, the workload chooses the active pod.
 """
 
 import re
@@ -19,7 +19,7 @@ from raftq_k8s.leader_services.candidates import Candidate
 SOURCE_LABEL: Final = "raftq.io/leader-of"
 FOLLOW_ANNOTATION: Final = "raftq.io/follow"
 _UNMATCHED: Final = {"raftq.io/direct": "written-by-the-leader"}
-"""Selector that no pod has."""
+"""A selector that matches no pod."""
 _NAME: Final = re.compile(r".*-leader(-direct)?")
 _HTTP: Final = re.compile(r"http:(?P<port>[0-9]{1,5})(?P<path>/\S*)?")
 _LEASE: Final = re.compile(r"lease/(?P<name>[a-z0-9]([-a-z0-9.]*[a-z0-9])?)")
@@ -27,19 +27,19 @@ _ELECTION: Final = re.compile(r"election/(?P<name>[A-Za-z0-9]([A-Za-z0-9_.-]*[A-
 
 
 class FollowLease(NamedTuple):
-    """The holder of a Lease leads."""
+    """Route the leader Service to the pod that holds a Kubernetes Lease."""
 
     name: str
 
 
 class FollowElection(NamedTuple):
-    """The pod leads where `raftq run --election NAME` runs its program."""
+    """Route the leader Service to the pod in which the singleton `raftq run --election NAME` runs its program."""
 
     name: str
 
 
 class FollowHttp(NamedTuple):
-    """The pod leads that answers a GET with status 200."""
+    """Route the leader Service to the pod that responds to an HTTP GET request with status 200."""
 
     port: int
     path: str
@@ -49,7 +49,7 @@ Follow: TypeAlias = FollowLease | FollowElection | FollowHttp
 
 
 class InvalidService(ValueError):
-    """The message says what to change."""
+    """A leader Service is misconfigured or cannot be moved. The message tells the user what to change."""
 
 
 class LeaderService(msgspec.Struct, frozen=True):
@@ -57,31 +57,35 @@ class LeaderService(msgspec.Struct, frozen=True):
     uid: Uid
     source: str
     follow: Follow | None
-    """`None`: the agents choose."""
+    """How the workload elects its own leader, or `None` if the agents choose the active pod."""
     ports: tuple[ServicePort, ...]
     ip_families: tuple[str, ...]
 
     @classmethod
     def of(cls, service: Service) -> "LeaderService | None":
-        """`None` for any other Service. Raises `InvalidService`."""
+        """Parse a leader Service. Return `None` for an ordinary Service. Raises `InvalidService` if it is invalid."""
         meta, spec = service.metadata, service.spec
         source = meta.labels.get(SOURCE_LABEL)
         if source is None:
             return None
         if not source:
-            raise InvalidService(f"the label {SOURCE_LABEL} is empty: name the Service whose pods may lead")
+            raise InvalidService(
+                f"the label {SOURCE_LABEL} is empty: set it to the name of the Service that selects your pods"
+            )
         if _NAME.fullmatch(meta.name) is None:
             raise InvalidService(
-                f"its name must end in -leader: agents have no right to write the endpoints of other Services. "
-                f"Create it again as {meta.name}-leader"
+                "the name of a leader Service must end in -leader, because the agents have no permission to write the "
+                f"endpoints of other Services: recreate it as {meta.name}-leader"
             )
         if not spec.selector:
             raise InvalidService(
-                "it has no selector: add {raftq.io/direct: written-by-the-leader}, which no pod has, so that nobody "
-                "else writes its endpoints"
+                "the leader Service has no selector: add the selector {raftq.io/direct: written-by-the-leader}, which "
+                "matches no pod, so that only the agents write its endpoints"
             )
         if spec.type == "ExternalName":
-            raise InvalidService("its type is ExternalName, which leads to a name and to no pod: use ClusterIP")
+            raise InvalidService(
+                "the leader Service is of type ExternalName, which cannot route to a pod: use the type ClusterIP"
+            )
         follow = _parse_follow(meta.annotations.get(FOLLOW_ANNOTATION, ""))
         return cls(meta.name, meta.uid, source, follow, spec.ports or (), spec.ip_families or ("IPv4", "IPv6"))
 
@@ -96,16 +100,19 @@ def _parse_follow(text: str) -> Follow | None:
         return FollowElection(election["name"])
     if (http := _HTTP.fullmatch(text)) and 1 <= int(http["port"]) <= 65535:
         return FollowHttp(int(http["port"]), http["path"] or "/")
-    raise InvalidService(f"{FOLLOW_ANNOTATION}: {text[:100]!r} is neither lease/NAME, election/NAME nor http:PORT/PATH")
+    raise InvalidService(
+        f"invalid value {text[:100]!r} of the annotation {FOLLOW_ANNOTATION}: expected lease/NAME, election/NAME or "
+        "http:PORT/PATH"
+    )
 
 
 def leader_service_for(source: Mapping[str, Any]) -> dict[str, Any]:
-    """Definition of a leader Service for a Service, both as the API writes them. Raises `InvalidService`."""
+    """Build the manifest of a leader Service from the manifest of its source Service. Raises `InvalidService`."""
     name, spec = source["metadata"]["name"], source["spec"]
     if SOURCE_LABEL in source["metadata"].get("labels", {}):
-        raise InvalidService(f"{name} is a leader Service itself: name the Service that selects the pods")
+        raise InvalidService(f"{name} is itself a leader Service: specify the Service that selects the pods instead")
     if spec.get("type") == "ExternalName" or not spec.get("selector"):
-        raise InvalidService(f"the Service {name} selects no pods: name one with a selector")
+        raise InvalidService(f"the Service {name} does not select any pods: specify a Service that has a selector")
     kept = ("name", "protocol", "appProtocol", "port", "targetPort")
     ports = [{field: port[field] for field in kept if field in port} for port in spec.get("ports", ())]
     metadata = {"name": f"{name}-leader", "labels": {SOURCE_LABEL: name}}
@@ -121,31 +128,35 @@ def leader_service_for(source: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def followed_lease(service: Service | None) -> str | None:
-    """Name of the Lease that a Service asks to follow, whatever else is wrong with it."""
+    """Return the name of the Lease that a Service follows, or `None`. The Service does not have to be valid."""
     follow = service.metadata.annotations.get(FOLLOW_ANNOTATION, "").strip() if service is not None else ""
     return follow.removeprefix("lease/") if follow.startswith("lease/") else None
 
 
 def check_source(leader_service: LeaderService, source: Service | None, *, has_own_pods: bool) -> None:
-    """Raises `InvalidService` if the source has no candidates, or Kubernetes itself routes the leader Service to pods
-    (`has_own_pods`)."""
+    """Raise `InvalidService` if the source Service is missing or unsuitable, or if `has_own_pods` is true.
+
+    `has_own_pods` means that the leader Service's selector matches pods, so that Kubernetes itself adds endpoints.
+    """
     name = leader_service.source
     if has_own_pods:
         raise InvalidService(
-            "its selector matches pods, so Kubernetes routes to all of them: set it to "
-            "{raftq.io/direct: written-by-the-leader}, which no pod has"
+            "the selector of the leader Service matches pods, so Kubernetes routes to all of them: set the selector "
+            "to {raftq.io/direct: written-by-the-leader}, which matches no pod"
         )
     if source is None:
         raise InvalidService(f"there is no Service {name} in this namespace: correct the label {SOURCE_LABEL}")
     if SOURCE_LABEL in source.metadata.labels:
-        raise InvalidService(f"{name} is a leader Service itself: name the Service that selects the pods")
+        raise InvalidService(f"{name} is itself a leader Service: specify the Service that selects the pods instead")
     if source.spec.type == "ExternalName" or not source.spec.selector:
-        raise InvalidService(f"the Service {name} selects no pods: name one with a selector")
+        raise InvalidService(f"the Service {name} does not select any pods: specify a Service that has a selector")
 
 
 def routable(leader_service: LeaderService, listed: Mapping[Uid, Candidate]) -> dict[Uid, Candidate]:
-    """Pods that have the ports of the leader Service, which those of a canary may lack, and an address of its IP
-    families. Raises `InvalidService` if none has."""
+    """Return the pods that have all ports of the leader Service and an address in one of its IP families.
+
+    A canary pod, for example, may lack a port. Raises `InvalidService` if pods are listed but none of them qualifies.
+    """
     found, problem = {}, None
     for uid, each in listed.items():
         try:
@@ -164,37 +175,47 @@ def _check_families(leader_service: LeaderService, candidate: Candidate) -> None
     if not candidate.addresses.keys() & set(leader_service.ip_families):
         source = leader_service.source
         raise InvalidService(
-            f"its ipFamilies are {', '.join(leader_service.ip_families)}, but the pods of {source} have only "
-            f"{', '.join(candidate.addresses)}: create it again with the same ipFamilies as {source}"
+            f"the leader Service has the ipFamilies {', '.join(leader_service.ip_families)}, but the pods of {source} "
+            f"have only {', '.join(candidate.addresses)} addresses: recreate the leader Service with the same "
+            f"ipFamilies as {source}"
         )
 
 
 def advise(leader_service: LeaderService, service: Service, listed: Mapping[Uid, Candidate]) -> str | None:
-    """What to change though the Service leads to a pod: some clients do not reach it. `listed`: pods that may lead."""
+    """Return a warning if a setting of the leader Service keeps some clients from reaching the active pod.
+
+    `listed` contains the pods that may become active. Return `None` if there is nothing to warn about.
+    """
     source = leader_service.source
     if service.spec.internal_traffic_policy == "Local":
-        return "only clients on the node of the leading pod reach it: set internalTrafficPolicy to Cluster"
+        return (
+            "only clients on the same node as the active pod can reach this Service: set internalTrafficPolicy to "
+            "Cluster"
+        )
     there = {family for each in listed.values() for family in each.addresses}
     missing = [family for family in service.spec.ip_families or () if there and family not in there]
     if missing:
         return (
-            f"its {missing[0]} address refuses clients, because the pods of {source} have none: set ipFamilies and "
-            f"ipFamilyPolicy as in {source}"
+            f"connections to the {missing[0]} address of this Service are refused, because the pods of {source} have "
+            f"no {missing[0]} address: use the same ipFamilies and ipFamilyPolicy as {source}"
         )
     for each in listed.values():
         for port, routed in zip(leader_service.ports, route_ports(leader_service, each), strict=True):
             if isinstance(port.target_port, int) and port.target_port not in (0, routed.port):
                 return (
-                    f"the pods of {source} listen on {routed.port}, but targetPort is {port.target_port}: set it to "
-                    f"{routed.port}. Istio's ambient mode and load balancers of AWS use it"
+                    f"the pods of {source} listen on port {routed.port}, but the targetPort of this Service is "
+                    f"{port.target_port}: set targetPort to {routed.port}, because Istio's ambient mode and AWS load "
+                    "balancers rely on it"
                 )
         break
     return None
 
 
 def route_ports(leader_service: LeaderService, candidate: Candidate) -> tuple[EndpointPort, ...]:
-    """Ports of the pod under the names of the leader Service, by which Kubernetes finds them. Raises
-    `InvalidService`."""
+    """Return the pod's ports under the port names of the leader Service, because Kubernetes matches ports by name.
+
+    Raises `InvalidService` if the pod lacks one of the ports.
+    """
     wanted, there = leader_service.ports, candidate.ports
     if len(wanted) == 1 and len(there) == 1 and wanted[0].protocol == there[0].protocol:
         return (msgspec.structs.replace(there[0], name=wanted[0].name),)
@@ -202,9 +223,8 @@ def route_ports(leader_service: LeaderService, candidate: Candidate) -> tuple[En
     missing = [_described(port) for port in wanted if (port.name, port.protocol) not in by_name]
     if missing:
         raise InvalidService(
-            f"{leader_service.source} has no port {', '.join(missing)}, only "
-            f"{', '.join(map(_described, there)) or 'none'}: give the ports of both Services the "
-            "same names"
+            f"the Service {leader_service.source} has no port {', '.join(missing)} (its ports: "
+            f"{', '.join(map(_described, there)) or 'none'}): use the same port names in both Services"
         )
     return tuple(by_name[port.name, port.protocol] for port in wanted)
 

@@ -1,5 +1,7 @@
-"""Which pod the workload has elected by itself: the holder of its Lease, the one where `raftq run --election` runs its
-program, or the one whose HTTP check answers 200."""
+"""Finds the pod that a workload has elected as its own leader, for the annotation `raftq.io/follow`.
+
+That pod holds a Kubernetes Lease, runs the program of a singleton, or responds to an HTTP check with status 200.
+"""
 
 from collections.abc import Collection, Mapping
 from typing import Final
@@ -13,18 +15,20 @@ from raftq_k8s.leader_services.definition import FOLLOW_ANNOTATION, FollowHttp
 from raftq_k8s.state.commands import ElectionStarting
 
 CHECK_S: Final = 1.0
-"""Between two rounds of HTTP checks, and longest time for one."""
+"""Seconds between rounds of HTTP leader checks, and also the timeout of each check."""
 
 
 def holder(identity: str, listed: Mapping[Uid, Candidate]) -> Uid | None:
-    """Pod that holds a Lease. Its identity is the name of the pod, or as client-go writes it, followed by `_` and a
-    random part."""
+    """Return the listed pod that a Lease's holder identity refers to, or `None` if there is no such pod.
+
+    The identity is the pod's name, optionally followed by `_` and a random suffix, as client-go writes it.
+    """
     name = identity.partition("_")[0]
     return next((uid for uid, each in listed.items() if each.pod.name == name), None)
 
 
 def election_holder(start: ElectionStarting | None, listed: Mapping[Uid, Candidate]) -> Uid | None:
-    """Pod whose program may run."""
+    """Return the listed pod in which a singleton's program is allowed to run, or `None` if there is no such pod."""
     uid = Uid(start.container.partition("/")[0]) if start is not None else None
     if uid in listed:
         return uid
@@ -32,7 +36,7 @@ def election_holder(start: ElectionStarting | None, listed: Mapping[Uid, Candida
 
 
 async def answering(check: FollowHttp, listed: Mapping[Uid, Candidate]) -> set[Uid]:
-    """Pods that answer a GET with status 200."""
+    """Send the HTTP check to all given pods, and return those that respond with status 200."""
     found: set[Uid] = set()
 
     async def ask(session: aiohttp.ClientSession, uid: Uid, candidate: Candidate) -> None:
@@ -51,29 +55,34 @@ async def answering(check: FollowHttp, listed: Mapping[Uid, Candidate]) -> set[U
 
 
 def describe_holder(name: str, lease: Lease | None, source: str) -> str:
-    """Why a Lease names no pod of the source."""
+    """Return a message that explains why the holder of a Lease is not a pod of the source Service."""
     if lease is None:
         return f"there is no Lease {name} in this namespace: correct the annotation {FOLLOW_ANNOTATION}"
     if not lease.spec.holder_identity:
         return f"nobody holds the Lease {name}"
     return (
-        f"the holder of the Lease {name}, {lease.spec.holder_identity[:100]!r}, is no pod of the Service {source}: "
-        "have the program use the name of its pod as its identity"
+        f"the holder of the Lease {name}, {lease.spec.holder_identity[:100]!r}, is not a pod of the Service {source}: "
+        "configure the program to use its pod name as the holder identity"
     )
 
 
 def describe_election(name: str, start: ElectionStarting | None, source: str) -> str:
-    """Why an election names no pod of the source."""
+    """Return a message that explains why a singleton is not running in a pod of the source Service."""
     if start is None:
-        return f"no program of the election {name} runs in this namespace: see raftq elections"
-    return f"the program of the election {name} runs in {start.pod}, which is no pod of the Service {source}"
+        return f"no singleton with the election {name} is running in this namespace: run raftq elections for details"
+    return (
+        f"the singleton with the election {name} runs in pod {start.pod}, which does not belong to the Service {source}"
+    )
 
 
 def describe_answers(check: FollowHttp, pods: Collection[str], source: str) -> str | None:
-    """Why a check does not name one pod; `None` if it does."""
+    """Return a message if no pod or several pods passed the HTTP leader check, or `None` if exactly one did."""
     if len(pods) == 1:
         return None
     asked = f"http:{check.port}{check.path}"
     if pods:
-        return f"several pods answer {asked} with status 200: {', '.join(sorted(pods))}. Only the leader may"
-    return f"no pod of the Service {source} answers {asked} with status 200"
+        return (
+            f"several pods respond to {asked} with status 200, but only the workload's leader should: "
+            f"{', '.join(sorted(pods))}"
+        )
+    return f"no pod of the Service {source} responds to {asked} with status 200"

@@ -1,7 +1,8 @@
-"""Empties the routes of Services that are no leader Services any more: they were deleted, or have lost their label.
+"""Empties the EndpointSlices of former leader Services, which were deleted or have lost their label.
 
-Kubernetes deletes such a route only with the pod to which it leads. Until then the Service, or another one that gets
-its name, would lead to that pod too, ready or not, and to any pod that later gets the address of a finished one.
+Kubernetes deletes such a slice only together with the pod that it routes to. Until then, the Service, or a new Service
+with the same name, would keep routing to that pod, whether or not it is ready. If the pod has finished, the Service
+would also route to any pod that is later assigned the same address.
 """
 
 import logging
@@ -19,31 +20,34 @@ from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role
 
 CHECK_S: Final = 300.0
-"""Between two checks, if nothing is noticed."""
+"""Seconds between checks for leftover routes, unless a change triggers an earlier check."""
 SETTLE_S: Final = 5.0
-"""After a Service has got another selector, Kubernetes may need this long to route it to its pods."""
+"""Seconds that Kubernetes may need to route a Service to its pods after its selector has changed."""
 
 log = logging.getLogger(__name__)
 
 
 class LeftoverRoutes:
     def __init__(self, client: KubeClient, node: Raftq, release: str, pace: Pace) -> None:
-        """`client` is one for the namespace. `release`: `NAMESPACE/NAME` of the agents' StatefulSet."""
+        """Clean up the namespace of `client`. `release` is `NAMESPACE/NAME` of the agents' StatefulSet."""
         self._client = client
         self._node = node
         self._release = release
         self._pace = pace
         self._loop = ControlLoop(log)
         self._unlabelled: dict[str, float] = {}
-        """Services without the label that still have a route, and when that was first seen."""
+        """The time at which each Service was first seen with a leftover route but without `raftq.io/leader-of`."""
 
     def check(self) -> None:
-        """A Service was deleted or has lost its label, or the role of this agent has changed: that may have happened
-        while nobody led."""
+        """Trigger an immediate check for leftover routes.
+
+        Call this when a leader Service is deleted or loses its label. Also call it when this agent's role changes,
+        because a Service may have changed while there was no Raft leader.
+        """
         self._loop.wake()
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Empty the routes of former leader Services until cancelled."""
         while True:
             await self._pace.turn()
             self._loop.start_round()
@@ -56,10 +60,10 @@ class LeftoverRoutes:
             ):
                 try:
                     delay_s = min(delay_s, await self._empty())
-                except (KubeConflict, KubeNotFound):  # its controller was still writing, or the pod is gone
+                except (KubeConflict, KubeNotFound):  # the Service's controller was still writing, or the pod is gone
                     delay_s = self._loop.retry_delay(0.01, 1.0)
                 except KubeError as error:
-                    self._loop.report("routes of former leader Services cannot be emptied", error)
+                    self._loop.report("cannot remove the endpoints of former leader Services", error)
                     delay_s = max(self._loop.retry_delay(0.1, 30.0), error.retry_after_s)
                 else:
                     self._loop.succeeded()
@@ -67,8 +71,11 @@ class LeftoverRoutes:
             await self._loop.rest(delay_s)
 
     async def _empty(self) -> float:
-        """Returns the seconds until the next route is due. The routes are read first: if a Service is created again
-        meanwhile, its controller changes them, and the API rejects this write."""
+        """Empty the leftover routes that are due, and return the seconds until the next one is due.
+
+        The routes are read before the Services. If a Service is recreated in the meantime, its controller changes the
+        routes, and the Kubernetes API rejects the write from here.
+        """
         routes = await self._client.list_written_endpoint_slices(MANAGER)
         ours = [each for each in routes if each.metadata.annotations.get(RELEASE_ANNOTATION) == self._release]
         ours = [each for each in ours if each.endpoints]

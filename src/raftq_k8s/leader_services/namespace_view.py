@@ -1,7 +1,7 @@
-"""What the agents know of one namespace: its Services, their EndpointSlices, and the Leases that are followed.
+"""A cache of one namespace: its Services, their EndpointSlices, and the Leases that leader Services follow.
 
-A watch keeps it current, and a list every `RELIST_S` corrects it, because a watch may be silent. Only what leader
-Services need is kept of the slices: a namespace may have thousands.
+A watch keeps the cache up to date. Because a watch can miss events without failing, the objects are also listed every
+`RELIST_S`. Only the EndpointSlices that leader Services need are kept, because a namespace may have thousands.
 """
 
 import logging
@@ -18,7 +18,8 @@ from raftq_k8s.leader_services.route import SOURCE_ANNOTATION, is_written_by, ro
 
 RELIST_S: Final = 30.0
 MAX_SERVICES: Final = 500
-"""Leader Services of a namespace that are served. 200 take a sixth of a processor, in the process that elects."""
+"""Maximum number of leader Services that the agents manage in one namespace. 200 of them use about 17% of a CPU core,
+in the same process that runs Raft elections."""
 
 Watched: TypeAlias = Service | EndpointSlice | Lease
 _Object = TypeVar("_Object", Service, EndpointSlice, Lease)
@@ -28,10 +29,10 @@ log = logging.getLogger(__name__)
 
 class NamespaceView:
     def __init__(self, client: KubeClient, namespace: str, on_change: Callable[[str], None]) -> None:
-        """`on_change` is called with the name of each leader Service for which something has changed."""
+        """Create an empty cache. `on_change` is called with the name of each leader Service that a change affects."""
         self.namespace = namespace
         self.problem: str | None = None
-        """Why the namespace cannot be read."""
+        """The reason why the namespace cannot be read, or `None` if it can."""
         self._client = client
         self._on_change = on_change
         self._loop = ControlLoop(log)
@@ -39,15 +40,16 @@ class NamespaceView:
         self._slices: dict[str, EndpointSlice] = {}
         self._leases: dict[str, Lease] = {}
         self._lists: dict[int, set[tuple[type[Watched], str]]] = {}
-        """For each list under way, kinds and names of what was changed since it was requested."""
+        """For each list request in flight, the kinds and names of the objects that have changed since it was sent."""
         self._list_count = 0
 
         self._index: defaultdict[str, list[EndpointSlice]] | None = None
-        """Slices by Service."""
+        """The EndpointSlices by Service name, or `None` if this index must be rebuilt."""
         self._latest: dict[str, LatestRoute | None] = {}
-        """By source."""
+        """The cached results of `latest_route`, by name of the source Service."""
         self._route_sources: dict[str, str] = {}
-        """For leader Services, the Service that listed the pod of their route. It may not be their source any more."""
+        """For each leader Service, the Service that its active pod was chosen from. This can differ from the current
+        source if the label has changed since."""
 
     # --------------------------------------------------------------------------------------------------------- contents
 
@@ -66,7 +68,7 @@ class NamespaceView:
         return tuple(self._index.get(service, ()))
 
     def latest_route(self, source: str, release: str) -> LatestRoute | None:
-        """Where the leader Services of a source were led last by this release."""
+        """Return the route that takes precedence among those that `release` wrote for a source's leader Services."""
         if source not in self._latest:
             found = []
             for service in self.leader_services:
@@ -79,22 +81,22 @@ class NamespaceView:
         return self._latest[source]
 
     def _forget_index(self) -> None:
-        """Something has changed."""
+        """Invalidate the data derived from the cached objects, after one of them has changed."""
         self._index = None
         self._latest.clear()
 
     def route_source(self, service: str) -> str | None:
-        """The Service that listed the pod to which the route of a leader Service leads."""
+        """Return the name of the Service that the active pod of a leader Service was chosen from."""
         return self._route_sources.get(service) or _source(self._services.get(service))
 
     def _led_elsewhere(self, route: EndpointSlice) -> list[str]:
-        """Leader Services of the same source whose routes lead to other pods."""
+        """Return the leader Services that have the same source as `route` but route to a different pod."""
         source = _source(self._services.get(route.service or ""))
         names = [each.metadata.name for each in self.leader_services if _source(each) == source]
         return [name for name in names if routed_pod(self.slices(name)) != routed_pod([route])]
 
     def is_left_out(self, service: str) -> bool:
-        """Whether a leader Service is one too many. The oldest ones are served."""
+        """Return whether a leader Service is ignored because it is not among the oldest `MAX_SERVICES`."""
         if len(self._services) <= MAX_SERVICES:
             return False
         found = self.leader_services
@@ -107,7 +109,7 @@ class NamespaceView:
     # ---------------------------------------------------------------------------------------------------------- changes
 
     def changed(self, observed: Watched, *, deleted: bool = False) -> None:
-        """The watch or the response to a write shows an object."""
+        """Update the cache with an object from a watch event or from the response to a write."""
         name = observed.metadata.name
         self._note_change(type(observed), name)
         match observed:
@@ -121,7 +123,7 @@ class NamespaceView:
                 self._forget_index()
                 self._notify({name, *self._led_by(name)})
                 if needs_list:
-                    self._loop.wake()  # the slices of that source, or its Lease, were not kept
+                    self._loop.wake()  # the cache does not have the new source's slices or the new Lease yet
             case EndpointSlice():
                 name = observed.service or ""
                 concerned = self._led_by(name)
@@ -141,7 +143,7 @@ class NamespaceView:
             changed.add((kind, name))
 
     def _led_by(self, source: str) -> list[str]:
-        """Leader Services of a source, and those whose route leads to a pod of it."""
+        """Return the leader Services that have this source, or whose active pod was chosen from it."""
         return [
             name
             for name in (each.metadata.name for each in self.leader_services)
@@ -160,7 +162,7 @@ class NamespaceView:
     # ------------------------------------------------------------------------------------------------------------ lists
 
     async def run(self) -> None:
-        """Read everything again from time to time, until cancelled."""
+        """List the cached objects again periodically, until cancelled."""
         while True:
             self._loop.start_round()
             delay_s = RELIST_S
@@ -168,12 +170,14 @@ class NamespaceView:
                 await self._relist()
             except KubeError as error:
                 self.problem = describe(error, self.namespace)
-                self._loop.report(f"leader Services of {self.namespace}: {self.problem}", error)
+                self._loop.report(
+                    f"cannot read the leader Services in namespace {self.namespace}: {self.problem}", error
+                )
                 delay_s = max(self._loop.retry_delay(1.0, RELIST_S), error.retry_after_s)
             else:
                 self.problem = None
                 self._loop.succeeded()
-                self._loop.resolved(f"leader Services of {self.namespace} are read again")
+                self._loop.resolved(f"the leader Services in namespace {self.namespace} can be read again")
             await self._loop.rest(delay_s)
 
     async def _relist(self) -> None:
@@ -187,14 +191,17 @@ class NamespaceView:
             for each in await self._replace(self._slices, slices, EndpointSlice):
                 self._note_route_source(each)
             if not wanted.issuperset(self._route_sources.values()):
-                self._loop.wake()  # the slices of that source are read, too
+                self._loop.wake()  # list again to include the slices of the newly found source
             if any(followed_lease(each) is not None for each in self.leader_services):
                 await self._replace(self._leases, self._client.list_leases(), Lease)
-        finally:  # a Service that is gone is not in `before` the next time
+        finally:  # notify even after an error, because a deleted Service will not be in `before` next time
             self._notify(before | {each.metadata.name for each in self.leader_services})
 
     async def read_slices(self, *services: str) -> tuple[EndpointSlice, ...]:
-        """List the slices of these Services now. Without this, what a silent watch has missed would be chosen again."""
+        """List the EndpointSlices of these Services now, and update the cache.
+
+        Without the update, a change that the watch missed would lead to the same outdated decision again.
+        """
         request = self._client.list_endpoint_slices(*services)
         return await self._replace(self._slices, request, EndpointSlice, lambda each: each.service in services)
 
@@ -205,7 +212,11 @@ class NamespaceView:
         kind: type[_Object],
         is_asked: Callable[[_Object], bool] = lambda each: True,
     ) -> tuple[_Object, ...]:
-        """What was changed since the list was requested is newer, or will be followed by what is."""
+        """Await a list request, replace the matching objects in `known` with its result, and return the result.
+
+        Objects that changed while the request was in flight are left alone. Their cached state is either newer than the
+        list, or will be followed by a newer watch event.
+        """
         self._list_count += 1
         number, changed = self._list_count, set[tuple[type[Watched], str]]()
         self._lists[number] = changed
@@ -230,13 +241,14 @@ async def _nothing() -> tuple[EndpointSlice, ...]:
 
 
 def describe(error: KubeError, namespace: str) -> str:
-    """A sentence that says what to do."""
+    """Return a message for the user that explains why a namespace cannot be read, with the remedy if there is one."""
     if isinstance(error, KubeForbidden):
         return (
-            f"no right to read it: add {namespace} to leaderServices.namespaces of the chart. If it is there, the "
-            "namespace was deleted: create it, and apply the chart again"
+            f"the agents lack the RBAC permission to read the namespace: add {namespace} to the chart value "
+            "leaderServices.namespaces. If it is already listed, the namespace has probably been deleted: create it, "
+            "and apply the chart again"
         )
-    return "the Kubernetes API does not respond"
+    return "the Kubernetes API is unavailable"
 
 
 def _source(service: Service | None) -> str | None:

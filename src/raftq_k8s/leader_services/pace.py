@@ -1,5 +1,8 @@
-"""How fast the controllers of all leader Services may work. They share a process with Raft's elections: a thousand
-rounds at the same moment would delay the heartbeats for so long that another member is elected."""
+"""Limits the combined rate at which the controllers of all leader Services reconcile.
+
+The controllers share a process with Raft. A thousand simultaneous rounds would delay the heartbeats for so long that
+another member would be elected.
+"""
 
 import asyncio
 import random
@@ -7,23 +10,27 @@ from collections.abc import Callable
 from typing import Final
 
 _ROUNDS_PER_S: Final = 1000
-"""In which nothing has changed, and only the leading pod is asked. They take a quarter of a core."""
+"""Maximum number of idle rounds per second, across all controllers. An idle round only probes the active pod. At this
+rate, the rounds use 25% of a CPU core."""
 _PAUSE_S: Final = 0.002
-"""Between two rounds after a change, which take several times as long."""
+"""Seconds between two rounds that process a change. Such rounds take several times as long as idle rounds."""
 
 
 class Pace:
     def __init__(self, controllers: Callable[[], int]) -> None:
-        """`controllers` returns how many there are."""
+        """Create the rate limiter. `controllers` returns the current number of controllers."""
         self._controllers = controllers
         self._turn = asyncio.Lock()
 
     async def turn(self) -> None:
-        """Wait until a round may begin for which something has changed."""
+        """Wait until the caller may start a round that processes a change."""
         async with self._turn:
             await asyncio.sleep(_PAUSE_S)
 
     def least_rest_s(self) -> float:
-        """Between two rounds of a controller. Many of them ask their pods less often than `decision.py` says, and not
-        in step: after a pause of the process all are due at once."""
+        """Return the minimum seconds between two rounds of one controller.
+
+        With many controllers, pods are therefore probed less often than `decision.py` specifies. The delay is
+        randomized, because otherwise all controllers would stay synchronized after a pause of the process.
+        """
         return self._controllers() / _ROUNDS_PER_S * random.uniform(0.75, 1.25)

@@ -1,27 +1,29 @@
-"""What connection attempts tell about a pod: whether its process is gone, its node lost, or nothing of the kind.
+"""Infers from TCP probes whether a pod's process has exited, its node is lost, or neither.
 
-Kubernetes notices a dead process after one to two seconds, and a lost node after forty. A connection attempt tells it
-at once, but silence and refusals have other causes too. A second port tells them apart: on `CLOSED_PORT` nobody
-listens, so the kernel of a living pod refuses it. The first row that fits counts:
+Kubernetes notices a dead process after 1 to 2 seconds, and a lost node after 40 seconds. A probe detects both
+immediately, but timeouts and refused connections have other causes too. A probe of a second port distinguishes them:
+nothing listens on `CLOSED_PORT`, so the kernel of a live pod refuses connections to it. In this table, *silent* means
+that the probe got no TCP response. The first matching row applies:
 
-| port | closed port | state |
+| program's port | closed port | state |
 | --- | --- | --- |
-| any | answers | `UNKNOWABLE`: a proxy accepts every connection (service mesh) |
-| answers | any | `ANSWERS` |
-| refuses twice in a row, had answered before | any | `PROCESS_GONE` |
-| refuses, no pod of the workload ever answered | any | `UNKNOWABLE`: nobody listens there |
-| refuses | any | `REFUSES`: the program starts |
-| silent | refuses | `OVERLOADED`: the kernel lives |
-| silent, like all pods of the workload for `HIDDEN_AFTER_S` or ever | silent | `UNKNOWABLE`: a firewall |
-| silent for `LOST_AFTER_S` while another pod answers | silent, that of a pod was heard | `NODE_LOST` |
-| silent for `UNREACHABLE_AFTER_S` while another pod answers | silent, none was ever heard | `UNREACHABLE` |
+| any | accepts | `UNKNOWABLE`: a proxy, such as a service mesh, accepts every connection |
+| accepts | any | `ANSWERS` |
+| refuses twice in a row, and accepted earlier | any | `PROCESS_GONE` |
+| refuses, and no pod of the workload ever accepted | any | `UNKNOWABLE`: the workload does not listen on this port |
+| refuses | any | `REFUSES`: the program is starting |
+| silent | refuses | `OVERLOADED`: the kernel still responds |
+| silent on all pods of the workload, always or for `HIDDEN_AFTER_S` | silent | `UNKNOWABLE`: a firewall drops probes |
+| silent for `LOST_AFTER_S` while another pod accepts | silent, but has responded on some pod | `NODE_LOST` |
+| silent for `UNREACHABLE_AFTER_S` while another pod accepts | silent, and never responded on any pod | `UNREACHABLE` |
 | silent | silent | `SILENT`: too early to tell |
 
-A firewall hides all pods of a workload, or none. So what one pod has shown counts for the others, also for those that
-were never asked before. A NetworkPolicy that allows only the port of the program hides the closed port of all: then a
-lost node looks like an overload, and only time tells.
+A firewall blocks either all pods of a workload or none. The results for one pod therefore also apply to the others,
+even to those that have never been probed. A NetworkPolicy that allows only the program's port blocks the closed port of
+all pods. A lost node then looks like an overloaded pod, and only the duration of the silence distinguishes them.
 
-That another pod answers shows that this agent is not cut off itself. Its caller also has a quorum confirm that.
+A response from another pod shows that this agent is not partitioned itself. The caller also confirms that with a Raft
+quorum.
 """
 
 from collections.abc import Iterable
@@ -33,9 +35,9 @@ import msgspec
 from raftq_k8s.kube.client import Uid
 
 CLOSED_PORT: Final = 9
-"""`discard`, which no container serves."""
+"""A port on which no container is expected to listen. It belongs to the `discard` protocol."""
 TIMEOUT_S: Final = 0.2
-"""Of an attempt. Within a cluster an answer takes a few milliseconds."""
+"""Timeout of a probe, in seconds. Within a cluster, a response takes a few milliseconds."""
 LOST_AFTER_S: Final = 0.7
 UNREACHABLE_AFTER_S: Final = 5.0
 HIDDEN_AFTER_S: Final = 5.0
@@ -43,21 +45,22 @@ _TIMER_ERROR_S: Final = 0.005
 
 
 class Attempt(Enum):
-    """Result of an attempt to connect."""
+    """The result of one attempt to connect to a TCP port."""
 
     ANSWERED = "answered"
     REFUSED = "refused"
-    """By a TCP segment. An ICMP error comes from a firewall or a router, and counts as silence."""
+    """The connection was refused with a TCP reset. An ICMP error comes from a firewall or router, and is `SILENT`."""
     SILENT = "silent"
 
 
 class PortState(Enum):
-    """What the port of a pod has shown."""
+    """The state of a pod, as inferred from the probes of its port."""
 
     NOT_ASKED = "not asked yet"
     ANSWERS = "answers"
     UNKNOWABLE = "cannot be asked"
-    """There is no TCP port, or something in between answers or is silent for the pod: readiness decides."""
+    """Probes are inconclusive, so readiness decides. For example, the pod has no TCP port, a proxy responds in its
+    place, or a firewall drops the probes."""
     REFUSES = "refuses connections"
     SILENT = "does not answer"
     OVERLOADED = "does not answer, but its node does"
@@ -70,35 +73,35 @@ class _Pod(msgspec.Struct):
     asked_at: float
     port: Attempt | None = None
     refusals: int = 0
-    """In a row."""
+    """The number of consecutive refused probes."""
     silent_since: float | None = None
     answered_at: float | None = None
-    """Last time, `None` if it never did."""
+    """The last time that the port accepted a probe, or `None` if it never has."""
     closed_port: Attempt | None = None
     closed_port_was_heard: bool = False
 
 
 class PortEvidence:
-    """For the pods of one workload. Times are seconds on one clock."""
+    """Collects the probe results for the pods of one workload. All times are in seconds on the same clock."""
 
     def __init__(self) -> None:
         self._pods: dict[Uid, _Pod] = {}
         self._silent_since: float | None = None
-        """Since when no pod has sent anything."""
+        """The time since which no pod has responded to a probe."""
         self._was_heard = False
 
     def keep(self, listed: Iterable[Uid]) -> None:
-        """Forget the pods that are not listed any more."""
+        """Discard the probe results of all pods that are not in `listed`."""
         self._pods = {uid: self._pods[uid] for uid in listed if uid in self._pods}
 
     def forget_silence(self) -> None:
-        """Silence counts from the next attempt."""
+        """Discard past probe timeouts, so that the time without a response is measured from the next probe."""
         self._silent_since = None
         for pod in self._pods.values():
             pod.silent_since = None
 
     def port_asked(self, uid: Uid, result: Attempt, now: float) -> None:
-        """`now`: when the attempt began."""
+        """Record the result of probing a pod's port. `now` is the time at which the probe started."""
         pod = self._pods.setdefault(uid, _Pod(now))
         pod.port, pod.asked_at = result, now
         pod.refusals = pod.refusals + 1 if result is Attempt.REFUSED else 0
@@ -123,8 +126,11 @@ class PortEvidence:
             self._silent_since = now
 
     def needs_closed_port(self, uid: Uid, now: float) -> bool:
-        """Whether the closed port should be asked, too: at first, and while the other one is silent, unless a firewall
-        drops both."""
+        """Return whether the next probe of a pod should include `CLOSED_PORT`.
+
+        This is the case for the first probe, and while the program's port is silent, unless a firewall drops all
+        probes.
+        """
         pod = self._pods.get(uid)
         return pod is None or pod.closed_port is None or (pod.silent_since is not None and not self.is_hidden(now))
 
@@ -132,11 +138,14 @@ class PortEvidence:
         return self._pods[uid].asked_at if uid in self._pods else None
 
     def silent_s(self, now: float) -> float:
-        """Seconds since a pod of the workload has sent anything; 0 if the last attempt was heard."""
+        """Return the seconds for which no pod has responded to a probe, or 0 if the last probe got a response."""
         return 0.0 if self._silent_since is None else now - self._silent_since
 
     def deciding_attempt_at(self, uid: Uid) -> float | None:
-        """When to begin the attempt that ends just after `LOST_AFTER_S` of silence; `None` if none is to come."""
+        """Return when to start the probe that will time out just as a pod has been silent for `LOST_AFTER_S`.
+
+        Return `None` if the pod is not silent or that probe has already been made.
+        """
         pod = self._pods.get(uid)
         if pod is None or pod.silent_since is None:
             return None
@@ -144,21 +153,21 @@ class PortEvidence:
         return at if pod.asked_at < at else None
 
     def is_hidden(self, now: float) -> bool:
-        """Whether something drops the attempts at all pods."""
+        """Return whether a firewall appears to drop the probes of all pods."""
         return self._silent_since is not None and (not self._was_heard or self.silent_s(now) >= HIDDEN_AFTER_S)
 
     def is_heard(self, uid: Uid) -> bool:
-        """Whether the last attempt was answered, by the program or by a proxy."""
+        """Return whether the last probe of a pod was accepted, either by the program or by a proxy."""
         pod = self._pods.get(uid)
         return pod is not None and pod.port is Attempt.ANSWERED
 
     def is_silent(self, uid: Uid) -> bool:
-        """Whether nothing has come from the address of a pod when it was asked last, or it was never asked."""
+        """Return whether neither port of a pod responded to its last probe, or the pod has never been probed."""
         pod = self._pods.get(uid)
         return pod is None or (pod.port is Attempt.SILENT and pod.closed_port is Attempt.SILENT)
 
     def state(self, uid: Uid, now: float) -> PortState:
-        """The table above."""
+        """Classify a pod by its probe results, according to the table in this module's docstring."""
         pod = self._pods.get(uid)
         if pod is None or pod.port is None:
             return PortState.NOT_ASKED

@@ -1,4 +1,4 @@
-"""Asks the ports of a pod whether it lives, and notes what they have shown."""
+"""Probes the ports of a pod to check whether it is alive, and records the results."""
 
 import asyncio
 from typing import Final
@@ -9,11 +9,11 @@ from raftq_k8s.leader_services.connection_attempt import attempt
 from raftq_k8s.leader_services.port_evidence import CLOSED_PORT, TIMEOUT_S, Attempt, PortEvidence, PortState
 
 _SECOND_REFUSAL_S: Final = 0.02
-"""A program that reloads may close its port for an instant."""
+"""Seconds to wait before confirming a refused probe. A program may close its port briefly while it reloads."""
 
 
 async def ask(candidate: Candidate, evidence: PortEvidence) -> None:
-    """Do nothing if the pod has no TCP port."""
+    """Probe a pod's first TCP port, and record the result in `evidence`. Do nothing if the pod has no TCP port."""
     port, uid = candidate.tcp_port, candidate.pod.uid
     if port is None:
         return

@@ -25,16 +25,16 @@ class Reason(StrEnum):
 
 
 _DESCRIPTIONS: Final[Mapping[str, str]] = {
-    Reason.FIRST: "no pod worked before",
+    Reason.FIRST: "there was no active pod before",
     Reason.DELETED: "the previous pod is gone",
-    Reason.TERMINATING: "the previous pod terminates",
-    Reason.PROCESS_GONE: "the process of the previous pod ended",
-    Reason.NODE_LOST: "the node of the previous pod is lost",
+    Reason.TERMINATING: "the previous pod is terminating",
+    Reason.PROCESS_GONE: "the previous pod's process exited",
+    Reason.NODE_LOST: "the previous pod's node was lost",
     Reason.NOT_READY: "the previous pod is not ready",
-    Reason.UNREACHABLE: "the previous pod does not answer",
+    Reason.UNREACHABLE: "the previous pod does not respond",
     Reason.MOVED: "moved on request",
-    Reason.FOLLOWED: "the workload elected it",
-    Reason.JOINED: "another leader Service of the workload leads to it",
+    Reason.FOLLOWED: "the workload elected this pod",
+    Reason.JOINED: "another leader Service routes to this pod",
 }
 
 

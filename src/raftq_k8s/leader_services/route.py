@@ -1,21 +1,24 @@
-"""The EndpointSlices of a leader Service: which write makes them lead to a pod, and when there is none.
+"""Computes the writes that make the EndpointSlices of a leader Service route to a pod.
 
-Kubernetes routes a Service to the addresses in its EndpointSlices, one for each IP family. `next_writes` compares
-them with what they should be. It keeps no state.
+Kubernetes routes a Service to the addresses in its EndpointSlices, and the agents keep one slice for each IP family.
+`next_writes` compares the slices with the desired route. The function keeps no state.
 
 Rules:
 
- 1. *Conditional writes.* If the slice was changed or replaced since the decision, nothing happens (`slice_writes`).
- 2. *One address.* A write replaces all endpoints by that of one pod, or by none.
- 3. *Newer terms stay.* A leader writes its term and cluster beside the address, and nothing over a higher term of its
-    own cluster: that is how a deposed leader which does not know it yet does no harm. It does not step down because of
-    it, since anybody with the right to write EndpointSlices could then end its term.
- 4. *Other releases are left alone*, else two of them would replace each other's routes for ever.
- 5. *The pod owns the slice.* If no agent acts, Kubernetes deletes the slice with the pod, and clients are refused. Else
-    the next pod with the same address would get them.
+ 1. *Conditional writes.* A write has no effect if the slice was changed or replaced after the decision (see
+    `slice_writes`).
+ 2. *One address.* A write replaces all endpoints with the endpoint of one pod, or with an empty list.
+ 3. *Higher terms are never overwritten.* The Raft leader writes its term and cluster ID along with the address, and
+    never overwrites a higher term of its own cluster. This makes a leader harmless if it does not yet know that it was
+    deposed. The leader does not step down when it finds a higher term, because anyone with the permission to write
+    EndpointSlices could then depose it.
+ 4. *The slices of other Helm releases are left alone.* Otherwise, two installations of raftq would overwrite each
+    other's routes forever.
+ 5. *The pod owns the slice.* Even if no agent acts, Kubernetes deletes the slice together with the pod, and clients are
+    refused. Otherwise, the next pod with the same address would receive their connections.
 
-Conditions are always `ready: true`, ports have the names of the leader Service, and no labels or hints are copied from
-the source: kube-proxy would drop the address because of them.
+The endpoint always has the condition `ready: true`, the ports have the names that the leader Service uses, and no
+labels or topology hints are copied from the source Service. Otherwise, kube-proxy could ignore the address.
 """
 
 from collections.abc import Iterable, Mapping
@@ -34,25 +37,26 @@ RELEASE_ANNOTATION: Final = "raftq.io/release"
 REASON_ANNOTATION: Final = "raftq.io/reason"
 SINCE_ANNOTATION: Final = "raftq.io/since"
 SOURCE_ANNOTATION: Final = "raftq.io/source"
-"""Service that listed the pod: its slices tell when the pod is gone, also if the definition has become invalid."""
+"""The annotation with the name of the Service that the active pod was chosen from. That Service's EndpointSlices show
+when the pod is gone, even if the definition of the leader Service has become invalid."""
 
 
 class Author(msgspec.Struct, frozen=True):
-    """The Raft leader that writes."""
+    """The Raft leader that writes a route."""
 
     release: str
-    """`NAMESPACE/NAME` of its StatefulSet."""
+    """`NAMESPACE/NAME` of the agents' StatefulSet."""
     annotations: LeaderAnnotations
 
 
 class Route(msgspec.Struct, frozen=True):
-    """Where a leader Service should lead."""
+    """The desired destination of a leader Service."""
 
     candidate: Candidate | None
-    """`None`: nowhere, because no pod works."""
+    """The pod to route to, or `None` for an empty route because no pod is healthy."""
     ports: tuple[EndpointPort, ...] = ()
     source: str = ""
-    """Service that lists the pod."""
+    """The name of the Service that the pod was chosen from."""
 
     def endpoints(self, address_type: str) -> tuple[Endpoint, ...]:
         to = self.candidate
@@ -62,11 +66,11 @@ class Route(msgspec.Struct, frozen=True):
 
 
 class Change(msgspec.Struct, frozen=True):
-    """Another pod leads from now on."""
+    """The reason and time of a change of the active pod, which are stored in the route's annotations."""
 
     reason: Reason | None
     since: str
-    """Time in RFC 3339."""
+    """The time of the change, in RFC 3339 format."""
 
 
 def next_writes(
@@ -77,9 +81,12 @@ def next_writes(
     author: Author,
     change: Change | None = None,
 ) -> list[SliceWrite]:
-    """Empty if the route is as it should be, or a newer leader has written it. `observed`: slices of the Service that
-    agents wrote, by name. `change`: if another pod leads than before. Raises `InvalidService` for the route of another
-    release."""
+    """Return the writes that bring a leader Service's EndpointSlices in line with `route`.
+
+    The list is empty if the slices are already correct or a newer Raft leader has written them. `observed` contains the
+    Service's slices that agents wrote, by name. Pass `change` if the active pod changes. Raises `InvalidService` if
+    another Helm release manages the slices.
+    """
     annotations: dict[str, str | None] = {**author.annotations.encode(), RELEASE_ANNOTATION: author.release}
     if change is not None:
         annotations |= {REASON_ANNOTATION: change.reason, SINCE_ANNOTATION: change.since}
@@ -105,7 +112,7 @@ def next_writes(
 
 
 def routed_pod(slices: Iterable[EndpointSlice]) -> Uid | None:
-    """Pod to which the slices of a leader Service lead."""
+    """Return the pod that the EndpointSlices of a leader Service route to, or `None` if they are empty."""
     return min((pod.uid for each in slices for pod in each.pods), default=None)
 
 
@@ -115,29 +122,33 @@ def is_written_by(found: EndpointSlice, release: str) -> bool:
 
 
 def write_order(slices: Iterable[EndpointSlice]) -> int:
-    """Place of the last write among all writes to the API: its resource versions grow."""
+    """Return the highest resourceVersion of the slices that have endpoints, or 0. A later write has a higher one."""
     versions = (each.metadata.resource_version for each in slices if each.pods)
     return max((int(each) for each in versions if each.isdecimal()), default=0)
 
 
 def check_release(found: EndpointSlice, own: str) -> None:
-    """Rule 4. Raises `InvalidService`."""
+    """Raise `InvalidService` if another Helm release manages the EndpointSlice (rule 4)."""
     release = found.metadata.annotations.get(RELEASE_ANNOTATION, own)
     if release != own:
         name = found.metadata.name
         raise InvalidService(
-            f"the agents of {release} write its route: remove this namespace from leaderServices.namespaces of one of "
-            f"the two releases. If {release} does not exist any more, delete the EndpointSlice {name}"
+            f"another raftq installation, {release}, manages this leader Service: remove this namespace from "
+            f"leaderServices.namespaces in one of the two Helm releases. If {release} no longer exists, delete the "
+            f"EndpointSlice {name}"
         )
 
 
 def check_term(found: EndpointSlice, leader: LeaderAnnotations) -> None:
-    """For a leader that is sure to be the last one: a higher term was not written by an agent, and would stay for ever
-    by rule 3. Raises `InvalidService`."""
+    """Raise `InvalidService` if the EndpointSlice shows a higher term of this cluster than the leader's.
+
+    Call this only if the leader is certain to be the latest one. A higher term then cannot come from a newer leader,
+    and by rule 3 it would block the route permanently.
+    """
     shown = LeaderAnnotations.of(found.metadata)
     if shown.cluster == leader.cluster and shown.win_over(leader):
         raise InvalidService(
-            f"its EndpointSlice {found.metadata.name} shows term {shown.term}, but the agents are in term "
-            f"{leader.term}: it was changed by hand, or the agents have lost their data. Delete it, and they write it "
-            "again"
+            f"the EndpointSlice {found.metadata.name} shows term {shown.term}, but the agents are in term "
+            f"{leader.term}, so it was edited manually or the agents have lost their data: delete the EndpointSlice, "
+            "and the agents will recreate it"
         )

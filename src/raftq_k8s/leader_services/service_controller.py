@@ -1,7 +1,8 @@
-"""Keeps one leader Service on one working pod.
+"""Keeps one leader Service routed to one healthy pod, called the active pod.
 
-It reads what the API and the ports of the pods show, asks `decision.py` where the Service should lead, and writes that.
-Raft's leader does so four times a second. The others only ask the leading pod once, to be able to judge it later.
+The controller reads the state from the Kubernetes API, probes the pods' ports, lets `decision.py` choose the active
+pod, and writes the route. The Raft leader does this four times a second. The other agents probe the active pod only
+until it has responded once, so that they can interpret later probes if they become the Raft leader.
 """
 
 import asyncio
@@ -75,23 +76,24 @@ from raftq_k8s.node.serving_role import Leading, serving_role
 from raftq_k8s.timestamp import rfc3339, seconds_since
 
 UNCLEAR_AFTER_S: Final = 15.0
-"""A workload may take this long to elect its next leader: a Lease usually lasts as long. Then people are told."""
+"""Seconds for which a followed workload may lack a single leader before this is reported as a problem. An election in
+the workload can take this long, because it is the usual duration of a Kubernetes Lease."""
 _QUORUM_S: Final = 1.0
 _MAX_ROUNDS: Final = 4
-"""Of reading and writing. A new route takes three: create, write, and see that nothing is left."""
+"""Maximum number of read-and-write rounds for one decision. A new route needs three: create, write and verify."""
 
 log = logging.getLogger(__name__)
 
 
 def _age_s(since: str | None) -> float:
-    """Of a change. 0 if it is not known."""
-    with suppress(ValueError):  # edited by hand
+    """Return the seconds since an RFC 3339 timestamp, or 0 if the timestamp is missing or invalid."""
+    with suppress(ValueError):  # the annotation may have been edited manually
         return seconds_since(since or "")
     return 0.0
 
 
 class _Outdated(Exception):
-    """The API shows something else than what the decision was based on."""
+    """The state in the Kubernetes API has changed, so a routing decision is no longer valid."""
 
 
 class ServiceController:
@@ -105,11 +107,14 @@ class ServiceController:
         release: str,
         pace: Pace,
     ) -> None:
-        """`client` is one for the namespace of `view`. `release`: `NAMESPACE/NAME` of the agents' StatefulSet."""
+        """Create the controller of the leader Service `name`.
+
+        `client` must be for the namespace of `view`. `release` is `NAMESPACE/NAME` of the agents' StatefulSet.
+        """
         self.namespace = view.namespace
         self.name = name
         self.changes: Counter[Reason] = Counter()
-        """Changes of the leading pod that this agent made."""
+        """The number of times that this agent has changed the active pod, by reason."""
         self._view = view
         self._client = client
         self._events = events
@@ -118,30 +123,30 @@ class ServiceController:
         self._pace = pace
         self._loop = ControlLoop(log)
         self._definition: LeaderService | None = None
-        """`None` if it is invalid, or was not read yet."""
+        """The parsed leader Service, or `None` if it is invalid or has not been read yet."""
         self._problem: str | None = None
         self._advice: str | None = None
         self._is_told = False
-        """Whether this agent or another one has told people of the problem."""
+        """Whether this agent or another one has already reported the current problem."""
         self._is_changed = True
-        """Whether anything but the ports may have changed since the last round."""
+        """Whether anything other than the probe results may have changed since the last round."""
         self._decider = Decider()
         self._absence = Absence()
         self._routes: dict[str, EndpointSlice] = {}
-        """EndpointSlices of this Service that agents write, by name."""
+        """The EndpointSlices of this Service that the agents manage, by name."""
         self._leader_changed = asyncio.Event()
-        """Set at the next change, and then replaced."""
+        """An event that is set when the active pod changes, and is then replaced with a new event."""
         self._unclear: str | None = None
-        """Why it is not clear whom the workload has elected."""
+        """The reason why the followed workload has no single leader, or `None` if it has one."""
         self._unclear_since = math.inf
 
     def changed(self) -> None:
-        """Something in the namespace, or the role of this agent, has changed."""
+        """Wake the controller, because an object in the namespace or this agent's role has changed."""
         self._is_changed = True
         self._loop.wake()
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Keep the leader Service routed to a healthy pod until cancelled."""
         while True:
             if self._is_changed:
                 await self._pace.turn()
@@ -153,19 +158,25 @@ class ServiceController:
                 delay_s = self._loop.retry_delay(0.01, 1.0)
             except KubeForbidden as error:
                 self._is_changed = True
-                self._report(f"its route cannot be written: {error}. If a right is missing, apply the chart again")
+                self._report(
+                    f"cannot write the EndpointSlices of this leader Service: {error}. If an RBAC permission is "
+                    "missing, apply the chart again"
+                )
                 delay_s = self._loop.retry_delay(0.1, 30.0)
             except KubeError as error:
                 self._is_changed = True
-                self._loop.report(f"the route of the leader Service {self.name} cannot be written", error)
+                self._loop.report(f"cannot update the EndpointSlices of the leader Service {self.name}", error)
                 delay_s = max(self._loop.retry_delay(0.1, 5.0), error.retry_after_s)
             else:
                 self._loop.succeeded()
-                self._loop.resolved(f"the route of the leader Service {self.name} can be written again")
+                self._loop.resolved(f"the EndpointSlices of the leader Service {self.name} can be updated again")
             await self._loop.rest(delay_s)
 
     async def _reconcile(self) -> float | None:
-        """Returns the seconds until the next round; `None`: when something changes. Raises `KubeError`."""
+        """Reconcile once. Return the seconds until the next round, or `None` to wait for a change.
+
+        Raises `KubeError`.
+        """
         is_changed, self._is_changed = self._is_changed, False
         try:
             if is_changed:
@@ -186,7 +197,10 @@ class ServiceController:
         return await self._remove_outlived()
 
     async def _lead(self, definition: LeaderService, *, is_changed: bool) -> float | None:
-        """As Raft's leader. Returns the seconds until the next round. Raises `InvalidService` or `KubeError`."""
+        """Probe the pods, choose the active pod and write the route. Only the Raft leader calls this.
+
+        Return the seconds until the next round, or `None` to wait for a change. Raises `InvalidService` or `KubeError`.
+        """
         elected = await self._read_elected(definition)
         if elected is None:
             await self._ask(self._decider.first_to_ask(loop_time()))
@@ -210,13 +224,14 @@ class ServiceController:
     # ------------------------------------------------------------------------------------------------------------- read
 
     def _read_definition(self) -> LeaderService | None:
-        """Raises `InvalidService`."""
+        """Parse and validate the cached leader Service. Return `None` if it is gone. Raises `InvalidService`."""
         service = self._view.service(self.name)
         definition = LeaderService.of(service) if service is not None else None
         if definition is not None:
             if self._view.is_left_out(self.name):
                 raise InvalidService(
-                    f"the agents serve the {MAX_SERVICES} oldest leader Services of a namespace: this one is newer"
+                    f"this leader Service is ignored, because the agents manage only the {MAX_SERVICES} oldest leader "
+                    "Services in a namespace"
                 )
             others = {
                 each.metadata.name: each.metadata.labels.get(MANAGER_LABEL)
@@ -227,12 +242,13 @@ class ServiceController:
             check_source(definition, self._view.service(definition.source), has_own_pods=has_own_pods)
             if others:
                 raise InvalidService(
-                    f"the EndpointSlice {min(others)} also routes it, and was not written by the agents: delete it"
+                    f"the EndpointSlice {min(others)} also adds endpoints to this leader Service, but raftq does not "
+                    "manage it: delete that EndpointSlice"
                 )
         return definition
 
     def _look(self, definition: LeaderService, slices: Iterable[EndpointSlice]) -> None:
-        """`slices`: those of the source and of this Service. Raises `InvalidService`."""
+        """Update the decider from the EndpointSlices of this Service and of its source. Raises `InvalidService`."""
         slices = tuple(slices)
         self._routes = {
             each.metadata.name: each
@@ -246,7 +262,7 @@ class ServiceController:
             for each in self._routes.values():
                 check_release(each, self._release)
             listed = routable(definition, listed)
-        finally:  # people see who is listed, whatever is wrong
+        finally:  # the status should show the listed pods even if the Service is invalid
             shown = next((each.metadata.annotations for each in self._routes.values()), {})
             leader = self._decider.seen.leader
             seen = Seen(
@@ -263,7 +279,7 @@ class ServiceController:
                 self._leader_changed = asyncio.Event()
 
     async def _read_elected(self, definition: LeaderService) -> Collection[Uid] | None:
-        """Pods that the workload has elected; `None` if the agents choose."""
+        """Return the pods that the workload reports as its leader, or `None` if the agents choose the active pod."""
         listed = self._decider.seen.listed
         match definition.follow:
             case FollowLease(name):
@@ -298,7 +314,7 @@ class ServiceController:
         await all_completed([ask(listed[uid], evidence) for uid in pods])
 
     async def _has_quorum(self) -> bool:
-        """Whether a quorum answers a question that is asked now."""
+        """Return whether a Raft quorum confirms now that this agent is not partitioned."""
         try:
             await self._node.read(_QUORUM_S)
         except (NoLeader, NotStarted, Overloaded):
@@ -306,19 +322,25 @@ class ServiceController:
         return True
 
     async def move(self, pod: str | None) -> str:
-        """Lead to this pod, or to another one that is ready. Returns its name once that is done. Raises
-        `InvalidService`."""
+        """Move the leader Service to `pod`, or to the best standby if `pod` is `None`.
+
+        Wait until the route has changed, and return the name of the active pod. Raises `InvalidService` if the move is
+        not possible.
+        """
         decider = self._decider
         if self._definition is None:
-            raise InvalidService(self._problem or "its definition has not been read yet: try again")
+            raise InvalidService(self._problem or "the agent has not read this leader Service yet: try again")
         if self._definition.follow is not None:
-            raise InvalidService("the workload elects its leader by itself: have it elect another one")
+            raise InvalidService(
+                "this leader Service follows the workload's own election, so it cannot be moved: make the workload "
+                "elect another pod instead"
+            )
         leader = decider.leading
         if pod is not None and leader is not None and leader.pod.name == pod:  # a client may repeat its request
             return pod
         ready = decider.spares()
         wanted = [each for each in ready if pod in (None, each.pod.name)]
-        await self._ask(decider.spread(wanted))  # Kubernetes may still call one ready whose process has just ended
+        await self._ask(decider.spread(wanted))  # Kubernetes may still report a crashed pod as ready
         now = loop_time()
         working = (
             uid
@@ -328,14 +350,17 @@ class ServiceController:
         target = next(working, None)
         if target is None:
             names = ", ".join(each.pod.name for each in ready) or "none"
-            raise InvalidService(f"{pod or 'no other pod'} cannot take over; ready pods: {names}")
+            raise InvalidService(
+                f"cannot move the Service to {pod or 'another pod'}: the target must be a ready standby pod whose port "
+                f"accepts connections (ready standby pods: {names})"
+            )
         name = decider.seen.listed[target].pod.name
         decider.move_to = target
         self.changed()
         try:
             while decider.seen.leader != target:
                 await self._leader_changed.wait()
-        finally:  # else the Service would move long after the request has ended
+        finally:  # otherwise the Service could move long after the request has finished
             if decider.move_to == target:
                 decider.move_to = None
         return name
@@ -343,8 +368,11 @@ class ServiceController:
     # ------------------------------------------------------------------------------------------------------------ write
 
     async def _carry_out(self, definition: LeaderService, decision: Decision, elected: Collection[Uid] | None) -> None:
-        """Write the route unless it is as it should be. The pods are listed again before, and the same decision must
-        follow from that: a watch may be silent, and another pod may have the address by now."""
+        """Write the route for a decision, unless the route is already correct.
+
+        The pods are listed again first, and the fresh list must lead to the same decision. The watch may have missed a
+        change, and the address may belong to another pod by now.
+        """
         if isinstance(decision, Stay) and self._decider.leading is None:
             return
         before, to = self._decider.seen.leader, self._decider.target(decision)
@@ -381,8 +409,10 @@ class ServiceController:
         self._view.changed(await send(self._client, write))
 
     async def _remove_outlived(self) -> float | None:
-        """Remove the address of a pod that is gone, while nobody decides: the definition is invalid, or there
-        is no quorum. Returns the seconds until the next look; `None`: when something changes."""
+        """Remove the address of a pod that is gone, while the Service is invalid or there is no Raft leader.
+
+        Return the seconds until the next check, or `None` to wait for a change.
+        """
         routes = [each for each in self._view.slices(self.name) if is_written_by(each, self._release)]
         pod, source = routed_pod(routes), self._view.route_source(self.name)
         listed, evidence = candidates(self._view.slices(source or "")), self._decider.evidence
@@ -396,17 +426,19 @@ class ServiceController:
         if left_s > 0.0 or not (self._node.leadership().established or is_leaderless):
             return max(left_s, 1.0)
         if pod in present(candidates(await self._client.list_written_endpoint_slices(SLICE_CONTROLLER)), evidence):
-            return RELIST_S  # another Service selects it
+            return RELIST_S  # the pod still exists, because another Service selects it
         for each in routes:
             if each.endpoints:
                 await self._send(WriteSlice(each, ()))
-                log.info("%s/%s leads nowhere: its pod is gone", self.namespace, self.name)
+                log.info(
+                    "leader Service %s/%s has no endpoint because its active pod is gone", self.namespace, self.name
+                )
         return None
 
-    # ----------------------------------------------------------------------------------------------------------- people
+    # -------------------------------------------------------------------------------------------------------- reporting
 
     def status(self) -> ServiceStatus:
-        """Any agent may be asked."""
+        """Return the status of the leader Service as this agent sees it. This works on any agent."""
         leader, service = self._decider.leading, self._view.service(self.name)
         routes = self._routes.values() if leader is not None else ()
         shown = next((each.metadata.annotations for each in routes), {})
@@ -430,13 +462,20 @@ class ServiceController:
         if reason is not None:
             self.changes[reason] += 1
         why = describe(reason) if reason is not None else None
-        message = f"leads to {leader.pod.name}: {why}" if leader is not None else "leads nowhere: no pod works"
-        log.info("%s/%s %s", self.namespace, self.name, message)
+        message = (
+            f"now routes to pod {leader.pod.name}: {why}"
+            if leader is not None
+            else "has no endpoint because no pod is healthy"
+        )
+        log.info("leader Service %s/%s %s", self.namespace, self.name, message)
         subject = EventSubject("Service", self.name, definition.uid)
         self._events.create(self._client, subject, "LeaderChanged", message, is_warning=leader is None)
 
     def _report(self, problem: str) -> None:
-        """Raft's leader tells it once, by an event and in its log: the next one, if there is none now."""
+        """Record a problem. The Raft leader reports it once, with a Kubernetes Event and a log message.
+
+        If there is no Raft leader at the moment, the next one reports it.
+        """
         if problem == self._problem and self._is_told:
             return
         leadership = self._node.leadership()
@@ -444,7 +483,7 @@ class ServiceController:
         self._is_told = leadership.established or (leadership.role != "leader" and leadership.leader is not None)
         service = self._view.service(self.name)
         if service is not None and leadership.established:
-            log.warning("%s/%s: %s", self.namespace, self.name, problem)
+            log.warning("leader Service %s/%s: %s", self.namespace, self.name, problem)
             subject = EventSubject("Service", self.name, service.metadata.uid)
             self._events.create(self._client, subject, "NoRoute", problem, is_warning=True)
 
@@ -458,5 +497,5 @@ class ServiceController:
 
     def _resolved(self) -> None:
         if self._problem is not None:
-            log.info("%s/%s is in order again", self.namespace, self.name)
+            log.info("the problem with the leader Service %s/%s is resolved", self.namespace, self.name)
             self._problem = None

@@ -1,36 +1,37 @@
-"""What people and programs see of leader Services."""
+"""The status of leader Services, as the HTTP API and the CLI report it."""
 
 import msgspec
 
 
 class ServiceStatus(msgspec.Struct, frozen=True):
-    """A leader Service as one agent sees it."""
+    """The status of a leader Service, as seen by the agent that responds."""
 
     namespace: str
     name: str
     source: str
-    """Service whose pods may lead."""
+    """The name of the Service from whose pods the active pod is chosen."""
     leader: str | None
-    """Pod to which the Service leads."""
+    """The name of the active pod, which the leader Service routes to. `None` if there is no active pod."""
     works: bool
-    """Whether that pod does, as far as this agent knows. It leads on if it does not, as long as no other one can."""
+    """Whether the active pod is healthy, as far as this agent knows. An unhealthy pod stays active until another pod
+    can take over."""
     node: str | None
-    """Kubernetes node of that pod."""
+    """The Kubernetes node on which the active pod runs."""
     since: str | None
-    """Time of the last change, in RFC 3339."""
+    """The time at which the active pod last changed, in RFC 3339 format."""
     reason: str | None
-    """Why that pod leads. The possible values stay the same between versions."""
+    """The reason why the active pod was chosen. The possible values stay the same between versions."""
     spares: tuple[str, ...]
-    """Ready pods that could take over, the next one first."""
+    """The standby pods, which are ready and could take over, in order of preference."""
     follows: str | None
-    """The annotation `raftq.io/follow`. `None`: the agents choose."""
+    """The value of the annotation `raftq.io/follow`. `None` if the agents choose the active pod."""
     problem: str | None
-    """What to change, if something is wrong."""
+    """What is wrong with the leader Service, and how to fix it. `None` if there is no problem."""
     advice: str | None = None
-    """What to change though it leads to a pod: some clients do not reach it."""
+    """A warning that a setting of the Service keeps some clients from reaching the active pod, with the remedy."""
 
 
 class ServiceList(msgspec.Struct, frozen=True):
     services: tuple[ServiceStatus, ...]
     problems: dict[str, str]
-    """Namespaces that cannot be read, each with what to do."""
+    """The namespaces that the agent cannot read, each with the cause and the remedy."""
