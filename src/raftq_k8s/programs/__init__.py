@@ -1,1 +1,1 @@
-"""Programs that run in one place at a time: when and where they may run, and what runs beside an agent."""
+"""The agent's side of singletons and applications: decides where and when they may run, and calls the hooks."""

@@ -1,9 +1,9 @@
-"""Runs the application where and when it may run: reads Raft and the log, asks `application_lease.py` for the next
-action, and has the hooks do it.
+"""Starts and stops the application in this member's pod as the leadership changes.
 
-It acts when the role of this node changes, when a hook or the application reports, and when a deadline of the lease
-is reached. Hooks get one order at a time, except that a stop interrupts a start. A hook that exceeds its timeout is
-cancelled, which kills its command, and is counted.
+The controller reads the Raft state and the log, gets the next action from `application_lease.py`, and carries it out
+through the hooks. It acts when this node's role changes, when a hook or the application reports, and when a deadline of
+the application lease is reached. Hooks get one call at a time, except that a stop interrupts a start. A hook that
+exceeds its timeout is cancelled, which kills its command and is counted in the metrics.
 """
 
 import asyncio
@@ -39,16 +39,16 @@ log = logging.getLogger(__name__)
 _COMMIT_TIMEOUT_S: Final = 2.0
 _TRANSFER_TIMEOUT_S: Final = 5.0
 _RETRY_S: Final = 0.1
-"""Delay after a commit that failed."""
+"""Delay before a failed commit is retried."""
 _CANCEL_TIMEOUT_S: Final = 2.0
 _HOLDER_POLL_MS: Final[Milliseconds] = 50.0
 """Interval at which a new leader checks whether the previous holder has released the lease."""
 _EXPIRY_MARGIN_S: Final = 1.0
-"""Additional time for a hook to see that an application has ended at the end of its lease."""
+"""Extra time for a hook to observe that the application has stopped when its lease expired."""
 
 
 class HookTimeouts(msgspec.Struct, frozen=True):
-    """In seconds, except `renew`."""
+    """Timeouts for the calls of hooks. All fields except `renew` are in seconds."""
 
     start: float
     stop: float
@@ -70,8 +70,11 @@ class SidecarController:
         stops_within_ms: int,
         clock: Callable[[], Instant] = boottime,
     ) -> None:
-        """`holder` identifies this member and the place where its hooks work. `stops_within_ms` is the promise to the
-        next leader."""
+        """Create the controller.
+
+        `holder` identifies this member and the location in which its hooks act. `stops_within_ms` is how long the next
+        leader must wait for this member's application to stop.
+        """
         self._node = node
         self._member = member
         self._holder = holder
@@ -83,7 +86,7 @@ class SidecarController:
 
         reports = next((hook for hook in hooks if isinstance(hook, HttpHook)), None)
         self.programs = ProgramRequests(self, node, lease, reports, ProgramRecord(node, holder, stops_within_ms), clock)
-        """Requests of programs that ask over HTTP whether they may run."""
+        """Handler for the programs that poll `/v1/application` to learn whether they may run."""
 
         self._loop = ControlLoop(log)
         self._running = False
@@ -93,24 +96,24 @@ class SidecarController:
         self._application_stopped = asyncio.Event()
         self._lease_released = asyncio.Event()
         self._promoted_changed = asyncio.Event()
-        """Replaced at each change."""
+        """Event that is set, and replaced by a new one, whenever `promoted_in` changes."""
         self._promoted_in: Term | None = None
         self._stopping = True
         self._told_to_stop = False
         self._announced: tuple[MemberId | None, Term] = (None, NO_TERM)
         self._waits_in = NO_TERM
-        """Last term in which a wait for an earlier cluster's application was logged."""
+        """Latest term in which the wait for an earlier cluster's application was logged."""
         self._tried: dict[MemberId, Term] = {}
-        """Last term in which a member led, or was to take over."""
+        """For each member, the latest term in which it was the leader or was chosen as the successor."""
         self._start_task: asyncio.Task[None] | None = None
         self._notify_task: asyncio.Task[None] | None = None
-        """Renews the lease or announces another leader. Nothing waits for it."""
+        """Background task that renews the lease or announces a new leader. The controller does not wait for it."""
         self.hook_calls = self._hooks.calls
 
     # --------------------------------------------------------------------------------------- for HTTP API and pod label
 
     def promoted_in(self) -> Term | None:
-        """Term in which the application serves as the leader."""
+        """Return the term in which the application serves as the leader, or `None` if it does not."""
         return self._promoted_in
 
     async def next_promoted(self, seen: Term | None) -> None:
@@ -140,13 +143,13 @@ class SidecarController:
     # ------------------------------------------------------------------------------------------------ start to shutdown
 
     async def stop_previous_application(self) -> None:
-        """Tell an application that a previous process left running to stop. To be awaited before Raft starts."""
+        """Stop any application that a previous agent process left running. Await this before Raft starts."""
         with contextlib.suppress(HookFailed, TimeoutError):
             async with asyncio.timeout(self._timeouts.stop):
                 await self._tell_to_stop(self._notice("follower", NO_TERM))
 
     async def run(self) -> None:
-        """Run until cancelled, which interrupts running hooks. After an error the application is told to stop."""
+        """Run until cancelled, which also interrupts running hooks. After an error, tell the application to stop."""
         self._running = True
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -166,13 +169,15 @@ class SidecarController:
         self._update_promotion()
 
     async def shut_down(self) -> None:
-        """Stop the application for good and release the lease, within the stop timeout."""
+        """Stop the application permanently and release its lease. Wait at most the stop timeout for it to stop."""
         self._shutting_down = True
         await self._suspend()
 
     async def abandon(self) -> None:
-        """Tell the application to stop unless that was done. For after `run`; does not use the node, which may have
-        failed."""
+        """Tell the application to stop, unless it has already been told.
+
+        Call this after `run` has returned. It does not use the Raft node, which may have failed.
+        """
         if self._told_to_stop:
             return
         self._stopping = True
@@ -192,13 +197,16 @@ class SidecarController:
             async with asyncio.timeout(self._timeouts.stop):
                 await self._application_stopped.wait()
         except TimeoutError:
-            log.warning("the application did not stop in time")
+            log.warning("the application did not stop within application_stop_timeout_ms")
             return
         try:
             async with asyncio.timeout(_COMMIT_TIMEOUT_S):
                 await self._lease_released.wait()
         except TimeoutError:
-            log.warning("could not commit that the application has stopped: the next leader waits for its lease")
+            log.warning(
+                "could not record in the Raft log that the application has stopped, so the next leader will wait for "
+                "the application lease to expire"
+            )
 
     @contextlib.asynccontextmanager
     async def suspended(self) -> AsyncIterator[None]:
@@ -214,13 +222,13 @@ class SidecarController:
                 self._loop.wake()
 
     def application_exited(self, term: Term) -> None:
-        """To be called when the application of `term` ended by itself."""
-        log.warning("the application of term %d exited", term)
+        """Report that the application that was started in `term` has exited without being told to stop."""
+        log.warning("the application that was started in term %d has exited", term)
         self._lease.start_failed(term)
         self._loop.wake()
 
     def report_health(self, healthy: bool) -> None:
-        """To be called when a health check finds a change."""
+        """Report a change in the application's health."""
         self._lease.report_health(healthy, self._clock())
         self._loop.wake()
 
@@ -228,7 +236,8 @@ class SidecarController:
 
     async def _watch_leadership(self) -> None:
         leadership = self._node.leadership()
-        with contextlib.suppress(NotStarted):  # the node has stopped for good; the application is still stopped below
+        # The node has shut down, but the other task must still stop the application.
+        with contextlib.suppress(NotStarted):
             while True:
                 leadership = await self._node.next_leadership(leadership)
                 if leadership.leader is not None:
@@ -291,12 +300,13 @@ class SidecarController:
         if raft.may_lack_start and raft.first_term > FIRST_TERM and raft.term != self._waits_in:
             self._waits_in = raft.term
             log.warning(
-                "this cluster continues another one, whose application may still run: none starts for up to %g s",
+                "this cluster was recovered or restored, and the application of the earlier cluster may still be "
+                "running: waiting up to %g s before starting the application",
                 LONGEST_LEASE / 1000,
             )
 
     async def _commit(self, command: ApplicationStarting | ApplicationStopped) -> bool:
-        """Returns whether the outcome is known."""
+        """Try to commit the command. Return `False` if the outcome is unknown, and `True` if it succeeded or failed."""
         try:
             await self._node.submit(command, _COMMIT_TIMEOUT_S)
         except OutcomeUnknown:
@@ -314,9 +324,11 @@ class SidecarController:
             successor = await self._node.transfer_leadership(
                 self._choose_successor(term), _TRANSFER_TIMEOUT_S, cause=TransferCause.APPLICATION_UNHEALTHY
             )
-            log.info("transferred leadership to %s: the application does not work here", successor)
+            log.info("transferred leadership to %s, because the application has failed on this member", successor)
         except (NotLeader, NotStarted, TransferFailed, InvalidTransferTarget) as error:
-            log.warning("the application does not work here, but leadership was not transferred: %s", error)
+            log.warning(
+                "the application has failed on this member, but the leadership could not be transferred: %s", error
+            )
             if self._lease.needs_new_term(term):
                 self._node.observe_term(Term(term + 1))
         self._lease.transfer_ended(self._clock())
@@ -336,7 +348,7 @@ class SidecarController:
         await self._cancel_hooks()
         raft = self._raft_view()
         if not raft.leads or raft.term != term:
-            return  # the log names this member as the holder of an earlier term
+            return  # the lease that this member acquired belongs to an earlier term
         self._lease.starting(raft)
         lease = self._lease.lease
         assert lease is not None

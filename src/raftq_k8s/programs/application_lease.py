@@ -1,26 +1,32 @@
-"""The application beside a member: whether to start it, to stop it, or to let another member lead.
+"""Decides whether a member should start its application, stop it, or transfer the leadership.
 
-`lease.py` has the rules that hold for every program, and the proof. Raft's leader runs the application itself, so it
-grants time to itself: until `Lease.kill_at`. What is special:
+`lease.py` has the rules that apply to every program, and their proof. The Raft leader runs the application itself, so
+it grants time to itself, until `Lease.kill_at`. These additional rules apply to the application:
 
- 1. *The log names one holder.* A leader acquires the lease (`ApplicationStarting`) only when it has applied everything
-    that was committed before its term, and the end of the last holder is recorded or has come. Each holder waited for
-    the one before. Only in its own term does a member start its application.
- 2. *Release after stopping.* Only the holder commits `ApplicationStopped(t)`, when it is certain that nothing runs. A
-    holder is a member in one place, because a process of the same name elsewhere cannot know what still runs here. If
-    the outcome of that commit is unknown, nothing is started in term t again, because the entry may still be
-    committed. If no other member takes over, this one steps down, and starts it after its next election.
- 3. *A container whose process 1 is the watchdog of `raftq run` is one place for all its instances*
-    (`run/container.py`). So the next one is the holder that the log names, and releases the lease. It names the term of
-    that start, in which nothing starts again, because a restarted member leads only in later terms. Every other agent
-    that relies on a watchdog or on reports gets a place of its own at each start.
- 4. *A program that outlives its agent is named by the log before it runs.* `raftq run --server` draws a random key for
-    each start. The program has ended when it says so with that key, or when the next instance of its container asks.
-    Whichever agent hears that after the one that let it run was deposed, releases the lease (`program_record.py`).
- 5. *A new cluster waits for no forgotten application*: that had run beside a volume that is gone, in the same pod.
+ 1. *The log records one holder.* A leader acquires the application lease (`ApplicationStarting`) only after it has
+    applied everything that was committed before its term, and only if the previous holder's exit is recorded or its
+    lease has expired. Each holder has in turn waited for the one before it. A member starts its application only in its
+    own term.
+ 2. *The lease is released only after the application has stopped.* Only the holder commits `ApplicationStopped(t)`, and
+    only when it is certain that nothing is running. A holder is a member in one particular location, because a process
+    with the same name elsewhere cannot know what is still running here. If the outcome of that commit is unknown,
+    nothing is started in term t again, because the entry may still be committed. If no other member takes over, this
+    member steps down, and starts the application after it is next elected.
+ 3. *If the watchdog of `raftq run` is PID 1 of a container, all instances of that container count as one location*
+    (`run/container.py`). The next instance is therefore the holder that the log records, and releases the lease. The
+    release refers to the term of the earlier start. Nothing starts in that term again, because a restarted member leads
+    only in later terms. Every other agent that relies on a watchdog or on HTTP reports counts as a new location each
+    time it starts.
+ 4. *A program that can outlive its agent is recorded in the log before it runs.* `raftq run --server` generates a
+    random key for each start. The program has exited when it reports its exit with that key, or when the next instance
+    of its container polls. Any agent that receives such a proof releases the lease, provided that the agent which
+    allowed the program to run has lost that leadership (`program_record.py`).
+ 5. *A new cluster does not wait for an application that is missing from its log.* Such an application would have run in
+    the same pod as a volume that no longer exists.
 
-The hooks have stopped the application when they report so. The mode `fenced` needs none of this: no leader waits
-(`stops_within_ms` is 0), and the application has the term checked on each access.
+The application counts as stopped when the hooks report that it has stopped. The `fenced` mode needs none of these
+rules. In that mode no leader waits (`stops_within_ms` is 0), and the application has its term checked on each access to
+an external system.
 """
 
 import math
@@ -42,28 +48,28 @@ from raftq_k8s.raft.types import NO_TERM, Instant, MemberId, Milliseconds, Term
 from raftq_k8s.state.machine import ApplicationHolder
 
 PROGRAM_SEPARATOR: Final = "#"
-"""In the log, between the holder and the program that it lets run (rule 4)."""
+"""Separates the holder from the identity of its program in the Raft log (rule 4)."""
 _FIRST_RETRY: Final[Milliseconds] = 1000.0
 _MAX_RETRY: Final[Milliseconds] = 30_000.0
 
 
 class LeaseTimings(msgspec.Struct, frozen=True):
     vote_refusal_period: Milliseconds
-    """Longest time after hearing a leader for which a voter refuses to elect another."""
+    """Longest time for which a voter refuses to elect a new leader after it has heard from the current one."""
     stop_timeout: Milliseconds
-    """Time after the election of another leader within which the application must have stopped."""
+    """Time within which the application must have stopped after another leader is elected."""
     fenced: bool = False
-    """Whether the application has the term checked on each access, so that no new leader needs to wait."""
+    """Whether external systems check the application's term on each access, so that a new leader need not wait."""
     unhealthy_after: Milliseconds = math.inf
 
     @property
     def stops_within_ms(self) -> int:
-        """The promise in `ApplicationStarting`."""
+        """How long the next leader must wait for this application to stop, as `ApplicationStarting` records it."""
         return 0 if self.fenced else math.ceil(self.stop_timeout)
 
 
 class ApplicationView(RaftView, frozen=True, kw_only=True):
-    """What Raft and the log say about this node and its application at one moment."""
+    """A snapshot of this member's Raft state and of the application lease that the log records."""
 
     leader: MemberId | None
     applied: bool
@@ -75,7 +81,7 @@ class ApplicationView(RaftView, frozen=True, kw_only=True):
 
 
 class MaybeRunning(msgspec.Struct, frozen=True):
-    """A previous process may have started it, or it could not be stopped."""
+    """The application may be running, because a previous agent process may have started it or a stop has failed."""
 
 
 class NotRunning(msgspec.Struct, frozen=True):
@@ -83,11 +89,11 @@ class NotRunning(msgspec.Struct, frozen=True):
 
 
 class Running(msgspec.Struct, frozen=True):
-    """Started in `term`; counts from the beginning of the start."""
+    """The application was started in `term`. This phase begins before the start hooks are called."""
 
     term: Term
     promoted: bool = False
-    """Whether it reported that it serves as the leader."""
+    """Whether the application has reported that it serves as the leader."""
 
 
 ApplicationPhase: TypeAlias = MaybeRunning | NotRunning | Running
@@ -97,37 +103,37 @@ ApplicationPhase: TypeAlias = MaybeRunning | NotRunning | Running
 
 
 class Wait(msgspec.Struct, frozen=True):
-    """Do nothing until something changes or `until` is reached."""
+    """Action: wait until something changes or the time `until` is reached."""
 
     until: Instant = math.inf
 
 
 class AcquireLease(msgspec.Struct, frozen=True):
-    """Commit `ApplicationStarting`, and decide again whatever the outcome."""
+    """Action: commit `ApplicationStarting`, and then call `next_action` again, whatever the outcome."""
 
     term: Term
 
 
 class StartApplication(msgspec.Struct, frozen=True):
-    """Call `starting` first, and `promoted` or `start_failed` later."""
+    """Action: start the application. Call `starting` first, and `promoted` or `start_failed` afterwards."""
 
     term: Term
 
 
 class StopApplication(msgspec.Struct, frozen=True):
-    """Call `stopped` or `stop_failed` afterwards."""
+    """Action: stop the application before the time `by`. Call `stopped` or `stop_failed` afterwards."""
 
     by: Instant
 
 
 class ReleaseLease(msgspec.Struct, frozen=True):
-    """Commit `ApplicationStopped`. Call `release_unknown` if the outcome is unknown."""
+    """Action: commit `ApplicationStopped`. Call `release_unknown` if the outcome is unknown."""
 
     term: Term
 
 
 class TransferLeadership(msgspec.Struct, frozen=True):
-    """Let another member lead. Call `transfer_ended` afterwards."""
+    """Action: transfer the leadership to another member. Call `transfer_ended` afterwards."""
 
     term: Term
 
@@ -136,25 +142,28 @@ SidecarAction: TypeAlias = Wait | AcquireLease | StartApplication | StopApplicat
 
 
 class ApplicationLease:
-    """Decides what to do with the application next. One action runs at a time, except that a start may take longer."""
+    """Decides what to do with the application next.
+
+    The caller carries out one action at a time, except that a start continues in the background.
+    """
 
     def __init__(self, holder: str, timings: LeaseTimings) -> None:
         self._holder = holder
         self._timings = timings
         self.phase: ApplicationPhase = MaybeRunning()
         self.lease: Lease | None = None
-        """Lease of the application that may run."""
+        """Current lease of the application, or `None` if this process has not started it or it has stopped."""
         self._led_term: Term = NO_TERM
-        """Last term in which this node was seen to lead."""
+        """Latest term in which this node was seen to be the leader."""
         self._elected_at: Instant = -math.inf
-        """When this node was first seen to lead in that term."""
+        """Time at which this node was first seen to be the leader of `_led_term`."""
         self._released_term: Term = NO_TERM
         """Term whose `ApplicationStopped` may still be committed."""
         self.suspended = False
-        """Set it to stop the application, and to keep it stopped."""
+        """Set this to `True` to stop the application and keep it stopped."""
         self._unhealthy_since: Instant = math.inf
         self._should_move = False
-        """Whether the application does not start, stop or stay healthy here, so that another member should lead."""
+        """Whether another member should lead, because the application failed to start, stop or stay healthy here."""
         self._retry_at: Instant = -math.inf
         self._failures = 0
 
@@ -163,7 +172,7 @@ class ApplicationLease:
         return self._unhealthy_since == math.inf
 
     def promoted_in(self) -> Term | None:
-        """Term in which the application serves as the leader."""
+        """Return the term in which the application serves as the leader, or `None` if it does not."""
         return self.phase.term if isinstance(self.phase, Running) and self.phase.promoted else None
 
     # ------------------------------------------------------------------------------------------------------------ rules
@@ -186,7 +195,7 @@ class ApplicationLease:
                 return self._next_while_not_running(raft)
 
     def is_released(self, raft: ApplicationView) -> bool:
-        """Whether nothing runs here and the log does not name this node as the holder."""
+        """Return whether the application is stopped and the log no longer records this node as the holder."""
         return isinstance(self.phase, NotRunning) and not self._holds(raft.holder)
 
     def _next_while_not_running(self, raft: ApplicationView) -> SidecarAction:
@@ -208,7 +217,7 @@ class ApplicationLease:
         return Wait(others_stop_at) if raft.now < others_stop_at else AcquireLease(raft.term)
 
     def _others_stop_at(self, raft: ApplicationView) -> Instant:
-        """When every earlier application has stopped."""
+        """Return the time by which every earlier application has certainly stopped."""
         promised = 0.0 if raft.holder is None else raft.holder.stops_within_ms
         ended = ends_at(promised, self._elected_at)
         if not raft.may_lack_start or self._timings.fenced:
@@ -228,7 +237,7 @@ class ApplicationLease:
     def _stop_deadline(self, now: Instant) -> Instant:
         if self.lease is not None and now < self.lease.kill_at:
             return self.lease.kill_at
-        return now + self._timings.stop_timeout  # too late, but the application must still be stopped
+        return now + self._timings.stop_timeout  # no valid lease is left, but the application must still be stopped
 
     def _update(self, raft: ApplicationView) -> None:
         if not raft.leads:
@@ -260,7 +269,10 @@ class ApplicationLease:
             self.phase = Running(term, promoted=True)
 
     def start_failed(self, term: Term) -> None:
-        """The application could not be started, or has exited. It must still be stopped: parts of it may run."""
+        """Record that the application failed to start or has exited.
+
+        It must still be stopped, because some of its processes may be running.
+        """
         if isinstance(self.phase, Running) and self.phase.term == term:
             self._should_move = True
 
@@ -270,7 +282,7 @@ class ApplicationLease:
         self._unhealthy_since = math.inf
 
     def interrupted(self) -> None:
-        """The controller ended while hooks may have been running."""
+        """Record that the controller stopped while hooks may have been running."""
         if not isinstance(self.phase, NotRunning):
             self.phase = MaybeRunning()
 
@@ -280,17 +292,20 @@ class ApplicationLease:
         self._back_off(now)
 
     def needs_new_term(self, term: Term) -> bool:
-        """Whether nothing may start in this term any more."""
+        """Return whether the application must not start in `term` again, because its lease may have been released."""
         return term == self._released_term
 
     def release_unknown(self, term: Term) -> None:
         self._released_term = term
 
     def transfer_ended(self, now: Instant) -> None:
-        """The application is tried here again if this member still leads, or later leads again, but not at once: if it
-        starts nowhere, leadership would change several times a second."""
+        """Record that an attempt to transfer the leadership has finished, successfully or not.
+
+        If this member is still the leader, or is elected again, it retries the application after a back-off. Without
+        the back-off, an application that starts nowhere would cause several leader changes per second.
+        """
         self._should_move = False
-        if now >= self._retry_at:  # otherwise a failed stop has just delayed its repetition
+        if now >= self._retry_at:  # otherwise a failed stop has just started a back-off
             self._back_off(now)
 
     def report_health(self, healthy: bool, now: Instant) -> None:
@@ -301,6 +316,6 @@ class ApplicationLease:
 
     def _back_off(self, now: Instant) -> None:
         if now > self._retry_at + _MAX_RETRY:
-            self._failures = 0  # the last failure is long ago
+            self._failures = 0  # the last failure was long ago
         self._failures += 1
         self._retry_at = now + backoff(self._failures, _FIRST_RETRY, _MAX_RETRY)

@@ -1,13 +1,13 @@
-"""Ends the starts of programs that were killed together with their container.
+"""Detects singletons that were killed together with their container, so that a standby can start early.
 
-The next instance of a container proves that the last one has ended (`lease.py`, rule 5). After a second crash
-Kubernetes starts it ten seconds later, and then later and later, but the kubelet has recorded the end
-(`program_end.py`). So Raft's leader reads the pods of programs that have fallen silent, until there is a proof, or no
-need for one.
+The next instance of a container proves that the previous one has exited (rule 5 in `lease.py`). After a second crash,
+however, Kubernetes delays the restart by 10 seconds, and by more after each further crash. The kubelet records the
+termination without that delay (`program_end.py`). The Raft leader therefore reads the pod of each program that has
+stopped renewing, until it finds proof of the exit or no longer needs one.
 
-Silence proves nothing. But a program that is heard of lives, whatever its pod says, and while all are well no pod is
-read. A lost node silences hundreds of programs, and records nothing. So each pod is read ever more rarely, and few are
-read at a time.
+Silence alone proves nothing. A program that is renewing its lease is alive whatever its pod's status says, so no pods
+are read while all programs are healthy. A lost node can silence hundreds of programs without recording any termination,
+so each pod is read at increasing intervals, and only a few pods are read at a time.
 """
 
 import contextlib
@@ -25,25 +25,25 @@ from raftq_k8s.programs.program_record import COMMIT_ERRORS
 from raftq_k8s.state.commands import ElectionStarting
 
 _ROUND_S: Final = 0.2
-"""The kubelet records an end after 0.1 to 2 s."""
+"""Interval between two rounds of pod reads. The kubelet takes 0.1 to 2 seconds to record a termination."""
 _READS: Final = 10
-"""Pods that are read in a round."""
+"""Maximum number of pods that are read in one round."""
 _SHARE: Final = 0.1
-"""Part of a silence after which the pod is read again."""
+"""Interval between two reads of a pod, as a fraction of the time for which its program has been silent."""
 _LONGEST_S: Final = 10.0
-"""Between two reads of a pod, or after failures."""
+"""Longest interval between two reads of a pod, and longest retry delay after a failed read."""
 _FORBIDDEN_S: Final = 60.0
-"""So long no pod is read in a namespace where that is not allowed."""
+"""Time for which no pods are read in a namespace after a read there was forbidden."""
 
 log = logging.getLogger(__name__)
 
 
 class Silence(msgspec.Struct):
-    """Time for which a program has not been heard of, in seconds of the event loop's clock."""
+    """The polling state for a program that has stopped renewing. Times are seconds on the event loop's clock."""
 
     since: float
     read_at: float
-    """When its pod is to be read."""
+    """Time at which the program's pod is read next."""
 
 
 class CrashedPrograms:
@@ -52,9 +52,9 @@ class CrashedPrograms:
         self._elections = elections
         self._loop = ControlLoop(log)
         self._silences: dict[int, Silence] = {}
-        """By the token of the program."""
+        """Polling state of each silent program, by fencing token."""
         self._forbidden: dict[str, float] = {}
-        """Namespaces whose pods may not be read, with the time of the next attempt."""
+        """Namespaces in which the agents lack permission to read pods, with the time of the next attempt."""
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -62,7 +62,7 @@ class CrashedPrograms:
             await self._loop.rest(await self._round())
 
     async def _round(self) -> float:
-        """Returns the seconds until the next one."""
+        """Read the pods that are due, and return the seconds until the next round."""
         now = loop_time()
         silent = {start.token: start for start in self._elections.silent_starts() if start.container}
         self._silences = {token: self._silences.get(token, Silence(now, now + _ROUND_S / 2)) for token in silent}
@@ -78,7 +78,10 @@ class CrashedPrograms:
         return _ROUND_S
 
     async def _end_if_proved(self, start: ElectionStarting) -> None:
-        """Raises `KubeError`."""
+        """Read the program's pod, and record the program's exit if the pod's status proves it.
+
+        May raise `KubeError`.
+        """
         namespace = start.election.rpartition("/")[0]
         if loop_time() < self._forbidden.get(namespace, 0.0):
             return
@@ -89,14 +92,19 @@ class CrashedPrograms:
         except KubeForbidden:
             if namespace not in self._forbidden:
                 log.info(
-                    "the agents may not read the pods of %s: programs there that crash again are replaced after their "
-                    "lease",
+                    "the agents lack the RBAC permission to get pods in namespace %s, so a singleton there that "
+                    "crashes repeatedly is replaced only after its lease expires",
                     namespace,
                 )
             self._forbidden[namespace] = loop_time() + _FORBIDDEN_S
             return
         if start not in self._elections.silent_starts():
             return
-        log.info("election %s: the program of %s has ended with its container: %s", start.election, start.pod, end)
-        with contextlib.suppress(NotServing, *COMMIT_ERRORS):  # the next round repeats it
+        log.info(
+            "election %s: the program in %s has exited, because its container terminated: %s",
+            start.election,
+            start.pod,
+            end,
+        )
+        with contextlib.suppress(NotServing, *COMMIT_ERRORS):  # the next round retries
             await self._elections.report_stopped(start.election, start.token, key_digest=start.key_digest, container="")

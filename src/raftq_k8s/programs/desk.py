@@ -1,23 +1,27 @@
-"""Elections: which candidate may run the program of an election, from when on, and until when.
+"""The election coordinator (`Desk`), which decides which candidate may run a singleton, and for how long.
 
-Candidates are wrappers (`raftq run --election NAME -- COMMAND`) that are no members of Raft. They ask its leader, whose
-desk decides by the rules of `lease.py`. `election_controller.py` only carries out: it reads Raft and the log, commits
-what the desk proposes, and answers the candidates. The simulator and the tests do the same with their own worlds.
+Candidates are wrappers (`raftq run --election NAME -- COMMAND`), and are not Raft members. They send their requests to
+the Raft leader, whose coordinator decides according to the rules in `lease.py`. The coordinator does no I/O.
+`election_controller.py` reads the Raft state and the log, commits the coordinator's proposals, and responds to the
+candidates. The simulator and the tests drive the same coordinator with simulated environments.
 
- 1. *A candidate joins, and waits for an invitation.* The desk proposes the start of one candidate at a time. When the
-    log names that start, the candidate is invited, by its token. An invitation grants no time: it may be old when it
-    arrives. The program starts when the first renewal of the token was answered, and runs as long as renewals allow,
-    counted from the moment before the candidate asked, on its own clock.
- 2. *An invitation holds for a second.* Then another candidate is invited, which has twice that time, and so on up to
-    the lease, so that candidates that are slow do not replace each other for ever.
- 3. *The end of a program is reported with its token*, by its wrapper, which has the random key of that start, or by the
-    next instance of its container. Such an instance is told which token the log names, reports that one, and only then
-    waits for an invitation. A late report names an old token, and ends nothing newer. While neither of them is there,
-    the leader looks for a record of that end itself (`crashed_programs.py`).
- 4. *Tokens only grow*, in all elections of a cluster together. The first start in a cluster that may have forgotten
-    others takes a token from the time of day, above all that an earlier cluster can have given.
- 5. *A program that goes on without agents* has a lease of 31 years (`KEEPS_MS`). So no rule is special for it, but a
-    person may have to record its end (`release`).
+ 1. *A candidate joins the election and waits for an invitation.* The coordinator proposes the start of one candidate at
+    a time. Once that start is in the log, it invites the candidate by sending it the fencing token. An invitation
+    grants no running time, because it may be stale when it arrives. The program starts after the first successful
+    renewal of the fencing token, and runs for as long as renewals allow. The candidate measures each lease on its own
+    clock, from just before it sent the request.
+ 2. *An invitation is valid for 1 second.* After that, another candidate is invited and gets twice as long, and so on up
+    to the default lease of 10 seconds. This keeps slow candidates from replacing each other indefinitely.
+ 3. *A program's exit is reported with its fencing token.* The report comes either from its wrapper, which holds the
+    random key of that start, or from the next instance of its container. Such an instance is told the fencing token
+    that is in the log, reports that token as stopped, and only then waits for an invitation. A late report carries an
+    old token, so it does not affect a newer start. While neither reporter is present, the leader looks for the
+    kubelet's record of the exit (`crashed_programs.py`).
+ 4. *Fencing tokens only increase*, across all elections of a cluster. If the log may have lost earlier starts, the
+    first start derives its token from the wall clock, so that the token is higher than any that an earlier cluster can
+    have issued.
+ 5. *A program that runs with `--on-outage keep`* has a lease of 31 years (`KEEPS_MS`). It therefore needs no special
+    rules, but an operator may have to confirm its exit (`release`).
 """
 
 from collections.abc import Iterable, Mapping
@@ -31,30 +35,33 @@ from raftq_k8s.state.commands import ElectionCommand, ElectionStarting, Election
 from raftq_k8s.state.elections import MAX_ELECTIONS, ElectionTable
 
 MAX_WAITING: Final = 100
-"""Candidates that may wait for one election."""
+"""Maximum number of candidates that may wait in one election."""
 INVITATION: Final[Milliseconds] = 1000.0
-"""Time for the first renewal of an invited candidate."""
+"""Time that an invited candidate has to send its first renewal."""
 TOKENS_PER_TERM: Final = 1 << 20
 TOKENS_PER_SECOND: Final = 1 << 20
 USUAL_LEASE: Final[Milliseconds] = 10_000.0
-"""A program whose wrapper was not heard of for so long may be released by a person."""
+"""Default lease of a singleton.
+
+An operator can confirm a program's exit only after its wrapper was silent this long.
+"""
 
 
 class Refused(Exception):
-    """Nothing was done. The message says what to change."""
+    """The request was rejected and had no effect. The message gives the cause and the remedy."""
 
 
 class ProofMissing(Exception):
-    """Nothing proves that the program has ended."""
+    """A report that a program has exited carries neither the key nor the container of that start."""
 
 
 class Candidate(msgspec.Struct, frozen=True):
-    """A wrapper that would start the program of an election."""
+    """A wrapper that takes part in a singleton's election."""
 
     key_digest: bytes
-    """SHA-256 of its random key."""
+    """SHA-256 digest of the candidate's random key."""
     container: str
-    """Its container, if the next instance of that proves the end of this one. Otherwise empty."""
+    """Identity of the candidate's container, or empty if a restart of that container would not prove the exit."""
     pod: str
     stops_within_ms: int
 
@@ -62,111 +69,130 @@ class Candidate(msgspec.Struct, frozen=True):
 class Waiting(msgspec.Struct, frozen=True):
     candidate: Candidate
     began_at: float
-    """When its wrapper began, in seconds since the epoch, by the clock of its machine."""
+    """Start time of the wrapper in seconds since the epoch, according to the clock of its machine."""
     since: Instant
 
 
 class Invitation(msgspec.Struct, frozen=True):
-    """The log names the candidate's start: it may renew this token."""
+    """Tells a candidate that its start is in the log, so that it may renew this fencing token."""
 
     token: int
 
 
 class PreviousStart(msgspec.Struct, frozen=True):
-    """The log names an earlier start of the same container. It has ended if the candidate receives this."""
+    """Tells a candidate that the log still records a start by an earlier instance of its container.
+
+    The fact that the candidate is running proves that the earlier instance has exited.
+    """
 
     token: int
 
 
 class Renewed(msgspec.Struct, frozen=True):
-    """The program may run for this long from before the request."""
+    """A successful renewal. The program may run for `lease_ms`, counted from before the request was sent."""
 
     lease_ms: Milliseconds
     is_first: bool
-    """Whether it is the first one that this leader answers for this start."""
+    """Whether this is the first renewal of this start that this leader has granted."""
     stop: bool = False
     """Whether the program should stop, because another candidate is to take over."""
 
 
 class NotLeading(msgspec.Struct, frozen=True):
-    """This member cannot tell. The program runs on as long as it may, and its wrapper asks another member."""
+    """The result of a renewal on a member that is not the leader.
+
+    The program keeps running on its current lease while its wrapper tries another member.
+    """
 
 
 class Lost(msgspec.Struct, frozen=True):
-    """The log names another start, or none: the program must stop."""
+    """The result of a renewal for a start that is no longer the current one. The program must stop."""
 
 
 Renewal: TypeAlias = Renewed | NotLeading | Lost
 
 
 class Proposal(msgspec.Struct, frozen=True):
-    """To be committed in this term or not at all: another leader has not waited for what this one decided."""
+    """A command that must be committed in `term` or not at all.
+
+    The leader of a later term has not observed the waiting times on which the decision was based.
+    """
 
     command: ElectionCommand
     term: Term
 
 
 class Move(msgspec.Struct, frozen=True):
-    """The program with this token is to stop, so that another candidate takes over."""
+    """A request to stop the program that has this fencing token, so that another candidate takes over."""
 
     token: int
     to: str | None
-    """Pod that a person has named."""
+    """Pod that the operator chose to take over, or `None` for the next candidate."""
     is_told: bool = False
-    """Whether its wrapper was told."""
+    """Whether the holder's wrapper has been told to stop the program."""
 
 
 class Leadership(msgspec.Struct, frozen=True):
-    """The last term in which this member was seen to lead."""
+    """The coordinator's state for the latest term in which this member was the leader."""
 
     term: Term = NO_TERM
     elected_at: Instant = NEVER
-    """When it was first seen to lead in that term."""
+    """Time at which the coordinator first saw this member lead in that term."""
     latest_token: int = 0
-    """Highest token that it has proposed in that term."""
+    """Highest fencing token that this member has proposed in that term."""
     may_lack_start: bool = False
-    """Whether a program may have run then that the log did not name."""
+    """Whether, when this member was elected, a program may have been running whose start is missing from the log."""
 
 
 class Election(msgspec.Struct, frozen=True):
-    """What the leader of the present term knows of one election beside the log."""
+    """The current leader's in-memory state for one election, in addition to what the log records."""
 
     waiting: tuple[Waiting, ...] = ()
     started: int | None = None
-    """Token of the start that this leader has written last; 0 if it has written an end since; `None` if it has written
-    nothing."""
+    """Fencing token of the latest start that this leader has proposed.
+
+    It is 0 if the leader has since proposed the exit of that start, and `None` if it has proposed nothing.
+    """
     is_starting: bool = False
-    """Whether the outcome of that start is not known yet."""
+    """Whether the latest proposed start is still waiting to be committed or rejected."""
     invited_at: Instant = NEVER
-    """When the candidate of that start was told its token."""
+    """Time at which the candidate of the latest start was first sent its fencing token."""
     in_vain: int = 0
-    """Invitations that nobody has taken, one after the other."""
+    """Number of consecutive invitations that no candidate has accepted."""
     granted_at: Instant = NEVER
-    """When a renewal of that start was last answered, or before it one of an earlier leader's."""
+    """Time at which this leader last granted a renewal to the current start, even if an earlier leader proposed it."""
     move: Move | None = None
     last_pod: str | None = None
-    """Where the program ran last."""
+    """Pod in which the program last ran."""
 
 
 _NEW: Final = Election()
 
 
 class Desk:
-    """Decides for one member. `look` at Raft before each decision; the log's state is an argument."""
+    """The election coordinator of one member.
+
+    Call `look` before each decision. The state of the log is passed to each method as `table`.
+    """
 
     def __init__(self, vote_refusal_period: Milliseconds) -> None:
-        """`vote_refusal_period`: longest time after hearing a leader for which a voter refuses to elect another."""
+        """Create the coordinator.
+
+        `vote_refusal_period` is the longest time for which a voter refuses to elect a new leader after it has heard
+        from the current one.
+        """
         self._vote_refusal_period = vote_refusal_period
         self.leadership = Leadership()
         self.elections: dict[str, Election] = {}
 
     def look(self, raft: RaftView) -> None:
+        """Reset the state of the previous term if this member has become the leader of a new term."""
         if raft.leads and raft.term != self.leadership.term:
             self.leadership = Leadership(raft.term, raft.now, may_lack_start=raft.may_lack_start)
             self.elections = {
                 name: Election(each.waiting, last_pod=each.last_pod)
                 for name, each in self.elections.items()
-                if each.waiting  # their requests are still open
+                if each.waiting  # keep the waiting candidates, whose requests are still open
             }
 
     # ------------------------------------------------------------------------------------------------------- candidates
@@ -174,28 +200,36 @@ class Desk:
     def join(
         self, raft: RaftView, table: ElectionTable, name: str, candidate: Candidate, began_at: float
     ) -> Invitation | PreviousStart | None:
-        """What the log says of a candidate. `None`: it waits from now on, until it leaves. Raises `Refused`."""
+        """Return the candidate's invitation, or the previous start of its container, if the log records either.
+
+        Otherwise add the candidate to the waiting list, where it stays until `leave`, and return `None`. Raise
+        `Refused` if there are too many candidates or elections.
+        """
         if (known := self._find_start(table, name, candidate)) is not None:
             self._note_invitation(raft, name, known)
             return known
         others = tuple(each for each in self._of(name).waiting if each.candidate.key_digest != candidate.key_digest)
         if len(others) >= MAX_WAITING:
-            raise Refused(f"{MAX_WAITING} candidates wait for this election: run fewer replicas")
+            raise Refused(
+                f"this election already has the maximum of {MAX_WAITING} waiting candidates: run fewer replicas"
+            )
         if name not in table.holders and len(table.holders) >= MAX_ELECTIONS:
-            raise Refused(f"{MAX_ELECTIONS} programs run by elections of this cluster: use a second one")
+            raise Refused(
+                f"this raftq cluster already runs the maximum of {MAX_ELECTIONS} singletons: use a second raftq cluster"
+            )
         earlier = next((each for each in self._of(name).waiting if each not in others), None)
         since = raft.now if earlier is None else earlier.since
         self._change(name, waiting=(*others, Waiting(candidate, began_at, since)))
         return None
 
     def leave(self, name: str, key_digest: bytes) -> None:
-        """This candidate does not ask any more."""
+        """Remove a candidate from the waiting list."""
         left = tuple(each for each in self._of(name).waiting if each.candidate.key_digest != key_digest)
         if name in self.elections:
             self._change(name, waiting=left)
 
     def answers(self, raft: RaftView, table: ElectionTable, name: str) -> Mapping[bytes, Invitation | PreviousStart]:
-        """What to tell candidates that need not wait any more, by the digests of their keys."""
+        """Remove the candidates whose wait is over from the waiting list, and return their answers by key digest."""
         keys = {each.candidate.key_digest: each.candidate for each in self._of(name).waiting}
         found = {key: known for key, each in keys.items() if (known := self._find_start(table, name, each)) is not None}
         for key, known in found.items():
@@ -204,7 +238,7 @@ class Desk:
         return found
 
     def _note_invitation(self, raft: RaftView, name: str, known: Invitation | PreviousStart) -> None:
-        """The time of an invitation counts from the first one, also if its candidate asks again."""
+        """Record when an invitation was first sent, so that repeated requests do not extend its validity."""
         if isinstance(known, Invitation) and self._of(name).invited_at == NEVER:
             self._change(name, invited_at=raft.now)
 
@@ -222,9 +256,11 @@ class Desk:
     def next_start(
         self, raft: RaftView, table: ElectionTable, name: str, time_of_day: int
     ) -> Proposal | Instant | None:
-        """The next start, or the time at which to ask again. `None`: nobody waits, or the last start is not `settled`.
+        """Propose the next program start, or return the time at which to try again.
 
-        `time_of_day`: seconds since the epoch."""
+        Return `None` if no candidate is waiting, the previous start is not `settled` yet, or this member is not the
+        leader. `time_of_day` is in seconds since the epoch.
+        """
         election = self._of(name)
         chosen = next_candidate(election.waiting, election.last_pod, election.move.to if election.move else None)
         if chosen is None or election.is_starting or not raft.leads:
@@ -235,7 +271,7 @@ class Desk:
             return at
         token = max(table.latest_token, self.leadership.latest_token) + 1
         if raft.may_lack_start:
-            # A clock that was ahead may have given the latest token in the log, and the log may lack some after that.
+            # The latest token in the log may come from a clock that was ahead, and the log may lack later tokens.
             token = max(token + TOKENS_PER_TERM, raft.term * TOKENS_PER_TERM, time_of_day * TOKENS_PER_SECOND)
         self.leadership = msgspec.structs.replace(self.leadership, latest_token=token)
         self._change(
@@ -250,15 +286,19 @@ class Desk:
         return Proposal(ElectionStarting(name, token, raft.term, *where, time_of_day), raft.term)
 
     def settled(self, name: str, start: Proposal) -> None:
-        """The start is committed, or failed, or its outcome will not be known."""
+        """Record that a proposed start is no longer pending: it was committed, it failed, or its outcome is unknown."""
         if start.term == self.leadership.term:
             self._change(name, is_starting=False)
 
     def may_start_at(
         self, raft: RaftView, table: ElectionTable, name: str, next_lease: Milliseconds = USUAL_LEASE
     ) -> Instant:
-        """When the next start may be proposed, if the log does not change. `next_lease`: of that start. One that the
-        log of a new cluster lacks had probably the same, or the usual one."""
+        """Return the earliest time at which the next start may be proposed, provided that the log does not change.
+
+        `next_lease` is the lease of that next start. In a new cluster, a program that is missing from the log is
+        assumed to have that lease too, unless it is shorter than the default lease or never expires. In those cases the
+        default lease is assumed.
+        """
         elected_at, forgotten = self.leadership.elected_at, NEVER
         if self.leadership.may_lack_start:
             probable = next_lease if USUAL_LEASE < next_lease <= LONGEST_LEASE else USUAL_LEASE
@@ -272,7 +312,7 @@ class Desk:
         return max(forgotten, ended, election.invited_at + patience)
 
     def _grants(self, name: str, holder: ElectionStarting) -> bool:
-        """Whether this leader may grant time to the start that the log names."""
+        """Return whether this leader may grant time to the start that the log records (rule 3 in `lease.py`)."""
         return self._of(name).started in (None, holder.token)
 
     # ---------------------------------------------------------------------------------------------------------- holders
@@ -295,7 +335,7 @@ class Desk:
         return Renewed(lease_ms, is_first=election.granted_at == NEVER, stop=move is not None)
 
     def may_wait(self, table: ElectionTable, name: str, token: int) -> bool:
-        """Whether nothing has changed for the wrapper of this start, so that the answer to a renewal may wait."""
+        """Return whether the response to a renewal may be delayed, because there is no news for the wrapper."""
         holder, move = table.holders.get(name), self._of(name).move
         is_told = move is None or move.token != token or move.is_told
         return holder is not None and holder.token == token and self._grants(name, holder) and is_told
@@ -303,8 +343,10 @@ class Desk:
     def end(
         self, raft: RaftView, table: ElectionTable, name: str, token: int, *, key_digest: bytes | None, container: str
     ) -> Proposal | None:
-        """For a program that is reported to have ended. `None`: the log does not name that start any more. Raises
-        `ProofMissing`."""
+        """Propose recording a reported exit. Return `None` if the reported start is no longer the current one.
+
+        Raise `ProofMissing` if neither the key nor the container matches that start.
+        """
         holder = table.holders.get(name)
         if holder is None or holder.token != token:
             return None
@@ -320,14 +362,17 @@ class Desk:
     # --------------------------------------------------------------------------------------------------------- clean-up
 
     def has_ended(self, raft: RaftView, table: ElectionTable, name: str) -> bool:
-        """Whether the program that the log names has ended for sure, without a report, and nobody waits."""
+        """Return whether the holder's lease has expired without an exit report, and no candidate is waiting."""
         election = self._of(name)
         is_wanted = bool(election.waiting) or election.is_starting
         return name in table.holders and not is_wanted and self.may_start_at(raft, table, name) <= raft.now
 
     def forget(self, raft: RaftView, table: ElectionTable, name: str) -> Proposal | None:
-        """For a program that `has_ended`. `None`: it has not, or this member does not lead. An election without
-        holder and candidates is removed."""
+        """Propose recording the exit of a program for which `has_ended` is true.
+
+        Return `None` if the program may still be running or this member is not the leader. Delete the election if it
+        has no holder and no candidates.
+        """
         if name in table.holders:
             can_end = raft.leads and self.has_ended(raft, table, name)
             return self._propose_end(raft, table.holders[name]) if can_end else None
@@ -335,47 +380,57 @@ class Desk:
             del self.elections[name]
         return None
 
-    # ----------------------------------------------------------------------------------------------------------- people
+    # -------------------------------------------------------------------------------------------------------- operators
 
     def move(self, table: ElectionTable, name: str, to: str | None) -> int | None:
-        """Have the program stop, and start at another candidate, in the pod `to` if that is given. Returns its token,
-        or `None` if it runs there already. Raises `Refused`."""
+        """Request that the program stops and another candidate takes over, in the pod `to` if that is given.
+
+        Return the fencing token of the program that must stop, or `None` if it already runs in `to`. Raise `Refused` if
+        no program is running or no suitable candidate is waiting.
+        """
         holder = table.holders.get(name)
         if holder is None:
-            raise Refused("no program of this election runs")
+            raise Refused("this singleton is not running, so it cannot be moved")
         if holder.pod == to:  # a client may repeat its request
             return None
         pods = sorted(each.candidate.pod for each in self._of(name).waiting)
         if not pods or (to is not None and to not in pods):
-            waiting = f"only {', '.join(pods)}" if pods else "no candidate does"
-            raise Refused(f"{to or 'another candidate'} does not wait for this election; {waiting}")
+            waiting = (
+                f"it is not a standby (the standbys are {', '.join(pods)})" if pods else "this election has no standby"
+            )
+            raise Refused(f"cannot move the singleton to {to or 'another pod'}: {waiting}")
         self._change(name, move=Move(holder.token, to))
         return holder.token
 
     def has_moved(self, table: ElectionTable, name: str, token: int) -> bool:
-        """Whether another start has followed that one, and its wrapper has heard of it."""
+        """Return whether a newer start has replaced the start `token`, and has received its first renewal."""
         holder = table.holders.get(name)
         return holder is not None and holder.token != token and self._of(name).move is None
 
     def release(self, raft: RaftView, table: ElectionTable, name: str) -> Proposal:
-        """For a program that has ended, as a person says, while the log waits for a proof. Raises `Refused`."""
+        """Propose recording the exit of a program with `--on-outage keep`, which an operator has confirmed.
+
+        Raise `Refused` if there is no holder, if its lease expires on its own, or if it was heard from recently.
+        """
         holder = table.holders.get(name)
         if holder is None:
-            raise Refused("no program of this election runs")
+            raise Refused("this singleton is not running, so its election does not need to be released")
         if holder.stops_within_ms <= LONGEST_LEASE:
             raise Refused(
-                f"nothing to release: without a renewal its lease ends after {holder.stops_within_ms / 1000:g} s"
+                "this election does not need to be released: the singleton does not use --on-outage keep, so its "
+                f"lease expires {holder.stops_within_ms / 1000:g} s after the last renewal"
             )
         silent_ms = self.silent_ms(raft, name)
         if silent_ms < USUAL_LEASE:
             raise Refused(
-                f"{holder.pod} may still run the program: it was heard of, or Raft's leader has changed, "
-                f"{silent_ms / 1000:.0f} s ago. Try again when it has been silent for {USUAL_LEASE / 1000:.0f} s"
+                f"{holder.pod} may still be running the program: its last heartbeat, or the last change of Raft "
+                f"leader, was {silent_ms / 1000:.0f} s ago. Try again when it has been silent for "
+                f"{USUAL_LEASE / 1000:.0f} s"
             )
         return self._propose_end(raft, holder)
 
     def silent_ms(self, raft: RaftView, name: str) -> Milliseconds:
-        """Time since this leader has last heard of the program, or since its election."""
+        """Return the time since this leader last renewed the program's lease, or else since it was elected."""
         return raft.now - max(self.leadership.elected_at, self._of(name).granted_at)
 
     def _of(self, name: str) -> Election:
@@ -386,15 +441,18 @@ class Desk:
 
 
 def next_candidate(waiting: Iterable[Waiting], last_pod: str | None, wanted_pod: str | None = None) -> Waiting | None:
-    """The candidate that runs the program next; `None` if nobody waits.
+    """Return the candidate that should run the program next, or `None` if no candidate is waiting.
 
-    1. The pod that a person has named (`wanted_pod`).
-    2. Not the pod where the program ran last (`last_pod`): it crashed there, or was moved away.
-    3. The workload (ReplicaSet) whose pods began last, so that a rollout moves the program once, to a pod that stays.
-    4. The candidate that waits longest."""
+    The criteria are, in order of priority:
+
+    1. Prefer the pod that an operator chose (`wanted_pod`).
+    2. Avoid the pod in which the program last ran (`last_pod`), because it crashed there or was moved from there.
+    3. Prefer the newest workload (ReplicaSet), so that a rollout moves the program only once, to a pod that will stay.
+    4. Prefer the candidate that has waited longest.
+    """
     everyone = tuple(waiting)
     began_at: dict[str, float] = {}
-    for each in everyone:  # a pod whose container has restarted belongs to its workload for longer
+    for each in everyone:  # use the oldest wrapper, so that a container restart does not make a workload look new
         workload = _workload(each)
         began_at[workload] = min(each.began_at, began_at.get(workload, each.began_at))
     return min(

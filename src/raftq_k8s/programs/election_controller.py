@@ -1,7 +1,11 @@
-"""All elections of one agent. Any member has this; on Raft's leader its desk (`desk.py`) decides, and this carries out.
+"""Runs the singleton elections of one agent.
 
-A candidate has one request open, which is answered when something is to be done: polling by hundreds of pods would take
-an agent down. When this member no longer leads, all of them are answered, and ask the next leader.
+Every member has this controller. On the Raft leader, it carries out the decisions of the election coordinator
+(`desk.py`).
+
+Each candidate keeps one request open, which is answered when the candidate has something to do, because polling by
+hundreds of pods would overload an agent. When this member loses its leadership, it answers all open requests, and the
+candidates turn to the next leader.
 """
 
 import asyncio
@@ -41,33 +45,35 @@ _LATE_START_TRIES: Final = 100
 _FORGET_AFTER_S: Final = 3600.0
 _VERSION_TIMEOUT_S: Final = 2.0
 _ASKS_AGAIN_S: Final = 1.0
-"""A candidate whose request was held to its end still waits for so long. Its next request finds an invitation in the
-log."""
+"""Time for which a candidate stays on the waiting list after its request has timed out.
+
+If the candidate is chosen in the meantime, its next request finds the invitation in the log.
+"""
 _MAX_RELEASE: Final = 40
-"""Length of the name of a release. Other clients may send anything."""
+"""Maximum length of the version string that is kept for a wrapper. Clients can send any User-Agent."""
 _RECONNECTED: Final[Milliseconds] = 2000.0
-"""After an election, wrappers have found the new leader within this time."""
+"""Time that wrappers need to find the new leader after a Raft election."""
 _ELECTION_S: Final = 0.5
-"""A request that comes during an election waits so long for the next leader."""
+"""Longest time for which a request that arrives during a Raft election waits for the new leader."""
 
 log = logging.getLogger(__name__)
 
 
 class NotServing(Exception):
-    """This member does not lead for sure. Another one may."""
+    """This member is not the leader, or cannot confirm that it still is. Another member may be able to respond."""
 
 
 class _Requests:
-    """Open requests about one election."""
+    """The open requests for one election."""
 
     def __init__(self) -> None:
         self.candidates: dict[bytes, asyncio.Future[Invitation | PreviousStart]] = {}
-        """By the digest of their keys."""
+        """Pending answers to `join` requests, by the digest of the candidate's key."""
         self.changed = asyncio.Event()
-        """Whether the desk may decide otherwise now."""
+        """Set when something has changed that may affect the coordinator's decision."""
         self.serving: asyncio.Task[None] | None = None
         self.held: set[asyncio.Future[None]] = set()
-        """Renewals whose answers wait."""
+        """Futures that wake the requests whose responses are being delayed."""
 
 
 class Elections:
@@ -78,19 +84,22 @@ class Elections:
         on_started: Callable[[ElectionStarting], None] = lambda start: None,
         clock: Callable[[], Instant] = boottime,
     ) -> None:
-        """`vote_refusal_period`: longest time after hearing a leader for which a voter refuses to elect another.
-        `on_started` is called when the program of a candidate starts."""
+        """Create the controller. `on_started` is called whenever a candidate's program starts.
+
+        `vote_refusal_period` is the longest time for which a voter refuses to elect a new leader after it has heard
+        from the current one.
+        """
         self.starts: Counter[str] = Counter()
-        """Programs that this member has let start, by election."""
+        """Number of program starts that this member has allowed, by election."""
         self._node = node
         self._desk = Desk(vote_refusal_period)
         self._on_started = on_started
         self._clock = clock
         self._requests: dict[str, _Requests] = {}
         self._wrappers: dict[bytes, str] = {}
-        """Their releases, by the digests of their keys."""
+        """Version of each wrapper, by the digest of its key."""
         self._renewals: dict[object, bytes] = {}
-        """Digest of the key in each open request for a renewal."""
+        """Key digest of each open renewal request."""
 
     @property
     def _table(self) -> ElectionTable:
@@ -106,7 +115,7 @@ class Elections:
         leadership = self._node.leadership()
         with contextlib.suppress(NotStarted):
             while True:
-                self._look()  # the wait for earlier programs begins with the election, not with the first request
+                self._look()  # the wait for earlier programs counts from the Raft election, not from the first request
                 for requests in self._requests.values():
                     requests.changed.set()
                     _release(requests.held)
@@ -118,8 +127,7 @@ class Elections:
             await self._forget()
 
     async def _forget(self) -> None:
-        """Record the end of programs that nobody has reported, and that nobody wants to start again. Forget what is
-        not needed any more."""
+        """Record the exit of programs whose lease has expired and that have no standby, and discard unused state."""
         for name in {*self._table.holders, *self._desk.elections, *self.starts, *self._requests}:
             proposal = self._desk.forget(self._look(), self._table, name)
             if proposal is not None:
@@ -134,7 +142,7 @@ class Elections:
         self._wrappers = {key: release for key, release in self._wrappers.items() if key in known}
 
     async def _commit(self, proposal: Proposal) -> None:
-        """Raises one of `_COMMIT_ERRORS`."""
+        """Commit a proposal in its own term. Raise one of `_COMMIT_ERRORS` on failure."""
         await self._node.submit(proposal.command, _COMMIT_TIMEOUT_S, only_in=proposal.term)
 
     def _look(self) -> RaftView:
@@ -144,8 +152,10 @@ class Elections:
         return raft
 
     async def _look_as_leader(self) -> RaftView:
-        """Raises `NotServing`, but not before the next leader is known, if that is soon: hundreds of wrappers would ask
-        again and again."""
+        """Return the current Raft state, or raise `NotServing` if this member is not the leader.
+
+        During a Raft election, first wait briefly for the result. Otherwise hundreds of wrappers would retry in a loop.
+        """
         leadership = self._node.leadership()
         with contextlib.suppress(TimeoutError, NotStarted):
             async with asyncio.timeout(_ELECTION_S):
@@ -158,14 +168,17 @@ class Elections:
     # ------------------------------------------------------------------------------------------------------- candidates
 
     def note_wrapper(self, key_digest: bytes, user_agent: str | None) -> None:
-        """`user_agent`: `raftq/VERSION`, or `None` from wrappers of d7d610c."""
+        """Record a wrapper's version. `user_agent` is `raftq/VERSION`, or `None` for the first 0.2.0 release."""
         self._wrappers[key_digest] = (user_agent or "").removeprefix("raftq/")[:_MAX_RELEASE]
 
     async def join(
         self, name: str, candidate: Candidate, *, began_at: float, hold_s: float
     ) -> Invitation | PreviousStart | None:
-        """Wait until this candidate may start, for `hold_s` at most. `began_at`: when its wrapper began, in
-        seconds since the epoch. Raises `NotServing` or `Refused`."""
+        """Add a candidate to the election, and wait for its invitation or for the previous start of its container.
+
+        Return `None` if there is neither within `hold_s` seconds. `began_at` is the wrapper's start time in seconds
+        since the epoch. Raise `NotServing` or `Refused`.
+        """
         await self._look_as_leader()
         await self._allow_elections()
         if name not in self._table.holders and len(self._table.holders) >= MAX_ELECTIONS:
@@ -190,7 +203,7 @@ class Elections:
         return known
 
     def _leave(self, name: str, key: bytes, answer: "asyncio.Future[Invitation | PreviousStart]") -> None:
-        """This request has ended. Its candidate may have another one."""
+        """Remove the candidate of a finished request from the waiting list, unless it has sent a newer request."""
         requests = self._requests.get(name)
         if requests is not None and requests.candidates.get(key) is answer:
             del requests.candidates[key]
@@ -198,17 +211,18 @@ class Elections:
             requests.changed.set()
 
     async def _allow_elections(self) -> None:
-        """Make sure that the log may name programs. Raises `Refused`."""
+        """Raise the cluster version to one that supports singletons, if necessary. Raise `Refused` if that fails."""
         members = self._node.members
         if members.version >= ELECTION_VERSION or await members.raise_version(ELECTION_VERSION, _VERSION_TIMEOUT_S):
             return
         raise Refused(
-            "a member of the cluster runs a release without elections, is away, or the cluster is paused: complete the "
-            "upgrade first"
+            "singletons cannot be enabled yet, because a member runs a version without singletons, a member is "
+            "unreachable, or the cluster is paused: finish upgrading all agents, and resume the cluster if it is "
+            "paused"
         )
 
     async def _serve(self, name: str, requests: _Requests) -> None:
-        """Let one candidate after the other start, as long as some wait."""
+        """Propose program starts and answer the candidates of one election, for as long as any are waiting."""
         while requests.candidates:
             requests.changed.clear()
             raft = self._look()
@@ -241,7 +255,10 @@ class Elections:
             self._desk.settled(name, start)
 
     async def _await_start(self, start: Proposal) -> None:
-        """On a slow disk it is committed late. Another start would end it, and come as late."""
+        """Wait for a start whose commit has timed out, because a slow disk may still commit it.
+
+        Proposing another start right away would replace this one, and would take just as long to commit.
+        """
         for _ in range(_LATE_START_TRIES):
             if self._table.latest_token >= start.command.token or not self._leads_in(start.term):
                 return
@@ -252,8 +269,11 @@ class Elections:
         return raft.leads and raft.term == term
 
     async def _end_start_of_nobody(self, name: str) -> None:
-        """Its candidate has gone before it was invited. The next leader would wait for the lease of that program, and
-        for a person if it goes on without agents."""
+        """Record the exit of a start whose candidate left before it was invited.
+
+        Otherwise the next leader would wait for that start's lease to expire or, with `--on-outage keep`, for an
+        operator.
+        """
         raft = self._look()
         if name in self._table.holders and (end := self._desk.forget(raft, self._table, name)) is not None:
             with contextlib.suppress(*_COMMIT_ERRORS):
@@ -262,7 +282,10 @@ class Elections:
     # ---------------------------------------------------------------------------------------------------------- holders
 
     async def renew(self, name: str, token: int, key_digest: bytes, hold_s: float) -> Renewal:
-        """Answer after `hold_s`, or as soon as the program should stop. Raises `NotServing`."""
+        """Renew a program's lease. Return after `hold_s` seconds, or as soon as the program should stop.
+
+        Raise `NotServing` if this member is not the leader.
+        """
         request = object()
         self._renewals[request] = key_digest
         try:
@@ -279,26 +302,36 @@ class Elections:
         return renewal
 
     def _note_start(self, start: ElectionStarting) -> None:
-        if start.term == self._node.status().term:  # otherwise an earlier leader has noted it
+        if start.term == self._node.status().term:  # otherwise an earlier leader has already counted and logged it
             self.starts[start.election] += 1
-            log.info("election %s: the program of %s starts with token %d", start.election, start.pod, start.token)
+            log.info(
+                "election %s: starting the program in %s with fencing token %d", start.election, start.pod, start.token
+            )
             self._on_started(start)
 
     async def report_stopped(self, name: str, token: int, *, key_digest: bytes | None, container: str) -> None:
-        """The program that was started with this token has ended. Its key or its container proves that. Returns when it
-        is in the log. Raises `NotServing`, `Refused`, or what `Raftq.submit` does."""
+        """Record that the program with this fencing token has exited, and return once that is in the log.
+
+        `key_digest` or `container` must match the start, as proof. Raise `NotServing`, `Refused`, or the errors of
+        `Raftq.submit`.
+        """
         raft = await self._look_as_leader()
         try:
             end = self._desk.end(raft, self._table, name, token, key_digest=key_digest, container=container)
         except ProofMissing:
-            raise Refused("this is neither the key of that start, nor its container") from None
+            raise Refused(
+                "the exit report has neither the key nor the container of the program with that fencing token"
+            ) from None
         if end is not None:
             await self._commit(end)
         self._wake(name)
 
     def silent_starts(self) -> tuple[ElectionStarting, ...]:
-        """Programs that may still run, but have no request open: their wrappers ask again at once, as long as they
-        live, and the kernel closes the requests of those that do not. None on members that do not lead."""
+        """Return the starts that may still be running but have no open renewal request. Empty on a follower.
+
+        A running wrapper sends its next renewal immediately, and the kernel closes the connections of a dead one, so
+        these programs may have crashed.
+        """
         heard_of = set(self._renewals.values())
         silent = [start for start in self._table.holders.values() if start.key_digest not in heard_of]
         if not silent or not (raft := self._look()).leads:
@@ -311,24 +344,28 @@ class Elections:
         if (requests := self._requests.get(name)) is not None:
             requests.changed.set()
 
-    # ----------------------------------------------------------------------------------------------------------- people
+    # -------------------------------------------------------------------------------------------------------- operators
 
     async def move(self, name: str, to: str | None) -> str:
-        """Have the program stop, and start at another candidate. Returns where it runs then. Raises `NotServing` or
-        `Refused`."""
+        """Move the program to another candidate, and return the pod in which it then runs.
+
+        Raise `NotServing` or `Refused`.
+        """
         term = (await self._look_as_leader()).term
         token = self._desk.move(self._table, name, to)
         held = self._requests.setdefault(name, _Requests()).held
         _release(held)
         while token is not None and not self._desk.has_moved(self._table, name, token):
             await _hold(held, _RETRY_S)
-            if not self._leads_in(term):  # the next leader knows nothing of it, also if that is this member
+            if not self._leads_in(term):  # a pending move is lost with the term, even if this member is re-elected
                 raise NotServing
         return self._table.holders[name].pod
 
     async def release(self, name: str) -> str:
-        """Record the end of a program that goes on without agents, because a person says so. Returns where it ran.
-        Raises `NotServing`, `Refused`, or what `Raftq.submit` does."""
+        """Record an operator's confirmation that a program with `--on-outage keep` has exited.
+
+        Return the pod in which it ran. Raise `NotServing`, `Refused`, or the errors of `Raftq.submit`.
+        """
         raft = await self._look_as_leader()
         end = self._desk.release(raft, self._table, name)
         pod = self._table.holders[name].pod
@@ -337,19 +374,19 @@ class Elections:
         return pod
 
     def list(self) -> tuple[ElectionStatus, ...]:
-        """Sorted by namespace and name. Only Raft's leader knows who waits."""
+        """Return all elections, sorted by namespace and name. Only the Raft leader knows the waiting candidates."""
         raft, waiting = self._look(), (name for name, each in self._desk.elections.items() if each.waiting)
         names = sorted({*self._table.holders, *waiting})
         return tuple(describe(self._desk, raft, self._table, name, self._wrappers) for name in names)
 
     def find_conflict(self, name: str) -> str | None:
-        """What to tell those who wait if pods of several workloads are candidates."""
+        """Return a warning for the waiting candidates if they belong to several workloads, or `None` otherwise."""
         holder, election = self._table.holders.get(name), self._desk.elections.get(name)
         return None if holder is None or election is None else find_conflict(holder, election.waiting)
 
 
 async def _hold(held: set["asyncio.Future[None]"], seconds: float) -> None:
-    """Wait for so long, or until `_release`."""
+    """Wait for `seconds`, or until `_release` is called with the same set."""
     released: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     held.add(released)
     try:
@@ -367,7 +404,7 @@ def _release(held: set["asyncio.Future[None]"]) -> None:
 def _resolve(
     answer: "asyncio.Future[Invitation | PreviousStart]", result: Invitation | PreviousStart | NotServing
 ) -> None:
-    if answer.done():  # its request was held to its end
+    if answer.done():  # the request has already timed out
         return
     if isinstance(result, NotServing):
         answer.set_exception(result)

@@ -1,4 +1,4 @@
-"""What people and programs see of elections."""
+"""The status of singleton elections, as the HTTP API returns it."""
 
 from typing import Final
 
@@ -7,34 +7,37 @@ import msgspec
 from raftq_k8s.raft.types import Milliseconds
 
 SILENT_MS: Final = 10_000.0
-"""Wrappers renew several times within this time."""
+"""Time without a renewal after which a holder counts as unreachable. A wrapper renews several times in this period."""
 
 
 class ElectionStatus(msgspec.Struct, frozen=True):
-    """An election as Raft's leader sees it."""
+    """The status of a singleton's election, as seen by the Raft leader."""
 
     namespace: str
-    """Empty for programs outside of Kubernetes."""
+    """Kubernetes namespace of the candidates. Empty for singletons outside Kubernetes."""
     name: str
     holder: str | None
-    """Pod or machine where the program was last let start."""
+    """Pod or machine that was most recently allowed to start the program. `None` if the election has no holder."""
     runs: bool
-    """Whether that program may still run."""
+    """Whether the holder's program may still be running."""
     token: int | None
-    """Fencing token of that program."""
+    """Fencing token of the holder's program."""
     since: str | None
-    """When it was let start, in RFC 3339."""
+    """Time at which the holder was allowed to start the program, in RFC 3339 format."""
     waiting: tuple[str, ...]
-    """Pods or machines that would take over, the next one first."""
+    """Standby pods or machines, in the order in which they would take over."""
     stops_within_ms: int | None
-    """Its lease: when its node is lost, the next program starts so much later. `None`: never, as it goes on without
-    agents; see `raftq elections release`."""
+    """Lease of the holder in milliseconds. If the holder's node is lost, a standby starts after this time.
+
+    `None` if there is no holder, or if it uses `--on-outage keep`, whose lease does not expire (see
+    `raftq elections release`).
+    """
     problem: str | None
-    """What to know or to change, if something is wrong."""
+    """Description of a problem with the election and, where possible, its remedy. `None` if there is no problem."""
     silent_ms: Milliseconds | None = None
-    """Time since the program was last heard of, or since the election of Raft's leader."""
+    """Milliseconds since the holder last renewed its lease, or since the Raft leader was elected if that was later."""
     earlier_wrappers: tuple[str, ...] = ()
-    """Pods where `raftq run` is of an earlier release than the agents."""
+    """Pods whose `raftq run` is an older version than the agents."""
 
     @property
     def full_name(self) -> str:
@@ -42,7 +45,7 @@ class ElectionStatus(msgspec.Struct, frozen=True):
 
     @property
     def is_lost(self) -> bool:
-        """Whether a program that goes on without agents was not heard of lately. Only a person can replace it."""
+        """Whether the holder uses `--on-outage keep` and is silent, so an operator must confirm its exit."""
         return self.runs and self.stops_within_ms is None and (self.silent_ms or 0.0) >= SILENT_MS
 
 
@@ -51,5 +54,5 @@ class ElectionList(msgspec.Struct, frozen=True):
 
 
 def full_name(namespace: str, name: str) -> str:
-    """Name of an election in the log, in metrics and for people: `NAMESPACE/NAME`, outside of Kubernetes `NAME`."""
+    """Return the name that logs and metrics use for an election: `NAMESPACE/NAME`, or `NAME` outside Kubernetes."""
     return f"{namespace}/{name}" if namespace else name

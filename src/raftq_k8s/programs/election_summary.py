@@ -1,4 +1,4 @@
-"""One election as people see it: who runs the program, who waits, and what is wrong, in a sentence."""
+"""Builds the status of an election for users: its holder, its standbys, and a description of any problem."""
 
 from collections.abc import Iterator, Mapping, Sequence
 
@@ -15,8 +15,10 @@ from raftq_k8s.timestamp import rfc3339
 def describe(
     desk: Desk, raft: RaftView, table: ElectionTable, name: str, wrappers: Mapping[bytes, str]
 ) -> ElectionStatus:
-    """An election for people, on Raft's leader. `name`: its full name. `wrappers`: releases of those that this leader
-    has heard of, by the digests of their keys."""
+    """Return the status of the election with the full name `name`. Call this only on the Raft leader.
+
+    `wrappers` maps the key digests of the wrappers that have contacted this leader to their versions.
+    """
     holder, election = table.holders.get(name), desk.elections.get(name)
     waiting = [] if election is None else list(_in_order(election.waiting, election.last_pod))
     namespace, _, short_name = name.rpartition("/")
@@ -56,17 +58,17 @@ def _earlier_wrappers(pods: Mapping[bytes, str], wrappers: Mapping[bytes, str]) 
 
 
 def _order(release: str) -> tuple[int, ...]:
-    """Of releases. The first wrappers do not say theirs."""
+    """Return a sort key for a version. The oldest wrappers send no version, and sort first."""
     return tuple(int(part) for part in release.split(".") if part.isdecimal())
 
 
 def _describe_wait(left_ms: Milliseconds) -> str:
-    """Why no program runs although pods wait for it."""
+    """Explain why an election that has waiting candidates has no holder."""
     if left_ms <= 0:
-        return "no program runs: the next one is about to start"
+        return "the singleton is not running, but is about to start"
     return (
-        "no program runs: this cluster is new, recovered or restored, and may have forgotten one that still runs. The "
-        f"next one starts in {left_ms / 1000:.0f} s"
+        f"the singleton starts in {left_ms / 1000:.0f} s. This raftq cluster is new, recovered or restored, so it "
+        "waits in case an instance from an earlier cluster is still running"
     )
 
 
@@ -75,7 +77,7 @@ def _pods(waiting: Sequence[Waiting]) -> tuple[str, ...]:
 
 
 def _in_order(waiting: Sequence[Waiting], last_pod: str | None) -> Iterator[Waiting]:
-    """Those who wait, the next one first."""
+    """Yield the waiting candidates in the order in which they would take over."""
     left = list(waiting)
     while (chosen := next_candidate(left, last_pod)) is not None:
         left.remove(chosen)
@@ -85,23 +87,30 @@ def _in_order(waiting: Sequence[Waiting], last_pod: str | None) -> Iterator[Wait
 def _describe_problem(
     holder: ElectionStarting, waiting: Sequence[Waiting], *, has_ended: bool, lost_ms: Milliseconds
 ) -> str | None:
-    """`lost_ms`: time for which a program that goes on without agents has not been heard of."""
+    """Describe the problem with an election that has a holder, or return `None` if there is none.
+
+    `lost_ms` is how long a holder with `--on-outage keep` has been silent. It is 0 for any other holder.
+    """
     if has_ended:
-        return f"the program ended with {holder.pod}, and no other pod is there to run it"
+        return f"the singleton is no longer running in {holder.pod}, and there is no standby to take over"
     if lost_ms >= SILENT_MS:
         name = holder.election.rpartition("/")[2]
         return (
-            f"{holder.pod} has not been heard of for {lost_ms / 1000:.0f} s, and its program goes on without agents. "
-            f"When it has ended for sure, let the next one start: raftq elections release {name}"
+            f"{holder.pod} has not contacted the agents for {lost_ms / 1000:.0f} s, but its program may still be "
+            "running because it uses --on-outage keep. When you are sure that it has stopped, let a standby start "
+            f"with: raftq elections release {name}"
         )
     return find_conflict(holder, waiting)
 
 
 def find_conflict(holder: ElectionStarting, waiting: Sequence[Waiting]) -> str | None:
-    """What to change if several programs seem to have the same election."""
+    """Return a warning if pods of different workloads appear to share this election, or `None` otherwise."""
     if "/" not in holder.election:
-        return None  # machines may have any names
+        return None  # outside Kubernetes, host names do not identify a workload
     workloads = {pod.rpartition("-")[0].rpartition("-")[0] for pod in (holder.pod, *_pods(waiting))}
     if len(workloads) > 1:
-        return f"pods of {len(workloads)} workloads are candidates: give each program an election of its own"
+        return (
+            f"pods of {len(workloads)} workloads are candidates in this election: give each workload its own "
+            "--election name"
+        )
     return None

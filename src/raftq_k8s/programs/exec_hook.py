@@ -13,15 +13,15 @@ from raftq_k8s.programs.hooks import HookFailed, NotifyHook, RoleNotice, environ
 from raftq_k8s.run.watchdog import die_with_parent
 
 _KILL_WAIT_S: Final = 1.0
-"""Longest wait for a killed process. It ends sooner, unless it hangs in the kernel."""
+"""Longest wait for a killed process to exit. It takes this long only if the process is stuck in the kernel."""
 
 
 class ExecHook(NotifyHook):
-    """Runs a command with the role and term in its environment. Exit code 0 means success.
+    """A hook that runs a command with the role and the term in its environment. Exit code 0 means success.
 
-    The command runs in its own process group, which is killed if the command fails or the hook is cancelled. After
-    success, what the command has started in the background lives on: it may be the application. The kernel kills the
-    command itself when this process dies.
+    The command runs in its own process group, which is killed if the command fails or the hook is cancelled. If the
+    command succeeds, its background processes keep running, because they may be the application. If the agent dies, the
+    kernel kills the command itself.
     """
 
     name = "exec"
@@ -48,7 +48,7 @@ class ExecHook(NotifyHook):
         if code:
             await _kill_group(process)
             ending = f"exit code {code}" if code > 0 else f"signal {-code}"
-            raise HookFailed(f"{self._command[0]} ended with {ending} for the role {notice.role}")
+            raise HookFailed(f"{self._command[0]} failed with {ending} when called for the role {notice.role}")
 
 
 async def _kill_group(process: asyncio.subprocess.Process) -> None:
@@ -63,7 +63,11 @@ async def _kill_group(process: asyncio.subprocess.Process) -> None:
 
 _QUOTED: Final = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
 _QUOTED_VARIABLE: Final = re.compile(r'"\S*\$[A-Za-z_{]\S*"')
-"""Text with blanks may be a script for another shell, as in `sh -c "…"`, which must see the variables itself."""
+"""Matches a double-quoted word that contains a variable.
+
+Quoted text with spaces does not match. It may be a script for another shell, as in `sh -c "…"`, which must expand the
+variables itself.
+"""
 _SHELL_SYNTAX: Final = re.compile(
     r"""
     \$[A-Za-z_{(] | `           # variables, and commands within the command
@@ -77,8 +81,10 @@ _SHELL_SYNTAX: Final = re.compile(
 
 
 def parse_command(text: str) -> list[str]:
-    """Words of a command line. It is run by `sh` if it uses `$VARIABLES`, `&&`, `|`, `;`, `&`, redirection or command
-    substitution outside of quotes, or a variable in a quoted word. Raises `ValueError` for an unclosed quote.
+    """Split a command line into arguments, or wrap it in `sh -c` if it needs a shell.
+
+    It needs a shell if it uses `$VARIABLES`, `&&`, `|`, `;`, `&`, redirection or command substitution outside quotes,
+    or a variable in a double-quoted word. Raise `ValueError` for an unclosed quote.
     """
     words = shlex.split(text)
     unquoted = _QUOTED.sub(lambda quoted: "$x" if _QUOTED_VARIABLE.fullmatch(quoted[0]) else "x", text)

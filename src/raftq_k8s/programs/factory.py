@@ -1,4 +1,4 @@
-"""Options of the sidecar, and the controller that they describe."""
+"""Validates the `application_*` settings and creates the application controller from them."""
 
 import secrets
 from collections.abc import Callable
@@ -20,15 +20,18 @@ from raftq_k8s.run.container import container_of_watchdog
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _MIN_ELECTION_TIMEOUTS = 4
-"""Shortest stop timeout, in minimum election timeouts. A deposed leader may need one of them to notice."""
+"""Shortest allowed stop timeout, as a multiple of the minimum election timeout.
+
+A leader may need one such timeout just to notice that it has been replaced.
+"""
 
 
 class InvalidSidecarOptions(Exception):
-    """Options that cannot work. The message names the setting and what to do."""
+    """The `application_*` settings are invalid. The message gives the setting and the remedy."""
 
 
 class SidecarOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """The settings `application_*` of the agent, which documents them (`agent/config.py`)."""
+    """The agent's `application_*` settings, which are documented in `agent/config.py`."""
 
     mode: Literal["auto", "off", "exclusive", "fenced"] = "auto"
     exec: str = ""
@@ -46,16 +49,24 @@ class SidecarOptions(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_enabled(self) -> bool:
-        """Raises `InvalidSidecarOptions`."""
+        """Whether the agent manages an application.
+
+        Raises `InvalidSidecarOptions` if `raftq run` has the mode `off`.
+        """
         if self.mode == "off" and self.watchdog is not None:
-            raise InvalidSidecarOptions("application_mode off: raftq run would never run COMMAND")
+            raise InvalidSidecarOptions(
+                "application_mode off cannot be used with raftq run, because COMMAND would never start"
+            )
         return self.mode != "off" and (self.mode != "auto" or self.has_hook)
 
 
 def create_sidecar(
     options: SidecarOptions, node: Raftq, member: MemberId, minimum_election_timeout: Milliseconds, pod_uid: str = ""
 ) -> SidecarController:
-    """Raises `InvalidSidecarOptions`."""
+    """Create the controller that starts and stops the application.
+
+    Raise `InvalidSidecarOptions` for invalid options.
+    """
     _check(options, minimum_election_timeout)
     timings = LeaseTimings(
         minimum_election_timeout,
@@ -84,14 +95,15 @@ def create_sidecar(
 def _check(options: SidecarOptions, minimum_election_timeout: Milliseconds) -> None:
     if not options.has_hook:
         raise InvalidSidecarOptions(
-            f"application_mode {options.mode}: nothing tells the application that it leads; set application_exec, "
-            "application_webhook or application_file, or application_status_source put"
+            f"application_mode {options.mode} needs a way to tell the application its role: set application_exec, "
+            "application_webhook or application_file, or set application_status_source to put"
         )
     minimum = _MIN_ELECTION_TIMEOUTS * minimum_election_timeout
     if options.stop_timeout_ms < minimum:
         raise InvalidSidecarOptions(
-            f"application_stop_timeout_ms {options.stop_timeout_ms:g} must be at least {minimum:g}, four times "
-            "minimum_election_timeout_ms: a deposed leader may need one of them to notice"
+            f"application_stop_timeout_ms is {options.stop_timeout_ms:g}, but must be at least {minimum:g} (four "
+            "times minimum_election_timeout_ms), because a leader may need one election timeout to notice that it "
+            "was replaced"
         )
     url = urlsplit(options.webhook)
     if options.webhook and (url.scheme not in ("http", "https") or not url.hostname):
@@ -100,8 +112,8 @@ def _check(options: SidecarOptions, minimum_election_timeout: Milliseconds) -> N
         raise InvalidSidecarOptions(f"application_file {options.file}: its directory does not exist")
     if options.file and is_mount_point(Path(options.file)):
         raise InvalidSidecarOptions(
-            f"application_file {options.file} is mounted as a single file, which cannot be replaced: mount the "
-            "directory"
+            f"application_file {options.file} is mounted as a single file, so the agent cannot replace it: mount its "
+            "directory instead"
         )
 
 
@@ -131,15 +143,16 @@ def _split_command(text: str) -> list[str]:
     except ValueError as error:
         raise InvalidSidecarOptions(f"application_exec {text!r}: {error}") from error
     if not command:
-        raise InvalidSidecarOptions("application_exec is blank: set a command")
+        raise InvalidSidecarOptions("application_exec contains no command: set a command, or remove the setting")
     return command
 
 
 def _place(options: SidecarOptions, pod_uid: str) -> str:
-    """Identifies where the application works: only a process in the same place can know that it has stopped.
+    """Return an identifier for the application's location. Only an agent in the same location can know that it stopped.
 
-    A watchdog ends with its agent. The next one knows what became of COMMAND only as process 1 of the same container.
-    A program that reports over HTTP outlives its agent, and the next agent does not know which program that was.
+    A watchdog exits together with its agent, and the next watchdog knows that COMMAND has exited only if it is PID 1 of
+    the same container. A program that reports over HTTP outlives its agent, and the next agent does not know which
+    program that was. Where the next agent cannot know, the identifier is random.
     """
     if options.watchdog is not None:
         return container_of_watchdog() or secrets.token_hex(8)

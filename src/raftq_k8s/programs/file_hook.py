@@ -1,4 +1,4 @@
-"""Hook that maintains a file which says who leads (`application_file`)."""
+"""Hook that writes the member's role and the current leader to a file (`application_file`)."""
 
 import asyncio
 import math
@@ -18,39 +18,42 @@ from raftq_k8s.raft.types import Instant, MemberId, Milliseconds, Term
 
 
 class LeaderFile(RoleNotice, frozen=True):
-    """Content of the file."""
+    """JSON content of the file that `application_file` specifies."""
 
     valid_until: float | None
-    """Seconds since the epoch; `None` for a follower."""
+    """Time until which the application may act as the leader, in seconds since the epoch. `None` on a follower."""
     valid_until_boottime: float | None
-    """The same moment in seconds of CLOCK_BOOTTIME, which is never adjusted."""
+    """The same time as `valid_until`, in seconds of CLOCK_BOOTTIME, which is never adjusted."""
 
 
 class FileHook(Hook):
-    """Maintains a file that says who leads, and until when the application may rely on it.
+    """A hook that maintains a file with the member's role and the time until which the application may rely on it.
 
-    While the file says `"role": "leader"`, the application may serve until `valid_until`, which is extended
-    continuously. So the application stops in time even if the agent is frozen or dead, and it needs to report
-    nothing: it has stopped when the latest `valid_until` ever written has passed.
+    While the file contains `"role": "leader"`, the application may serve until `valid_until`, which the hook extends
+    continuously. The application therefore stops in time even if the agent is frozen or dead. It does not need to
+    report anything: it counts as stopped once the latest `valid_until` that was ever written has passed.
 
-    If another member writes the same file, the applications of both read it and would lead at the same time. So each
-    hook that notices this writes `follower` and refuses to start its application from then on.
+    If another member writes the same file, the applications of both members would read it and lead at the same time. A
+    hook that notices this writes `follower`, and refuses to start its application from then on.
     """
 
     name = "file"
 
     def __init__(self, path: Path, stop_timeout: Milliseconds, on_expired: Callable[[Term], None]) -> None:
-        """`on_expired` gets the term of an application whose lease in the file has ended without a renewal."""
+        """Create the hook.
+
+        `on_expired` is called with the term if the lease in the file expires before it is renewed.
+        """
         self._path = path
         self._on_expired = on_expired
         self._valid_until: Instant = min(self._previous_valid_until(), boottime() + stop_timeout)
-        """Latest end of a lease that may have been written."""
+        """Latest expiry time of any lease that may have been written to the file."""
         self._serves_until: Instant = -math.inf
-        """End of the lease that the file has now."""
+        """Expiry time of the lease that the file currently contains."""
         self._has_written = False
         self._other_writer: MemberId | None = None
         self._writer = ThreadPoolExecutor(1, "file-hook")
-        """One thread, so that writes keep their order on a slow disk."""
+        """A single writer thread, so that writes stay in order on a slow disk."""
 
     async def start(self, notice: RoleNotice, lease: Lease) -> None:
         self._serves_until = lease.kill_at  # a renewal may be cancelled before this is written
@@ -80,12 +83,12 @@ class FileHook(Hook):
             raise HookFailed(f"cannot write {self._path}: {error.strerror}") from error
         if lease is not None and self._other_writer is not None:
             raise HookFailed(
-                f"the application may not lead by {self._path}, because {self._other_writer} writes it too: give each "
-                "member a file of its own, and restart it"
+                f"cannot use {self._path} as the application file because {self._other_writer} also writes to it: "
+                "give each member its own file, and restart this agent"
             )
 
     def _replace(self, notice: RoleNotice, lease: Lease | None) -> None:
-        """Atomic for readers. Not synced: after a crash of the machine the content is out of date anyway."""
+        """Replace the file atomically. It is not synced, because its content is stale after a machine crash anyway."""
         found = self._read()
         if self._has_written and found is not None and found.member != notice.member:
             self._other_writer = found.member
@@ -104,7 +107,10 @@ class FileHook(Hook):
             return None
 
     def _previous_valid_until(self) -> Instant:
-        """From the file of a previous process. It may be too high if the machine was restarted since."""
+        """Return the lease expiry time that a previous agent process left in the file, or the current time if none.
+
+        The value may be too high if the machine has rebooted since then.
+        """
         found = self._read()
         return boottime() if found is None or found.valid_until_boottime is None else found.valid_until_boottime * 1000
 
@@ -119,7 +125,7 @@ def _leader_file(notice: RoleNotice, lease: Lease | None) -> LeaderFile:
 
 
 def is_mount_point(path: Path, mounts: Path = Path("/proc/self/mountinfo")) -> bool:
-    """Whether a file or directory was mounted at exactly this path, so that it cannot be replaced. Linux only."""
+    """Return whether something is mounted at exactly this path, so that it cannot be replaced. Linux only."""
     try:
         lines = mounts.read_text(errors="surrogateescape").splitlines()
     except OSError:
@@ -129,5 +135,5 @@ def is_mount_point(path: Path, mounts: Path = Path("/proc/self/mountinfo")) -> b
 
 
 def _unescape(text: str) -> str:
-    """The kernel writes blanks and backslashes as octal numbers."""
+    """Decode the octal escapes that the kernel uses for whitespace and backslashes in mount paths."""
     return re.sub(r"\\([0-7]{3})", lambda escaped: chr(int(escaped[1], 8)), text)

@@ -1,4 +1,4 @@
-"""Health check of the application beside this agent (`application_health_check`): an HTTP request or a connection."""
+"""Health check of the application in this agent's pod (`application_health_check`), by HTTP request or TCP connect."""
 
 import asyncio
 import ipaddress
@@ -11,17 +11,23 @@ from raftq_k8s.uvloop_workaround import create_client_socket
 
 
 class HealthCheck:
-    """A URL must be answered with a status from 200 to 399, as for the probes of Kubernetes. With `HOST:PORT` it is
-    enough that a connection is accepted, which the kernel also does for a frozen process."""
+    """An HTTP or TCP health check.
+
+    A URL is healthy if it responds with a status from 200 to 399, as with Kubernetes probes. `HOST:PORT` is healthy if
+    it accepts a connection. The kernel accepts connections even for a frozen process.
+    """
 
     def __init__(self, target: str, timeout_s: float, own_addresses: Collection[str] = ()) -> None:
-        """`own_addresses`: those of this pod. Raises `ValueError` for a target that is not in this pod."""
+        """Create the check. `own_addresses` are the IP addresses of this pod.
+
+        Raise `ValueError` if the target is malformed or is not in this pod.
+        """
         self._target = target
         self._timeout_s = timeout_s
         try:
             parts = urlsplit(target if "://" in target else f"tcp://{target}")
             self._host, self._port = parts.hostname or "", parts.port
-        except ValueError:  # its message does not name the target
+        except ValueError:  # the original message does not include the target, so a better one is raised below
             parts, self._host, self._port = urlsplit(""), "", None
         self._is_url = parts.scheme in ("http", "https")
         if not self._host or not (self._is_url or (parts.scheme == "tcp" and self._port and not parts.path)):
@@ -30,12 +36,12 @@ class HealthCheck:
             raise ValueError(f"{target!r} is not in this pod: use localhost")
 
     async def find_problem(self) -> str | None:
-        """Why the application counts as unhealthy; `None` if it is healthy."""
+        """Run the check, and return why it failed, or `None` if the application is healthy."""
         try:
             async with asyncio.timeout(self._timeout_s):
                 if self._is_url:
                     status = await get_status(self._target)
-                    return None if 200 <= status < 400 else f"{self._target} answered {status}"
+                    return None if 200 <= status < 400 else f"{self._target} responded with status {status}"
                 _, writer = await asyncio.open_connection(self._host, self._port)
                 writer.close()
                 return None
@@ -46,9 +52,9 @@ class HealthCheck:
 
 
 async def get_status(url: str) -> int:
-    """Status code of a GET. The caller sets the timeout. Certificates are not checked, as by the probes of Kubernetes.
+    """Send a GET request and return the status code. The caller sets the timeout.
 
-    Raises `aiohttp.ClientError` or `OSError`.
+    As with Kubernetes probes, certificates are not verified. Raise `aiohttp.ClientError` or `OSError` on failure.
     """
     connector = aiohttp.TCPConnector(socket_factory=create_client_socket, ssl=False)
     no_timeout = aiohttp.ClientTimeout(total=None)

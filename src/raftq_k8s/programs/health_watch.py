@@ -2,11 +2,11 @@
 
 There are two kinds of applications:
 
-- An application that the agent starts on the leader is checked while it serves as the leader. A failed check counts
-  like the application's own report `{"healthy": false}`, so `application_lease.py` decides what follows
-  (`StartedApplicationWatch`).
-- An application that runs in every pod is checked by every agent all the time (`PermanentApplicationWatch`).
-  `node/handover.py` decides what follows.
+- An application that the agent starts on the leader is checked while it serves as the leader
+  (`StartedApplicationWatch`). A failed check has the same effect as the application's own report `{"healthy": false}`,
+  and `application_lease.py` decides what happens next.
+- An application that runs in every pod is checked continuously by every agent (`PermanentApplicationWatch`), and
+  `node/handover.py` decides what happens next.
 """
 
 import asyncio
@@ -28,16 +28,16 @@ log = logging.getLogger(__name__)
 
 class Check(Protocol):
     async def find_problem(self) -> str | None:
-        """Why the application counts as unhealthy; `None` if it is healthy."""
+        """Run the check, and return why it failed, or `None` if the application is healthy."""
 
 
 def check_timeout_s(unhealthy_after: Milliseconds) -> float:
-    """Several checks fit into the time for which an unhealthy application is tolerated."""
+    """Return the timeout of one check in seconds, chosen so that at least two checks fit into `unhealthy_after`."""
     return min(_MAX_TIMEOUT_S, unhealthy_after / 2000)
 
 
 def check_interval_s(unhealthy_after: Milliseconds) -> float:
-    """Time between two checks."""
+    """Return the interval between two health checks, in seconds."""
     return min(_MAX_INTERVAL_S, unhealthy_after / 5000)
 
 
@@ -47,8 +47,11 @@ class StartedApplicationWatch:
         self._check = check
         self._interval_s = interval_s
         self._has_failed = False
-        """Whether the last report of this check was a failure. The application may report its health by itself, too:
-        a successful check takes back only what this check has reported."""
+        """Whether this check last reported a failure.
+
+        The application can also report its own health, and a successful check must clear only a failure that the check
+        itself reported.
+        """
 
     @property
     def is_healthy(self) -> bool:
@@ -87,7 +90,7 @@ class PermanentApplicationWatch:
         self.problem: str | None = "the application has not been checked yet"
         """Why the application failed its last check, or `None` if it passed."""
         self.has_failed = False
-        """Whether the application has failed every check for longer than is tolerated."""
+        """Whether the application has failed every check for at least `unhealthy_after`."""
         self.on_failure: Callable[[], object] = lambda: None
         """Called when `has_failed` becomes true."""
 

@@ -1,4 +1,4 @@
-"""Calls the hooks of an application side by side, and counts how the calls ended."""
+"""Calls the application's hooks concurrently, and counts the outcomes of the calls."""
 
 import asyncio
 import logging
@@ -19,10 +19,10 @@ class HookRunner:
         self._hooks = hooks
         self._loop = ControlLoop(log)
         self.calls = Counter({(hook.name, outcome): 0 for hook in hooks for outcome in ("done", "failed", "killed")})
-        """By hook and outcome: `done`, `failed`, or `killed` (timeout, or interrupted by another order)."""
+        """Number of calls by hook and outcome: `done`, `failed`, or `killed` (timed out or superseded)."""
 
     async def call(self, call: HookCall) -> None:
-        """Call all hooks and wait for all of them. Raises the first `HookFailed` afterwards."""
+        """Call all hooks concurrently and wait for all of them. Then raise the first `HookFailed`, if any."""
         results = await asyncio.gather(*(self._counted(hook, call) for hook in self._hooks), return_exceptions=True)
         for result in results:
             if result is not None:

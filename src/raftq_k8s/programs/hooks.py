@@ -1,8 +1,8 @@
-"""Hooks: ways to tell the application beside this node to start as the leader, and to stop.
+"""Hooks, which tell the application in this member's pod to start as the leader or to stop.
 
-A hook carries out and reports; `lease.py` decides what is to be done, and when. Every hook may be told to stop when
-nothing runs, and told the same thing twice. This module has the hooks over HTTP; commands, files and
-`raftq run` have modules of their own.
+A hook only carries out a call and reports the result; `application_lease.py` decides what to do and when. Every hook
+must tolerate being told to stop when nothing is running, and getting the same call twice. This module contains the HTTP
+hooks. The hooks for commands, files and `raftq run` have their own modules.
 """
 
 import asyncio
@@ -26,48 +26,52 @@ HookRole = Literal["leader", "follower"]
 
 
 class HookFailed(Exception):
-    """A hook did not succeed, or its outcome is unknown. The message names the reason."""
+    """A hook failed, or its outcome is unknown. The message gives the reason."""
 
 
 class RoleNotice(msgspec.Struct, frozen=True):
-    """What the application is told."""
+    """The role and leader information that a hook passes to the application."""
 
     role: HookRole
     """Role that the application on this node must take."""
     term: Term
-    """The fencing token."""
+    """The Raft term, which serves as the fencing token."""
     member: MemberId
     leader: MemberId | None
-    """Leader known to this node."""
+    """Name of the current leader, or `None` if this member knows of no leader."""
     leader_address: str | None
     """`host:port` of the leader's HTTP API."""
 
 
 class Hook:
-    """Each coroutine may be cancelled, and then leaves nothing of the hook itself running. All raise `HookFailed`."""
+    """Base class of the hooks.
+
+    Each method may be cancelled, and must then leave none of the hook's own work running. Each raises `HookFailed` on
+    failure.
+    """
 
     name: str
 
     async def start(self, notice: RoleNotice, lease: Lease) -> None:
-        """Return when the application serves as the leader."""
+        """Start the application, and return once it serves as the leader."""
         raise NotImplementedError
 
     async def stop(self, notice: RoleNotice) -> None:
-        """Return when the application has been told to stop."""
+        """Tell the application to stop, without necessarily waiting until it has stopped."""
         raise NotImplementedError
 
     async def wait_stopped(self) -> None:
-        """Return when the application does not run, as far as this hook can know. Default: `stop` has ensured it."""
+        """Wait until the application has stopped, as far as this hook can tell. By default, `stop` has ensured that."""
 
     async def announce_leader(self, notice: RoleNotice) -> None:
-        """Tell the application, which does not lead here, that another member does. Default: do nothing."""
+        """Tell the application on a follower which member is the leader. By default, do nothing."""
 
     async def renew(self, notice: RoleNotice, lease: Lease) -> None:
-        """Extend the lease of the running application. Default: do nothing."""
+        """Extend the lease of the running application. By default, do nothing."""
 
 
 class NotifyHook(Hook):
-    """A hook that tells the application its role in the same way each time."""
+    """A hook that sends the same kind of notification for a start, a stop and a change of leader."""
 
     async def start(self, notice: RoleNotice, lease: Lease) -> None:
         await self._notify(notice)
@@ -82,7 +86,7 @@ class NotifyHook(Hook):
 
 
 def environment(notice: RoleNotice) -> dict[str, str]:
-    """Environment variables of a hook command."""
+    """Return the environment variables that pass a notice to a command."""
     return {
         "RAFTQ_ROLE": notice.role,
         "RAFTQ_TERM": str(notice.term),
@@ -96,7 +100,7 @@ def environment(notice: RoleNotice) -> dict[str, str]:
 
 
 class Webhook(NotifyHook):
-    """Posts the notice to a URL as JSON. A status from 200 to 299 means success."""
+    """A hook that posts each notice to a URL as JSON. A status from 200 to 299 means success."""
 
     name = "webhook"
 
@@ -104,7 +108,7 @@ class Webhook(NotifyHook):
         self._url = url
 
     async def _notify(self, notice: RoleNotice) -> None:
-        """The caller sets the timeout. Each call opens a new connection, because an idle one may be dead."""
+        """Post the notice on a new connection, because an idle one may be dead. The caller sets the timeout."""
         headers = {"Content-Type": "application/json"}
         no_timeout = aiohttp.ClientTimeout(total=None)
         connector = aiohttp.TCPConnector(socket_factory=create_client_socket)
@@ -116,7 +120,10 @@ class Webhook(NotifyHook):
                 ) as response,
             ):
                 if not 200 <= response.status < 300:
-                    raise HookFailed(f"{self._url} answered {response.status} for the role {notice.role}")
+                    raise HookFailed(
+                        f"{self._url} responded with status {response.status} to the notification of the role "
+                        f"{notice.role}"
+                    )
         except (aiohttp.ClientError, OSError, asyncio.IncompleteReadError) as error:
             raise HookFailed(f"cannot reach {self._url}: {error}") from error
 
@@ -127,61 +134,69 @@ ApplicationCondition = Literal["stopped", "starting", "promoted", "stopping"]
 
 
 class ApplicationState(msgspec.Struct, frozen=True, kw_only=True):
-    """Body of `GET /v1/application`."""
+    """Response of `GET /v1/application`, which tells a program whether it should run."""
 
     wanted: Literal["running", "stopped"]
-    """What the program that asks should do. Only one is told to run, the first that asks."""
+    """Whether the requesting program should be `running` or `stopped`.
+
+    If several programs poll the agent, only the first is told to run.
+    """
     state: ApplicationCondition
-    """`stopped`, `starting`, `promoted` or `stopping`: what it does, as far as the agent knows."""
+    """State of the application as far as the agent knows: `stopped`, `starting`, `promoted` or `stopping`."""
     term: Term | None
-    """The fencing token, while it is to run."""
+    """Raft term in which the application was started, which is its fencing token. `None` if it is not started."""
     lease_left_ms: Milliseconds
-    """Time after which the application must have stopped if it hears nothing more, from before the request; 0 while it
-    is not to run."""
+    """Milliseconds within which the application must have stopped unless a later response extends its lease.
+
+    Count them from before the request was sent. The value is 0 while the application should not run.
+    """
     renew_deadline_ms: Milliseconds
-    """Time after which it should begin to stop if it hears nothing more."""
+    """Milliseconds after which the application should begin to shut down unless a later response extends its lease."""
     ask_left_ms: Annotated[
         Milliseconds,
-        msgspec.Meta(description="Earlier name of renew_deadline_ms", extra_json_schema={"deprecated": True}),
+        msgspec.Meta(description="Deprecated name of renew_deadline_ms", extra_json_schema={"deprecated": True}),
     ]
     healthy: bool
-    """False after `{"healthy": false}`."""
+    """Whether the application is healthy.
+
+    It is false after a failed health check or the report `{"healthy": false}`.
+    """
     holder: MemberId | None
-    """Member whose application has started and not yet stopped, according to the log."""
+    """Member whose application has started and not yet stopped, according to the Raft log."""
     holder_term: Term | None
 
 
 class ApplicationReport(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Body of `PUT /v1/application`. Omitted fields stay as they are."""
+    """Request body of `PUT /v1/application`, in which a program reports its state. Omitted fields are not changed."""
 
     state: Literal["promoted", "stopped"] | None = None
     term: Term | None = None
-    """Term that `state` is about."""
+    """Term to which the reported `state` refers."""
     healthy: bool | None = None
     reason: str = ""
 
 
 class ReportRejected(Exception):
-    """A report does not fit the state of the application. The message says why."""
+    """A report conflicts with the state of the application. The message gives the reason."""
 
 
 class HttpHook(Hook):
-    """Waits for the application, which polls `GET /v1/application` and reports by `PUT /v1/application`.
+    """A hook for an application that polls `GET /v1/application` and reports its state with `PUT /v1/application`.
 
-    It reports `promoted` when it serves as the leader and `stopped` when it no longer does. Without a report
-    `stopped`, it counts as stopped when the last lease that it could read has expired. The lease that a previous
-    process granted is in the log.
+    The application reports `promoted` when it serves as the leader, and `stopped` when it no longer does. Without a
+    `stopped` report, it counts as stopped once the latest lease that it could have read has expired. A lease that a
+    previous agent process granted is not tracked here, because it is in the Raft log.
     """
 
     name = "put"
 
     def __init__(self, on_exit: Callable[[Term], None]) -> None:
-        """`on_exit` gets the term of a start whose program no longer asks."""
+        """Create the hook. `on_exit` is called with the term if the program stops polling."""
         self._on_exit = on_exit
         self.claim: ProgramClaim | None = ProgramClaim()
-        """`None` if a watchdog decides which program runs."""
+        """Tracks which of the polling programs may run. `None` if a watchdog runs the program."""
         self.started = asyncio.Event()
-        """Set while the application is to run."""
+        """Set while the application should be running."""
         self._promoted: asyncio.Future[None] | None = None
         self._stopped = asyncio.Event()
         self._term: Term | None = None
@@ -197,7 +212,7 @@ class HttpHook(Hook):
         await self._promoted
 
     async def stop(self, notice: RoleNotice) -> None:
-        self.started.clear()  # the application polls
+        self.started.clear()  # the application learns of this at its next poll
 
     async def wait_stopped(self) -> None:
         until = self._lease_until if self.claim is None else self.claim.ends_by(self._lease_until)
@@ -210,7 +225,10 @@ class HttpHook(Hook):
     async def renew(self, notice: RoleNotice, lease: Lease) -> None:
         self._lease_until = lease.kill_at
         if self.claim is not None and self.claim.is_silent(boottime()):
-            log.warning("no program asks any more whether it may run: another member leads once the last lease expires")
+            log.warning(
+                "the application has stopped polling /v1/application: the leadership will move to another member "
+                "once the application lease expires"
+            )
             self._on_exit(lease.term)
 
     def promoted(self, term: Term) -> None:
@@ -220,12 +238,12 @@ class HttpHook(Hook):
                 self.claim.promoted()
 
     def stopped(self) -> None:
-        """The application of the last start, or of a previous process, has stopped."""
+        """Record that the application has stopped, whether this agent process or a previous one started it."""
         self._stopped.set()
 
 
 class HttpPromotionHook(HttpHook):
-    """Only the promotion is reported by the application. Its end is observed by a watchdog."""
+    """An HTTP hook for an application that reports only its promotion, because a watchdog observes its exit."""
 
     def __init__(self, on_exit: Callable[[Term], None]) -> None:
         super().__init__(on_exit)

@@ -1,43 +1,51 @@
-"""When a program may run that must run in one place at a time, and why two of them never run at once.
+"""Timing rules for a program that must run in only one place at a time, and the proof that they are safe.
 
-The *program* is the application beside a member (`application_lease.py`), or COMMAND of `raftq run --election` in any
-pod (`desk.py`). Its *holder* is that member in one place, or that wrapper. These rules are the same for both:
+The *program* is either the application in a member's pod (`application_lease.py`) or a singleton, which is the COMMAND
+of `raftq run --election` in any pod (`desk.py`). Its *holder* is that member in one particular location, or that
+wrapper. A *start* is one run of the program. The following rules apply to both kinds of program:
 
- 1. *The log names a start before it happens*, with the time within which the program stops when its leader falls
-    silent: its lease. Only Raft's leader writes starts and ends, in its own term, when it has applied the first entry
-    of that term. So it knows all that was written before.
- 2. *The leader grants time* (`granted_until`). Let `quorum_until` be the end of its leadership if it hears nothing
-    more. Nobody was elected earlier than one vote refusal period before that: after that moment a quorum acknowledged a
-    round, or the first entry of the term, and each voter was still in that term. (A transfer or a crash ends refusal
-    periods early, but does not change the order of what each voter said.) The program may run from that moment on for
-    its lease, less a tenth, because two clocks may differ in rate by a tenth.
- 3. *The leader grants time only to the start that it wrote last about this program*, or, if it has written nothing
-    about it, to the one that the log names. What it has written may be committed at any moment.
- 4. *The next start waits* until the log names no start, or until the program has stopped for lack of time (`ends_at`):
-    its lease after the last time that this leader granted, and after this leader's election if an earlier one had let
-    it start.
- 5. *An end is recorded when it is proved*: by the holder, which names the start; by the next instance of the same
-    container, which exists only after that end (`run/container.py`); by the kubelet's record of that end, which names
-    the start (`program_end.py`); or by a person. Nothing seen over the network proves an end: proxies and firewalls
-    refuse connections for programs that live.
- 6. *A log may lack the start of a program that runs* (`forgotten_until`): that of a cluster that was recovered from a
-    lost quorum, restored from a backup, or installed again after the loss of all volumes. Until it has a start of its
-    own, its leader waits since its election.
+ 1. *A start is recorded in the Raft log before it happens.* The entry includes the program's lease: the time within
+    which the program stops if it no longer hears from the leader. Only the Raft leader writes starts and exits. It does
+    so in its own term, after it has applied the first entry of that term, so it knows all earlier entries.
+ 2. *The leader grants running time* (`granted_until`). Let `quorum_until` be the time at which its leadership expires
+    if it receives no more messages, and let T be one vote refusal period before `quorum_until`. No newer leader was
+    elected before T, because after T a quorum acknowledged a round of messages, or the first entry of the term, and
+    each of those voters was still in this term. (A leadership transfer or a crash cuts refusal periods short, but does
+    not change the order of each voter's messages.) The program may run until T plus 90% of its lease. The margin allows
+    the rates of two clocks to differ by 10%.
+ 3. *The leader grants time only to the latest start that it has proposed for this program.* If it has proposed nothing
+    for this program, it grants time to the start that is recorded in the log. The reason is that an entry which it has
+    proposed may be committed at any moment.
+ 4. *The next start waits* until the log records no current start, or until the program's lease has expired (`ends_at`).
+    The lease has expired one lease duration after this leader last granted time. If an earlier leader allowed the
+    program to start, one lease duration must also have passed since this leader's election.
+ 5. *An exit is recorded when it is proved.* The proof is one of the following: a report from the holder that identifies
+    the start; the next instance of the same container, which exists only after the exit (`run/container.py`); the
+    kubelet's record of the container's termination, which identifies the start (`program_end.py`); or an operator's
+    confirmation. No observation of the network proves an exit, because proxies and firewalls also refuse connections to
+    programs that are running.
+ 6. *The log may lack the start of a program that is still running* (`forgotten_until`). This can happen if the cluster
+    was recovered from a lost quorum, restored from a backup, or reinstalled after the loss of all volumes. Until such a
+    cluster has recorded a start of its own, its leader waits for any such program to stop, counting from its election.
 
-Proof that two never run at once. Let two starts a and b of one program follow each other in the log. The leader of term
-u wrote b when rule 4 allowed it. If the end of a was recorded, that program had ended (rule 5), and runs no more.
-Otherwise consider the last time that was granted to a, by the leader of term v. It is not later than u: that leader
-would have applied b, and granted nothing (rule 3). If v = u, it was granted before b was written, and the leader has
-waited for the lease since. If v < u, nobody was elected before `quorum_until` less one vote refusal period, so the
-program had stopped one lease after the election of u, for which that leader has waited. If the log has lost a, its
-holder was cut off before the first election of this cluster, and rule 6 holds for the same reasons.
+Proof that two starts never run at the same time. Let a and b be consecutive starts of one program in the log. The
+leader of term u wrote b when rule 4 allowed it. If the exit of a was recorded, then a had exited (rule 5) and does not
+run again. Otherwise, let v be the term of the leader that last granted time to a.
 
-Assumptions: clock rates differ by a tenth at most, and something stops the program in time: the watchdog of `raftq
-run`, which only a frozen kernel stops, or an application that checks `valid_until`. Against a frozen watchdog only the
-fencing token helps.
+- v > u is impossible: that leader would have applied b, and would have granted nothing to a (rule 3).
+- If v = u, the time was granted before b was written, and the leader waited for one lease duration after the grant.
+- If v < u, the leader of u was not elected before the time T of that grant (rule 2). So a had stopped at most one
+  lease duration after that election, and the leader of u waited for that long.
 
-Each rule has tests that fail without it: `test_every_history.py` searches all orders of events within small bounds, and
-`test_election_histories.py` and `test_application_histories.py` many long ones, with clocks that differ.
+If the log has lost a, the holder of a was cut off before this cluster's first election, and the wait of rule 6 is
+sufficient for the same reasons.
+
+The proof makes two assumptions. First, clock rates differ by at most 10%. Second, something stops the program in time:
+either the watchdog of `raftq run`, which fails only if the kernel freezes, or an application that checks `valid_until`.
+If the watchdog is frozen, only the fencing token protects external systems.
+
+Each rule has tests that fail without it. `test_every_history.py` searches all orders of events within small bounds.
+`test_election_histories.py` and `test_application_histories.py` run many long histories with clocks of different rates.
 """
 
 from typing import Final
@@ -51,44 +59,48 @@ from raftq_k8s.raft.types import NEVER, NO_TERM, Instant, Milliseconds, Term
 
 CLOCK_RATE_MARGIN: Final = 0.9
 FIRST_TERM: Final = Term(1)
-"""Of a cluster that continues no other."""
+"""First term of a new cluster. A recovered or restored cluster begins with a higher term."""
 LONGEST_LEASE: Final = 60_000
-"""In milliseconds: time within which a forgotten program has stopped."""
+"""Longest lease in milliseconds. A program whose start is missing from the log stops within this time (rule 6)."""
 
 
 class RaftView(msgspec.Struct, frozen=True):
-    """What this member knows of Raft at one moment."""
+    """A snapshot of this member's Raft state."""
 
     now: Instant
-    """Read before all other fields, so it may be too early but never too late."""
+    """The current time. It is read before the other fields, so it may be too early but is never too late."""
     term: Term
     leads: bool
-    """Whether it leads for sure, and has applied the first entry of its term."""
+    """Whether this member is the leader, is in contact with a quorum, and has applied the first entry of its term."""
     quorum_until: Instant
-    """End of the leadership if nothing more is heard. Undefined if this member does not lead."""
+    """Time at which the leadership expires if no more messages arrive. Undefined if this member is not the leader."""
     first_term: Term = FIRST_TERM
-    """Of this cluster."""
+    """First term of this cluster."""
     latest_start: Term = NO_TERM
     """Latest term in which a program was started, according to the log."""
 
     @property
     def may_lack_start(self) -> bool:
-        """Whether a program may run that was started before this cluster began (rule 6)."""
+        """Whether a program that was started before this cluster was created may still be running (rule 6)."""
         return self.latest_start < self.first_term
 
 
 class Lease(msgspec.Struct, frozen=True):
-    """How long the application may run without a renewal."""
+    """The deadlines at which the application is stopped unless its lease is renewed."""
 
     term: Term
     terminate_at: Instant
-    """When the application is asked to stop (SIGTERM), so that it can do so in order."""
+    """Time at which the application is asked to stop (SIGTERM), so that it can shut down gracefully."""
     kill_at: Instant
-    """When the application must have stopped."""
+    """Time by which the application must have stopped."""
 
 
 def view_raft(now: Instant, status: NodeStatus, record: BootstrapRecord | None, latest_start: int) -> RaftView:
-    """`now`: read before `status`. `record`: `None` before bootstrap. `latest_start`: term, 0 if there was none."""
+    """Build a `RaftView` from the node's status.
+
+    `now` must have been read before `status`. `record` is `None` before the cluster is bootstrapped. `latest_start` is
+    the term of the latest program start, or 0 if there was none.
+    """
     return RaftView(
         now,
         status.term,
@@ -100,24 +112,30 @@ def view_raft(now: Instant, status: NodeStatus, record: BootstrapRecord | None, 
 
 
 def granted_until(raft: RaftView, vote_refusal_period: Milliseconds, lease: Milliseconds) -> Instant:
-    """Rule 2: the program may run until then, whatever happens to this member.
+    """Return the time until which the program may run, even if this member loses its leadership (rule 2).
 
-    `vote_refusal_period`: longest time after hearing a leader for which a voter refuses to elect another."""
+    `vote_refusal_period` is the longest time for which a voter refuses to elect a new leader after it has heard from
+    the current one.
+    """
     nobody_elected_before = min(raft.now, raft.quorum_until - vote_refusal_period)
     return nobody_elected_before + CLOCK_RATE_MARGIN * lease
 
 
 def ends_at(lease: Milliseconds, elected_at: Instant, granted_at: Instant = NEVER) -> Instant:
-    """Rule 4: a program has stopped by then.
+    """Return the time by which a program has certainly stopped, because its lease has expired (rule 4).
 
-    `elected_at`: of this leader, `NEVER` if it wrote that start itself. `granted_at`: when it last granted time."""
+    `elected_at` is when this leader was elected, or `NEVER` if it recorded the program's start itself. `granted_at` is
+    when it last granted time to the program.
+    """
     return max(elected_at, granted_at) + lease
 
 
 def forgotten_until(
     raft: RaftView, elected_at: Instant, longest: Milliseconds, in_new_cluster: Milliseconds
 ) -> Instant:
-    """Rule 6: when a program has stopped that the log may lack. `elected_at`: of this leader.
+    """Return the time by which any program whose start is missing from the log has stopped (rule 6).
 
-    `longest`: lease that such a program may have had. `in_new_cluster`: the same where no earlier cluster is known."""
+    `elected_at` is when this leader was elected. Such a program is assumed to have the lease `longest` if this cluster
+    continues an earlier one, and the lease `in_new_cluster` if no earlier cluster is known.
+    """
     return elected_at + (longest if raft.first_term > FIRST_TERM else in_new_cluster)

@@ -1,7 +1,7 @@
-"""Reaps orphans: processes whose parents have ended.
+"""Reaps orphans, which are processes whose parent has exited.
 
-The kernel makes them children of process 1, which in a container is the agent. Hooks and `kubectl exec` leave some.
-Ended ones would fill the table of processes, one for each call of a hook.
+The kernel makes orphans children of PID 1, which is the agent when it runs in a container. Hooks and `kubectl exec` can
+leave orphans behind. Without reaping, each call of such a hook would add a zombie to the process table.
 """
 
 import asyncio
@@ -16,10 +16,10 @@ _INTERVAL_S: Final = 1.0
 
 
 async def reap_orphans() -> None:
-    """Reap until cancelled.
+    """Reap zombie children until cancelled.
 
-    The event loop reaps the processes that it has started, as soon as it runs, and needs their exit codes. So only
-    those that had ended before the previous round are reaped here.
+    The event loop promptly reaps the processes that it has started, and needs their exit codes. To avoid taking those,
+    this function reaps only children that were already zombies in the previous round.
     """
     ended: set[int] = set()
     while True:

@@ -1,21 +1,23 @@
-"""Which of the programs that ask this agent may run: one at a time.
+"""Chooses which of the programs that poll this agent may run, so that only one runs at a time.
 
-Two containers may run `raftq run --server` with one agent, a restarted container asks while requests of its previous
-instance are still on their way, and a person may look with curl. Each start of a program sends a random key.
+An agent can get requests from several sources. Two containers may run `raftq run --server` against it, a restarted
+container may poll while requests from its previous instance are still in flight, and an operator may query it with
+curl. Each start of a program therefore identifies itself with a random key.
 
- 1. *The first that asks may run.* All others are told to stop until it has ended.
- 2. *It has ended* when it reports so; when the next instance of its container asks, which proves it (`lease.py`,
-    rule 5); or when the last lease that it was told has expired. A key belongs to one start, so a late report ends no
-    later one, and a late request of an earlier instance replaces nobody.
- 3. *A program with a key that no longer asks* has begun to stop by itself when its renewal deadline passes. It is
-    treated as one that has failed, so leadership moves once its lease has expired. Programs that wait ask all the time
-    too. If they were here and are gone, for example in a container that crashes again and again, leadership moves on
-    instead of waiting for the start timeout.
- 4. *Requests without a key* count as one program: a `raftq run` of an earlier release, or a program of one's own,
-    which may ask as rarely as it likes. It is not known which of them only look. So they give way to programs with a
-    key until one of them has reported `promoted`.
+ 1. *The first program that polls may run.* All others are told to stop until that program has exited.
+ 2. *A program counts as exited* when it reports its exit, when the next instance of its container polls (which proves
+    the exit, see rule 5 in `lease.py`), or when the last lease that it received has expired. A key belongs to a single
+    start, so a late report does not affect a later start, and a late request from an earlier instance does not replace
+    any program.
+ 3. *A program that has a key and stops polling* begins to shut down on its own when its renewal deadline passes. It is
+    treated as failed, so the leadership moves once its lease has expired. Programs that are waiting to run also poll
+    continuously. If they have polled and then disappear, for example because their container is in a crash loop, the
+    leadership moves without waiting for the start timeout.
+ 4. *All requests without a key* count as one program. They may come from `raftq run` of version 0.1.0 or from a user's
+    own program, which may poll as rarely as it likes. The agent cannot tell which of these requests only inspect the
+    state, so programs with a key take precedence until a request without a key has reported `promoted`.
 
-The agent forgets all this when it ends. What the next one needs is in the log (`program_record.py`).
+This state is lost when the agent exits. The Raft log records what the next agent process needs (`program_record.py`).
 """
 
 from typing import Annotated, Final
@@ -26,44 +28,46 @@ from raftq_k8s.programs.lease import Lease
 from raftq_k8s.raft.types import Instant, Milliseconds
 
 _KEYS_REMEMBERED: Final[Milliseconds] = 3000.0
-"""A program with a key asks several times within this time."""
+"""A program that has a key polls several times within this period, so a longer silence means that it is gone."""
 _PLAIN: Final = r"^[A-Za-z0-9_./-]*\Z"
 
 
 class Program(msgspec.Struct, frozen=True):
-    """Who asks or reports."""
+    """The identity of a program that polls the agent or reports to it."""
 
     key: Annotated[str, msgspec.Meta(max_length=64, pattern=_PLAIN)] = ""
-    """Random, new for each start of the program. Empty for all that send none."""
+    """Random key that is new for each start of the program. Empty if the program sends no key."""
     container: Annotated[str, msgspec.Meta(max_length=256, pattern=_PLAIN)] = ""
-    """Where it runs, if its next instance there proves that this one ended (`run/container.py`)."""
+    """Identity of the program's container, if a restart of that container proves the exit (`run/container.py`)."""
     instance: Instant = 0.0
-    """When that instance of the container began. Orders the instances."""
+    """Start time of this instance of the container, which is used to order the instances."""
 
     def replaces(self, former: "Program") -> bool:
-        """Whether the start of this program proves that the former one has ended."""
+        """Return whether this program runs in a later instance of the same container, which proves that `former`
+        exited.
+        """
         return former.container != "" and former.container == self.container and former.instance < self.instance
 
 
 class ProgramClaim:
-    """The program that may run, from its first request until it has ended."""
+    """Tracks the one program that is allowed to run, from its first request until it exits."""
 
     def __init__(self) -> None:
         self._program: Program | None = None
         self._asked_at: Instant = 0.0
-        """When it last asked."""
+        """Time of the admitted program's latest request."""
         self._told: Lease | None = None
-        """The last lease that it was told."""
+        """Latest lease that was sent to the admitted program."""
         self._is_promoted = False
         self._key_seen_at: Instant | None = None
         self._wanted_since: Instant = 0.0
 
     def begin(self, now: Instant) -> None:
-        """From now on a program that asks may run."""
+        """Record that the application should run from `now` on."""
         self._wanted_since = now
 
     def admits(self, program: Program, now: Instant) -> bool:
-        """Whether a program that asks may run, once the log names it."""
+        """Record a request, and return whether its program may run once the Raft log records it."""
         if program.key:
             self._key_seen_at = now
         elif not self._is_promoted and self._key_seen_at is not None and now < self._key_seen_at + _KEYS_REMEMBERED:
@@ -76,30 +80,33 @@ class ProgramClaim:
         return True
 
     def told(self, lease: Lease) -> None:
-        """The program learns that it may run with this lease."""
+        """Record the lease that is being sent to the admitted program."""
         self._told = lease
 
     def promoted(self) -> None:
         self._is_promoted = True
 
     def belongs_to(self, program: Program) -> bool:
-        """Whether a report of this program is about the one that may run."""
+        """Return whether `program` is the program that was admitted, judging by its key."""
         return program.key == ("" if self._program is None else self._program.key)
 
     def is_replaced_by(self, program: Program) -> bool:
-        """Whether the start of this program proves that the one that may run has ended."""
+        """Return whether a request from `program` proves that the admitted program has exited."""
         return self._program is not None and program.replaces(self._program)
 
     def is_silent(self, now: Instant) -> bool:
-        """Whether the program has begun to stop because it no longer asks, or none is left that would run."""
+        """Return whether the admitted program has stopped polling, or all waiting programs are gone (rule 3)."""
         if self._program is None and self._key_seen_at is not None:
             return now >= max(self._key_seen_at, self._wanted_since) + _KEYS_REMEMBERED
-        if self._told is None:  # the log could not name it yet
+        if self._told is None:  # no lease was sent yet, because the program is not in the Raft log yet
             return self._has_key and now >= self._asked_at + _KEYS_REMEMBERED
         return self._has_key and now >= self._told.terminate_at
 
     def ends_by(self, granted: Instant) -> Instant:
-        """When the program has ended at the latest. `granted`: end of the last lease that anyone could read."""
+        """Return the time by which the admitted program has certainly stopped.
+
+        `granted` is the expiry time of the latest lease that a program without a key could have read.
+        """
         told = 0.0 if self._told is None else self._told.kill_at
         return told if self._has_key else max(granted, told)
 

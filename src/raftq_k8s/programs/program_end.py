@@ -1,12 +1,13 @@
-"""Whether a program that runs once has ended with its container, by the kubelet's record.
+"""Uses the kubelet's record of a terminated container to prove that a singleton has exited.
 
-`kube/container_end.py` says when such a record proves that nothing of an instance runs any more. What is left to tell
-is whether the program ran in that instance: its wrapper has written the digest of the key of the start into the
-termination message (`run/termination_log.py`), and the log names the start by the same digest. Keys are random, so no
-other start, instance or pod is taken for it.
+`kube/container_end.py` decides whether such a record proves that no process of a container instance is still running.
+This module decides whether the program ran in that instance. The wrapper writes the digest of the start's key into the
+termination message (`run/termination_log.py`), and the Raft log identifies the start by the same digest. Keys are
+random, so no other start, instance or pod can be mistaken for this one.
 
-Only a wrapper writes that whose end is the end of the program: process 1 of a container of which no other instance runs
-(`run/container.py`). In doubt nothing is proved, and the start ends as without a record.
+A wrapper writes the digest only if its own exit implies the program's exit: it must be PID 1 of a container of which no
+other instance is running (`run/container.py`). In any doubtful case nothing is proved, and the start is handled as if
+there were no record.
 """
 
 from raftq_k8s.kube.container_end import Doubt, PodRecord, Running, Terminated, Unproven, recorded_end
@@ -15,14 +16,15 @@ from raftq_k8s.state.commands import ElectionStarting
 
 
 def prove_end(start: ElectionStarting, pod: PodRecord) -> Terminated:
-    """Record of the end of the container in which this program was started. Raises `Unproven`.
+    """Return the termination record of the container instance in which the program was started.
 
-    `pod`: the one that has the name of the program's pod now."""
+    `pod` is the pod that currently has the name `start.pod`. Raise `Unproven` if the program may still be running.
+    """
 
     def is_of_start(instance: Running | Terminated) -> bool:
         return isinstance(instance, Terminated) and named_start(instance.message) == start.key_digest
 
     uid, _, container = start.container.partition("/")
     if uid != pod.metadata.uid:
-        raise Unproven(Doubt.RUNS, f"{start.pod} is another pod now")
+        raise Unproven(Doubt.RUNS, f"the pod {start.pod} has been replaced by another pod with the same name")
     return recorded_end(pod, container.partition("/")[0], is_of_start)

@@ -1,16 +1,17 @@
-"""Which program the log names as the one that may run, and how its lease is released when it has outlived its agent.
+"""Records in the Raft log which program may run, so that its lease can be released even after its agent has died.
 
-`raftq run --server` and its agent are separate processes. If the agent is killed, the program runs on until the end of
-its lease, and the next agent knows nothing of it. So the log names the program, by all that it says of itself, before
-it is told to run. Two requests prove to any later agent that it has ended:
+`raftq run --server` and its agent are separate processes. If the agent is killed, the program keeps running until its
+lease expires, and the next agent process knows nothing about it. The program's full identity is therefore written to
+the log before the program is told to run. Two kinds of request prove to any later agent that the program has exited:
 
-- a report `stopped` with its key, which belongs to that one start;
-- any request of the next instance of its container.
+- a `stopped` report with the program's key, which belongs to that start alone;
+- any request from the next instance of the program's container.
 
-Such an agent commits `ApplicationStopped(t)`, which ends whatever runs in term t. So it first makes sure that nothing
-newer runs there: it has been in a later term than t before it asks the leader how far the log is, and the log still
-names that program afterwards. A program is told to run in term t only while its agent knows of no later one. In its own
-term, an agent keeps to `application_lease.py`.
+The agent then commits `ApplicationStopped(t)`, which releases the lease of whatever runs in term t. It must therefore
+first make sure that no newer program runs in that term. It does so by checking that its own term is later than t, then
+asking the leader for the commit index, and then checking that the log still records the same program. This is
+sufficient because an agent tells a program to run in term t only while it knows of no later term. Within its own term,
+an agent follows the rules in `application_lease.py`.
 """
 
 import contextlib
@@ -27,20 +28,20 @@ from raftq_k8s.state.commands import ApplicationStarting, ApplicationStopped
 from raftq_k8s.state.machine import ApplicationHolder
 
 COMMIT_ERRORS: Final = (NoLeader, NotLeader, NotStarted, OutcomeUnknown, Overloaded)
-"""After them the program asks again, and the commit is repeated if it is still needed."""
+"""Errors of a commit that can be retried: the program polls again, and the commit is repeated if still needed."""
 _TIMEOUT_S: Final = 0.8
-"""Below that of a request of `raftq run --server`, which asks again."""
+"""Timeout for a commit or a read. It is shorter than the request timeout of `raftq run --server`."""
 
 
 class ProgramRecord:
     def __init__(self, node: Raftq, agent: str, stops_within_ms: int) -> None:
-        """`agent` is this process, as the log names it when it holds the lease."""
+        """Create the record. `agent` is the name under which the Raft log records this process as the lease holder."""
         self._node = node
         self._agent = agent
         self._stops_within_ms = stops_within_ms
 
     async def names(self, program: Program, term: Term) -> bool:
-        """Have the log name the program that is to run in `term`. Returns whether it does."""
+        """Try to record in the Raft log that `program` will run in `term`. Return whether it is recorded."""
         holder = ApplicationHolder(term, _holder(self._agent, program), self._stops_within_ms)
         if self._node.state.application != holder:
             command = ApplicationStarting(holder.term, holder.holder, holder.stops_within_ms)
@@ -49,20 +50,19 @@ class ProgramRecord:
         return self._node.state.application == holder and self._node.status().term == term
 
     def is_about(self, program: Program) -> bool:
-        """Whether the log names this start of a program."""
+        """Return whether the Raft log records this start of the program as the one that may run."""
         named = _program_of(self._node.state.application)
         return named is not None and named.key == program.key
 
     async def release(self, asks: Program, *, has_stopped: bool) -> bool:
-        """Release the lease of a program of an earlier term, if this request proves that it has ended. Returns whether
-        it does.
+        """Release the lease of a program from an earlier term, if this request proves that the program has exited.
 
-        Raises `NoLeader`, `NotStarted`, `Overloaded` or `OutcomeUnknown`: then it is not known, and the report is to be
-        repeated.
+        Return whether the lease was released. Raise `NoLeader`, `NotStarted`, `Overloaded` or `OutcomeUnknown` if that
+        is unknown, in which case the program must repeat its report.
         """
         if not (has_stopped and asks.key) and not _proves_end(asks, self._node.state.application, has_stopped):
             return False
-        for _ in range(2):  # an agent that has just started learns the present term by the first read
+        for _ in range(2):  # an agent that has just started learns the current term only from the first read
             term = self._node.status().term
             await self._node.read(_TIMEOUT_S)
             holder = self._node.state.application

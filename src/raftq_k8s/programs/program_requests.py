@@ -1,7 +1,7 @@
-"""Requests of programs that ask over HTTP whether they may run, and report what they do.
+"""Handles `/v1/application`, where programs poll whether they may run and report their state.
 
-`program_claim.py` has the rules for programs that ask this agent, `program_record.py` those for one that has outlived
-an earlier agent.
+`program_claim.py` has the rules for programs that poll this agent. `program_record.py` has the rules for a program that
+has outlived an earlier agent process.
 """
 
 import asyncio
@@ -24,11 +24,11 @@ from raftq_k8s.raft.types import NO_TERM, Instant, Term
 log = logging.getLogger(__name__)
 
 _HELD_S: Final = 0.5
-"""Longest time for which a new leader lets a program wait that asks whether it may run, or reports that it serves."""
+"""Longest time for which a new leader delays its response to a program while the application is about to start."""
 
 
 class Application(Protocol):
-    """What the agent says of its application, and is told about it (`SidecarController`)."""
+    """The part of `SidecarController` that provides the application's state and receives reports about it."""
 
     def state(self) -> ApplicationState: ...
 
@@ -47,7 +47,7 @@ class ProgramRequests:
         record: ProgramRecord,
         clock: Callable[[], Instant],
     ) -> None:
-        """`hook`: `None` if no program reports its state."""
+        """Create the handler. `hook` is `None` if the agent does not accept state reports over HTTP."""
         self._application = application
         self._node = node
         self._lease = lease
@@ -57,9 +57,10 @@ class ProgramRequests:
         self._clock = clock
 
     async def answer(self, program: Program) -> ApplicationState:
-        """What a program that asks must do. One is told to run; the state and the holder are the same for all.
+        """Return the state that tells a polling program whether to run.
 
-        A new leader answers when the wait for the previous application is over, if that is soon.
+        Only one program is told to run, but all get the same `state` and `holder`. If a new leader is still waiting for
+        the previous application to stop, it delays the response briefly in case that wait is about to finish.
         """
         await self._accept_proof(program)
         if program.key and self._hook is not None and self._may_start_soon(program):
@@ -67,8 +68,11 @@ class ProgramRequests:
         return await self._answer_now(program)
 
     async def report(self, report: ApplicationReport, program: Program) -> ApplicationState:
-        """Handle a report of a program. Raises `ReportRejected` if it is not about the current term, or if another
-        program runs. Raises what `ProgramRecord.release` does."""
+        """Handle a program's report, and return the resulting state.
+
+        Raise `ReportRejected` if the report is not about the current term or if another program is running. The errors
+        of `ProgramRecord.release` are passed on.
+        """
         if report.state is not None:
             await self._handle_state(report.state, report.term, program)
         if report.healthy is not None:
@@ -79,12 +83,16 @@ class ProgramRequests:
         return await self._answer_now(program, has_stopped=report.state == "stopped")
 
     def _may_start_soon(self, program: Program) -> bool:
-        """A program that the log names may still run, and must hear at once that it has to stop."""
+        """Return whether the program may soon be allowed to start, so that delaying the response is useful.
+
+        This is never true for the program that the Raft log records. It may still be running, and must learn
+        immediately that it has to stop.
+        """
         leads = leads_for_sure(self._node.status())
         return leads and not self._lease.suspended and not self._record.is_about(program)
 
     async def _accept_proof(self, program: Program) -> None:
-        """That an earlier program has ended: the one that runs here, or one whose agent has ended."""
+        """Record an earlier program's exit if this request proves it, even if a previous agent process started it."""
         if self._claim is None:
             return
         if self._claim.is_replaced_by(program):
@@ -94,7 +102,11 @@ class ProgramRequests:
                 await self._record.release(program, has_stopped=False)
 
     async def _answer_now(self, program: Program, *, has_stopped: bool = False) -> ApplicationState:
-        """`has_stopped`: it reports its end, perhaps again, and will not run."""
+        """Return the state for this program without waiting for the application to start.
+
+        `has_stopped` means that the program is reporting its exit, possibly not for the first time, and must not be
+        told to run.
+        """
         claim, term = self._claim, None if has_stopped else self._running_term()
         if claim is None:
             return self._application.state()
@@ -114,24 +126,26 @@ class ProgramRequests:
 
     async def _handle_state(self, state: Literal["promoted", "stopped"], term: Term | None, program: Program) -> None:
         if self._hook is None:
-            raise ReportRejected("this agent ignores reports of the state: set application_status_source to put")
+            raise ReportRejected("this agent does not accept state reports: set application_status_source to put")
         claim = self._claim
         is_other = claim is not None and not claim.belongs_to(program)
         if state == "stopped" and is_other and await self._record.release(program, has_stopped=True):
             return
         await self._accept_proof(program)
         now = await self._answer_now(program, has_stopped=state == "stopped")
-        # A key belongs to one start, which in the mode `fenced` may end after the next term has begun.
+        # A key identifies one start. In `fenced` mode, that start may exit after the next term has begun.
         has_ended = state == "stopped" and claim is not None and program.key != "" and claim.belongs_to(program)
         if term != now.term and not has_ended:
             raise ReportRejected(f"the report is about term {term}, but the current term is {now.term}")
         if state == "promoted":
             if now.wanted != "running":
-                raise ReportRejected("the application must not run here: stop it")
-            await _wait_until_begun(self._hook)  # a moment after the application is wanted
+                raise ReportRejected("the application is not allowed to run on this member: stop it")
+            await _wait_until_begun(self._hook)  # the hook starts slightly after the state changes to "running"
             self._hook.promoted(Term(now.term or NO_TERM))
         elif claim is not None and not claim.belongs_to(program):
-            raise ReportRejected("another program runs beside this agent, or none")
+            raise ReportRejected(
+                "the report does not come from the program that this agent allowed to run, or no program is running"
+            )
         else:
             self._program_ended()
 
@@ -143,7 +157,7 @@ class ProgramRequests:
 
 
 async def _wait_until_begun(hook: HttpHook) -> None:
-    """Wait until the hook expects reports, or for the longest time that a program may wait."""
+    """Wait until the hook is ready for reports, but for at most `_HELD_S` seconds."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(_HELD_S):
             await hook.started.wait()

@@ -1,4 +1,4 @@
-"""Hook of `raftq run`: COMMAND is started and stopped by the watchdog, which is another process (`watchdog.py`)."""
+"""The hook for `raftq run`, which has the watchdog process (`run/watchdog.py`) start and stop COMMAND."""
 
 import asyncio
 import contextlib
@@ -18,33 +18,34 @@ from raftq_k8s.run.watchdog import PACKET_BYTES
 log = logging.getLogger(__name__)
 
 _REPEAT_S: Final = 0.2
-"""Interval at which an order is repeated until it is answered: a busy watchdog may miss one."""
+"""Interval at which an order to the watchdog is repeated until it is answered, because a busy watchdog may miss one."""
 
 
 class WatchdogHook(Hook):
     name = "run"
 
     def __init__(self, descriptor: int, stop_timeout: Milliseconds, on_exit: Callable[[Term], None]) -> None:
-        """`descriptor` is that of the socket to the watchdog. `on_exit` gets the term of a start that ended by itself.
+        """Create the hook. `descriptor` is the file descriptor of the socket to the watchdog.
 
-        Raises `OSError` if the descriptor is no such socket.
+        `on_exit` is called with the term if COMMAND exits without having been told to stop. Raise `OSError` if the
+        descriptor is not a socket.
         """
         self._socket = socket.socket(fileno=descriptor)
         self._socket.setblocking(False)
         self._stop_timeout = stop_timeout
         self._on_exit = on_exit
-        first = int(boottime() * 1000)  # above the numbers that a previous process of this agent sent to the watchdog
+        first = int(boottime() * 1000)  # higher than any number that a previous agent process sent to the watchdog
         self._starts = count(first)
         self._start = 0
         self._term: Term | None = None
         self._kill_at: Instant = 0.0
         self._environment: dict[str, str] = {}
         self._running: bool | None = None
-        """Whether the last start runs; `None` while unknown."""
+        """Whether the latest start of COMMAND is running, or `None` while that is unknown."""
         self._exit = 0
         self._stops = first
         self._stopped = 0
-        """Last order to stop that was answered."""
+        """Number of the latest stop order that the watchdog has answered."""
         self._reported = asyncio.Event()
         self._listening = False
 
@@ -55,7 +56,7 @@ class WatchdogHook(Hook):
             self._order_run(lease)
             await self._next_report()
         if not self._running:
-            raise HookFailed(f"COMMAND ended with exit code {self._exit}")
+            raise HookFailed(f"COMMAND exited with code {self._exit}")
 
     async def stop(self, notice: RoleNotice) -> None:
         self._term = None
@@ -89,7 +90,7 @@ class WatchdogHook(Hook):
         except BlockingIOError:
             pass
         except OSError as error:
-            raise HookFailed("the watchdog has ended") from error
+            raise HookFailed("the watchdog process of raftq run has exited") from error
 
     def _receive(self) -> None:
         try:
