@@ -1,1 +1,1 @@
-"""`raftq run`: the processes around a program. They import the standard library alone, for images without Python."""
+"""The processes of `raftq run`. They use only the standard library, so that they also work in images without Python."""

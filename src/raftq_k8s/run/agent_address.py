@@ -1,4 +1,7 @@
-"""Addresses and token of agents, as `raftq run` gets them. Imports little, as there is a process for each program."""
+"""Parses the agent addresses and reads the token that `raftq run` is given.
+
+This module has few imports, because every wrapper process loads it.
+"""
 
 from os import environ
 from pathlib import Path
@@ -8,48 +11,53 @@ from raftq_k8s.release import VERSION
 from raftq_k8s.text_input import read_text, trim
 
 RELEASE = {"User-Agent": f"raftq/{VERSION}"}
-"""Header of each request: agents may have to treat an earlier release differently."""
+"""Header that is sent with every request, so that agents can treat older versions of the wrapper differently."""
 SET_TOKEN = "set the token with --token-file FILE, RAFTQ_TOKEN_FILE or RAFTQ_TOKEN"
 _DEFAULT_PORT = 7480
 _PORT_FOR_MEMBERS = b"This port is for members"
-"""How an agent's response to other clients begins on its port for members. Released clients compare these bytes too, so
-they are a fixed marker: `transport/websocket.py` must keep sending them."""
+"""The first bytes of an agent's response to an HTTP client that connects to its member port.
+
+Released clients compare these bytes too, so they are a fixed marker that `transport/websocket.py` must keep sending.
+"""
 
 
 def split_addresses(text: str) -> list[str]:
-    """Several URLs, with blanks or commas between them."""
+    """Split a list of URLs that are separated by whitespace or commas."""
     return trim(text).replace(",", " ").split()
 
 
 def parse_address(url: str) -> tuple[str, int]:
-    """Host and port, by default the port of agents. Raises `ValueError`."""
+    """Return the host and port of an agent's URL. The port defaults to 7480. Raise `ValueError` for an invalid URL."""
     url = trim(url)
     try:
         parts = urlsplit(url if "//" in url else f"//{url}")
         host, port = parts.hostname, parts.port or _DEFAULT_PORT
-    except ValueError:  # its message does not name the address
+    except ValueError:  # the original message does not include the address, so a better one is raised below
         parts, host, port = urlsplit(""), None, 0
     if not host or parts.scheme not in ("", "http"):
-        raise ValueError(f"{url!r} is not http://HOST:PORT")
+        raise ValueError(f"{url!r} is not of the form http://HOST:PORT")
     if parts.path not in ("", "/") or parts.query or parts.fragment:
-        raise ValueError(f"{url!r} has a path, which agents do not: write http://{parts.netloc}")
+        raise ValueError(f"{url!r} must not have a path, query or fragment: use http://{parts.netloc}")
     return host, port
 
 
 def describe_other_server(status: int, body: bytes) -> str:
-    """What has sent this response, which is none of an agent's HTTP API."""
+    """Describe the server behind a response that did not come from an agent's HTTP API."""
     if body.startswith(_PORT_FOR_MEMBERS):
-        return f"this port is for members: the HTTP API has another one, by default {_DEFAULT_PORT}"
-    return f"another server answers there, with status {status}"
+        return (
+            f"this port carries Raft traffic between the agents; use their HTTP port instead ({_DEFAULT_PORT} by "
+            "default)"
+        )
+    return f"the server at that address is not a raftq agent (it responded with status {status})"
 
 
 def current_token(text: str) -> str:
-    """First line: while a token is replaced, there are two."""
+    """Return the token on the first line. During a token rotation, the text has a second line."""
     return trim(trim(text).partition("\n")[0])
 
 
 def read_token(file: Path) -> str:
-    """Raises `ValueError`."""
+    """Return the current token from a file. Raise `ValueError` if the file cannot be read."""
     try:
         return current_token(read_text(file))
     except (OSError, ValueError) as error:
@@ -58,7 +66,10 @@ def read_token(file: Path) -> str:
 
 
 def authorization(token_file: Path | None) -> dict[str, str]:
-    """Header with the token of this file, or else of the variable RAFTQ_TOKEN, if it is set. Raises `ValueError`."""
+    """Return the `Authorization` header for the token in `token_file`, or else in `RAFTQ_TOKEN`.
+
+    Return no header if there is neither. Raise `ValueError` if the file cannot be read.
+    """
     if token_file is not None:
         return {"Authorization": f"Bearer {read_token(token_file)}"}
     token = current_token(environ.get("RAFTQ_TOKEN", ""))

@@ -1,7 +1,8 @@
-"""The agents that `raftq run --election` asks, one after the other, and the connection to one of them.
+"""The connection of `raftq run --election` to the agents, with failover from one agent to the next.
 
-Each answer lists the agents by their IP addresses, Raft's leader first. If one has no answer, the next one is asked,
-and the given addresses last. So neither DNS nor the Kubernetes API is needed once the first answer has come.
+Each response lists the IP addresses of the agents, with the Raft leader first. If an agent fails to respond, the
+wrapper tries the next one, and tries the addresses from `--server` last. After the first response, it therefore needs
+neither DNS nor the Kubernetes API.
 """
 
 import contextlib
@@ -18,42 +19,50 @@ from raftq_k8s.run.wrapper import Request
 
 _CONNECT_S = 1.0
 _PROBLEM = "urn:raftq:problem:"
-"""So begin the types of all errors of agents."""
+"""Prefix of the `type` of every error response from an agent."""
 _TOKEN_PROBLEMS = (f"{_PROBLEM}token-missing", f"{_PROBLEM}invalid-token")
 _RELEASED_POD_TOKEN_DETAILS = ("the token of this pod ", "the token belongs to the pod ", "this pod does not say ")
-"""Agents before version 0.3.0 send no `token_kind`. Their problems with a pod's token begin with these words."""
-_OTHER_SERVER = "let --server name the agents of raftq, for example http://raftq.raftq:7480"
+"""Prefixes by which errors about a pod's service account token are recognized if they have no `token_kind`.
+
+Agents before version 0.3.0 do not send that field.
+"""
+_OTHER_SERVER = "set --server to the address of the raftq agents, for example http://raftq.raftq:7480"
 
 Address = tuple[str, int]
 
 
 class AgentUnavailable(Exception):
-    """This agent has no answer. Another one may have."""
+    """The agent could not be reached or could not handle the request. Another agent may be able to."""
 
 
 class RequestRefused(Exception):
-    """The message says what to change."""
+    """The request was rejected, or could not be sent because the token file is unreadable.
+
+    The message gives the cause.
+    """
 
     def __init__(self, reason: str, status: int | None = None) -> None:
-        """`status`: of the HTTP response, if an agent has refused."""
+        """Create the error. `status` is the HTTP status, if the rejection came from an agent."""
         super().__init__(reason)
         self.status = status
 
 
 class Names:
-    """IP addresses of host names. `getaddrinfo` may take half a minute while DNS is away, so urgent requests go to
-    addresses that are known."""
+    """A cache of DNS lookups.
+
+    `getaddrinfo` can block for 30 seconds while DNS is unavailable, so urgent requests use only cached addresses.
+    """
 
     def __init__(self) -> None:
         self._known: dict[str, str] = {}
-        """IP address to which the name led last."""
+        """Latest IP address of each host name."""
         self._searches: dict[str, Thread] = {}
-        """The last one for each name."""
+        """Latest background lookup of each host name."""
         self.is_urgent = False
-        """Whether a connection may not wait until a name is looked up."""
+        """Whether `connect` must fail rather than wait for a DNS lookup."""
 
     def connect(self, host: str, port: int) -> socket.socket:
-        """Raises `OSError`."""
+        """Connect to the host's cached address, or look the host up unless `is_urgent` is set. May raise `OSError`."""
         known = host if _is_ip_address(host) else self._known.get(host)
         if known is not None:
             try:
@@ -62,13 +71,15 @@ class Names:
                 if self.is_urgent or known == host:
                     raise
         elif self.is_urgent:
-            raise OSError("its name is not looked up while the program runs")
+            raise OSError(
+                "its IP address is not known yet, and waiting for DNS could delay a lease renewal or an exit report"
+            )
         connected = socket.create_connection((host, port), _CONNECT_S)
         self._known[host] = connected.getpeername()[0]
         return connected
 
     def search(self, host: str) -> None:
-        """Look a name up without waiting. A later connection uses what is found."""
+        """Resolve a host name in the background, and cache the result for later connections."""
         if not _is_ip_address(host) and (host not in self._searches or not self._searches[host].is_alive()):
             self._searches[host] = Thread(target=self._find, args=(host,), daemon=True)
             self._searches[host].start()
@@ -86,7 +97,10 @@ def _is_ip_address(host: str) -> bool:
 
 
 def _describe_refusal(answer: Mapping[str, Any], status: int) -> str:
-    """With what to do, unless the agent says that itself, as it does about the tokens of pods."""
+    """Return the message for a rejected request, with advice on the token options if the token was the cause.
+
+    Errors about a pod's service account token get no advice, because the agent's message already has the remedy.
+    """
     detail = str(answer.get("detail", status))
     is_about_pod = answer.get("token_kind") == "pod" or detail.startswith(_RELEASED_POD_TOKEN_DETAILS)
     is_about_option = answer.get("type") in _TOKEN_PROBLEMS and not is_about_pod
@@ -94,7 +108,7 @@ def _describe_refusal(answer: Mapping[str, Any], status: int) -> str:
 
 
 class _Connection(http.client.HTTPConnection):
-    """Connects again by itself after an answer with `Connection: close`."""
+    """An HTTP connection that uses the DNS cache, even when it reconnects after `Connection: close`."""
 
     def __init__(self, names: Names, address: Address) -> None:
         super().__init__(*address, timeout=_CONNECT_S)
@@ -106,39 +120,43 @@ class _Connection(http.client.HTTPConnection):
 
 
 class Agents:
-    """The agents of a cluster, and the connection to the one that is asked.
+    """The agents of one cluster, and the connection to the agent that is currently in use.
 
-    They are asked in rounds. A round ends with an answer, or when each of them was asked. Once a round, the leader that
-    an agent names is asked next. Only once, as a proxy can make a follower name an address where no leader is.
+    The agents are tried in rounds. A round finishes when an agent responds successfully or when all have been tried. If
+    an agent points to the leader, the leader is tried next. This happens only once per round, because a proxy can cause
+    a follower to report an address that does not reach the leader.
     """
 
     def __init__(self, given: Sequence[Address], election: str, token_file: Path | None) -> None:
-        """`given`: at least one address of a Service or an agent, all of one cluster."""
+        """Create the client. `given` has at least one address of a Service or an agent, all of the same cluster."""
         self._given = given
         self._election = election
         self._token_file = token_file
         self._names = Names()
         self._members: list[Address] = []
         self._address = given[0]
-        """Of the agent that is asked."""
+        """Address of the agent that is currently in use."""
         self._asked: set[Address] = set()
-        """Without an answer, in this round."""
+        """Addresses that have failed in the current round."""
         self._has_followed_hint = False
-        """In this round."""
+        """Whether an agent's pointer to the leader has been followed in the current round."""
         self._connection: _Connection | None = None
 
     @property
     def begins_round(self) -> bool:
-        """Whether no agent was asked in vain since the last answer, or all were."""
+        """Whether a new round is beginning, because the latest request succeeded or all agents have failed."""
         return not self._asked
 
     def send(self, request: Request, *, urgent: bool) -> socket.socket:
-        """Returns the socket on which the answer arrives. `urgent`: whether no name may be looked up for it. Raises
-        `AgentUnavailable` or `RequestRefused`."""
+        """Send a request, and return the socket on which the response will arrive.
+
+        An `urgent` request never waits for a DNS lookup. Raise `AgentUnavailable` or `RequestRefused` on failure.
+        """
         headers = {"Content-Type": "application/json", **RELEASE}
         self._names.is_urgent = urgent
         try:
-            if request.action != "renew":  # the key of the start is enough, as tokens may expire
+            # A renewal is authorized by its key alone, because a service account token may expire.
+            if request.action != "renew":
                 headers |= authorization(self._token_file)
         except ValueError as error:
             raise self._refused(str(error)) from error
@@ -152,7 +170,7 @@ class Agents:
         return self._connection.sock
 
     def receive(self) -> dict[str, Any]:
-        """The answer, which has begun to arrive. Raises `AgentUnavailable` or `RequestRefused`."""
+        """Read and return the response once its socket is readable. Raise `AgentUnavailable` or `RequestRefused`."""
         assert self._connection is not None
         answer: dict[str, Any] = {}
         try:
@@ -167,32 +185,37 @@ class Agents:
             self._members = [parse_address(str(each)) for each in answer["members"]]
             leader = None if answer.get("leader") is None else parse_address(str(answer["leader"]))
         except KeyError:
-            reason = answer.get("detail", "this is no agent of raftq, or an earlier release")
+            reason = answer.get("detail", "the server is not a raftq agent, or its version does not support singletons")
             raise self.unavailable(reason) from None
         except (OSError, http.client.HTTPException, ValueError, TypeError) as error:
             raise self.unavailable(error) from error
         if response.status != 200:
-            raise self.unavailable("it knows no leader", leader)
+            raise self.unavailable("it is not the Raft leader, and the cluster may have no leader", leader)
         self._begin_round()
         return answer
 
     def unavailable(self, reason: object, leader: Address | None = None) -> AgentUnavailable:
-        """Give up the request, and turn to the next agent, or to the leader."""
+        """Abandon the request, switch to the leader or the next agent, and return the error to raise."""
         host, port = self._address
         if isinstance(reason, socket.gaierror):
-            reason = f"{reason.strerror}. In another namespace its Service is http://SERVICE.NAMESPACE:{port}"
+            reason = f"{reason.strerror}. If the agents are in another namespace, use http://SERVICE.NAMESPACE:{port}"
         elif isinstance(reason, http.client.RemoteDisconnected):
-            reason = f"the connection is closed without one. If it is another server, {_OTHER_SERVER}"
+            reason = (
+                f"the connection was closed without a response. If the server is not a raftq agent, {_OTHER_SERVER}"
+            )
         elif isinstance(reason, http.client.BadStatusLine):
-            reason = f"another server answers there, and not by HTTP; {_OTHER_SERVER}"
+            reason = f"the server at that address is not a raftq agent (it does not speak HTTP); {_OTHER_SERVER}"
         elif isinstance(reason, OSError):
             reason = reason.strerror or reason
         self.drop()
         self._turn(leader)
-        return AgentUnavailable(f"no answer from the agent at {host}:{port}: {reason}")
+        return AgentUnavailable(f"request to the agent at {host}:{port} failed: {reason}")
 
     def _refused(self, reason: str, status: int | None = None) -> RequestRefused:
-        """Give up the request, and turn to the next agent: it may know more, for example the keys of tokens."""
+        """Abandon the request, switch to the next agent, and return the error to raise.
+
+        Another agent may accept the request, for example because it has the keys to verify the service account token.
+        """
         self.drop()
         self._turn(None)
         return RequestRefused(reason, status)
@@ -214,12 +237,12 @@ class Agents:
         self._has_followed_hint = False
 
     def search(self) -> None:
-        """Look up the given names without waiting: all agents may have other addresses by now."""
+        """Resolve the `--server` host names in the background, because all agents may have new addresses by now."""
         for host, _ in self._given:
             self._names.search(host)
 
     def drop(self) -> None:
-        """Give up the request."""
+        """Abandon the open request by closing the connection."""
         if self._connection is not None:
             self._connection.close()
             self._connection = None

@@ -1,7 +1,7 @@
-"""Process that tells the watchdog of `raftq run --election` when to run the program.
+"""The candidate process of `raftq run --election`, which tells the watchdog when to run the program.
 
-`run/wrapper.py` decides what to ask, and what to order. This process sends it to the agents (`run/agents.py`): one
-request at a time, which an agent may hold, on one connection.
+`run/wrapper.py` decides which requests and orders to send, and this process does the I/O. It sends one request at a
+time on a single connection (`run/agents.py`), and an agent may delay its response until there is news.
 """
 
 import contextlib
@@ -32,31 +32,37 @@ from raftq_k8s.run.wrapper import Request, Wrapper
 PROJECTED_TOKEN = Path("/var/run/secrets/raftq/token")
 _NAMESPACE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
 _RETRY_MS = (50.0, 100.0, 200.0, 500.0, 1000.0)
-"""Delays after rounds in which no agent had an answer."""
+"""Successive retry delays after rounds in which no agent responded successfully."""
 _QUIET_ROUNDS = 3
-"""Rounds without an answer that are normal during an election. The log shows later failures."""
+"""Number of failed rounds that are normal during a Raft election. Only further failures are logged."""
 _CONFLICT = 409
 _REPORT_MS = 5000.0
-"""When the program has ended, the agents have this time to hear of it. Then the next start has to wait."""
+"""Time for which an exiting wrapper keeps trying to report the program's exit.
+
+If the report fails, the next start has to wait for other proof or for the lease to expire.
+"""
 _KEEPS_REPORT_MS = 600_000.0
-"""The same, if the next start would wait for a person. The kubelet usually ends this process much earlier."""
-_KEEP_IS_UNKNOWN = (
-    "the agents are of a release that does not know --on-outage keep: upgrade them, or leave the option out"
-)
+"""Time for which an exiting wrapper keeps trying to report the exit of a program with `--on-outage keep`.
+
+It is longer because the next start might otherwise wait for an operator. The kubelet usually kills the process much
+earlier.
+"""
+_KEEP_IS_UNKNOWN = "the agents' version does not support --on-outage keep: upgrade the agents, or remove the option"
 _REPORTS_ON = (
-    "the program has ended, but no agent answers. This process goes on reporting that: without the report, a person "
-    "must release the election (raftq elections release)"
+    "the program has exited, but no agent responds. Still trying to report the exit; if that fails, run raftq "
+    "elections release so that a standby can start"
 )
 _SHORT_MS = 10_000.0
-"""A program that ends within this time has probably failed to start."""
+"""A program that exits within this time has probably failed to start."""
 _WHY_IT_ENDED = {
-    0: "It must stay in the foreground: what it leaves behind is killed. If it is meant to end, use a CronJob",
-    126: "Its own log should say which file cannot be executed",
-    127: "Its own log should say which program is missing in the image",
+    0: "It must stay in the foreground, because its background processes are killed when it exits. If it is meant to "
+    "finish, use a CronJob instead",
+    126: "The program's output should show which file could not be executed",
+    127: "The program's output should show which command is missing from the image",
 }
 _WHY_NOT_EXECUTED = {
-    "No such file or directory": "its interpreter (the first line of a script) or its loader is not in this image",
-    "Exec format error": "it is built for another processor, or a script without #!/bin/sh in its first line",
+    "No such file or directory": "its interpreter (the #! line of a script) or dynamic loader is not in this image",
+    "Exec format error": "it was built for another CPU architecture, or is a script that does not start with #!/bin/sh",
 }
 
 
@@ -69,34 +75,34 @@ class RunCandidate:
         health_check: HealthCheck | None = None,
         termination_log: TerminationLog | None = None,
     ) -> None:
-        """`termination_log`: of this container, if its end is that of the program."""
+        """Create the candidate. Pass `termination_log` only if the container's exit proves the program's exit."""
         self._wrapper = wrapper
         self._agents = agents
         self._watchdog = watchdog
         self._termination_log = termination_log
         self._request: Request | None = None
-        """Sent, and not answered yet."""
+        """The request that has been sent and not yet answered, if any."""
         self._answers = watchdog
-        """Socket on which the answer arrives."""
+        """Socket on which the response to the open request arrives."""
         self._asked_at = self._retry_at = 0.0
         self._failed_rounds = 0
         self._last_message = ""
-        """What the program does."""
+        """Latest status message that was logged."""
         self._problems: set[str] = set()
-        """Logged since the last answer."""
+        """Problems that have been logged since the latest status message."""
         self._exit_code = 0
         self._exit_by = math.inf
-        """When this process ends even if the agents do not know that nothing runs."""
+        """Time at which this process exits even if it has not been able to report the program's exit."""
         self._is_ending = False
         self._started_at = 0.0
-        """When the program was last let start."""
+        """Time at which the watchdog last reported that it had started the program."""
         self._health_check = health_check
         self._health: HealthWatch | None = None
-        """Of the program that runs."""
+        """Health watch of the running program, if it has a health check."""
         self._signals, self._signal_writer = socket.socketpair()
 
     def run(self) -> int:
-        """Run until the program has ended by itself, or this process receives SIGTERM. Returns the exit code."""
+        """Run until the program exits on its own or fails its health check, or until SIGTERM. Return the exit code."""
         self._signal_writer.setblocking(False)
         signal.set_wakeup_fd(self._signal_writer.fileno())
         signal.signal(signal.SIGTERM, self._end)
@@ -113,7 +119,7 @@ class RunCandidate:
         self._is_ending = True
 
     def _wait(self, now: float) -> None:
-        """Until an answer, a report or a signal arrives, or something is due."""
+        """Wait for a response, a watchdog report, a signal or the next deadline, and handle it."""
         if self._health is not None and not self._is_ending and not self._failed_rounds:
             self._end_hanging_program(self._health.problem)
         if self._is_ending:
@@ -134,7 +140,7 @@ class RunCandidate:
             self._receive_answer()
         elif self._request is not None and boottime() >= self._asked_at + self._request.timeout_ms:
             self._forget_request()
-            self._failed(self._agents.unavailable("it takes too long"))
+            self._failed(self._agents.unavailable("the request timed out"))
 
     # --------------------------------------------------------------------------------------------------------- requests
 
@@ -163,9 +169,9 @@ class RunCandidate:
             now = boottime()
             self._change(lambda: self._wrapper.answered(request, answer, self._asked_at, now))
             if request.action == "renew" and answer["lease_ms"] is None:
-                self._retry_at = now + _RETRY_MS[-1]  # the log may name that start for another moment
+                self._retry_at = now + _RETRY_MS[-1]  # the Raft log may still record the refused start for a moment
             elif request.action == "renew" and answer["stop"] and self._program_runs:
-                self._retry_at = now + self._wrapper.renewal_interval_ms  # agents repeat this at once
+                self._retry_at = now + self._wrapper.renewal_interval_ms  # the agent would repeat `stop` immediately
             if not self._is_ending:
                 self._log(self._wrapper.doing)
 
@@ -179,13 +185,13 @@ class RunCandidate:
             if self._failed_rounds > _QUIET_ROUNDS:
                 self._log_problem(str(error))
             if self._is_urgent and (self._wrapper.keeps or not self._program_runs):
-                self._agents.search()  # a program that does not keep running ends soon, and then there is time
+                self._agents.search()  # without `keep`, the program stops soon, and a blocking lookup is safe then
             if self._wrapper.keeps and self._is_ending and not self._program_runs:
                 self._log_problem(_REPORTS_ON)
 
     def _refused(self, request: Request, error: RequestRefused) -> None:
         if request.action == "stopped" and error.status == _CONFLICT:
-            self._wrapper.answered(request, {}, self._asked_at)  # another cluster has given this token to another start
+            self._wrapper.answered(request, {}, self._asked_at)  # a newer cluster has given this token to another start
             self._retry_at = boottime() + _RETRY_MS[-1]
             return
         is_unknown = self._wrapper.keeps and "stops_within_ms" in str(error)
@@ -194,14 +200,14 @@ class RunCandidate:
             self._retry_at = boottime() + _RETRY_MS[-1]
 
     def _log(self, message: str) -> None:
-        """The same message is logged once, not after each request, and again after a problem."""
+        """Log a status message, unless it repeats the previous one and no problem was logged in between."""
         if message != self._last_message or self._problems:
             print(f"raftq run: {message}", file=sys.stderr, flush=True)
         self._last_message = message
         self._problems.clear()
 
     def _log_problem(self, message: str) -> None:
-        """Each is logged once, until there is an answer."""
+        """Log a problem, unless it has already been logged since the latest status message."""
         if message not in self._problems:
             print(f"raftq run: {message}", file=sys.stderr, flush=True)
         self._problems.add(message)
@@ -210,19 +216,19 @@ class RunCandidate:
 
     @property
     def _program_runs(self) -> bool:
-        """As far as is known here."""
+        """Whether the program may be running, as far as this process knows."""
         return self._wrapper.order() is not None
 
     @property
     def _is_urgent(self) -> bool:
-        """Whether little time is left for a renewal, or for the report of the end."""
+        """Whether requests are time-critical, because the lease must be renewed or an exit must be reported."""
         return self._program_runs or self._is_ending
 
     def _change(self, change: Callable[[], None]) -> None:
-        """Change what is wanted, and tell the watchdog. A request about something else is given up."""
+        """Change the wrapper's state, send the resulting order to the watchdog, and drop an obsolete request."""
         change()
         if self._termination_log is not None:
-            self._termination_log.name_start(self._wrapper.unreported_key)  # before the program starts
+            self._termination_log.name_start(self._wrapper.unreported_key)  # must be written before the program starts
         if (order := self._wrapper.order()) is not None:
             self._watchdog.send(json.dumps(order).encode())
         self._follow_health()
@@ -231,7 +237,7 @@ class RunCandidate:
             self._forget_request()
 
     def _follow_health(self) -> None:
-        """Each start has a watch of its own, which ends when the program is to stop."""
+        """Begin a new health watch when the program starts, and stop the watch when the program is told to stop."""
         if self._health is not None and not self._wrapper.is_wanted:
             self._health.end()
             self._health = None
@@ -239,19 +245,23 @@ class RunCandidate:
             self._health = HealthWatch(self._health_check.find_problem, self._wake)
 
     def _end_hanging_program(self, problem: str | None) -> None:
-        """Not while the agents are away: no other pod could run it, and its checks may need what is away, too."""
+        """Stop the program and exit with code 1 if its health check has found a problem.
+
+        This is not called while the agents are unreachable. No other pod could take over then, and the same outage may
+        be what makes the check fail.
+        """
         if problem is not None:
-            self._log_problem(f"stops the program, so that another pod runs it: {problem}")
+            self._log_problem(f"stopping the program so that another pod can run it, because {problem}")
             self._is_ending, self._exit_code = True, 1
 
     def _wake(self) -> None:
-        """End the wait for something to happen. Other threads may call this."""
-        with contextlib.suppress(BlockingIOError):  # full: it ends anyway
+        """Interrupt the current `_wait`. This may be called from other threads."""
+        with contextlib.suppress(BlockingIOError):  # a full buffer already wakes the reader
             self._signal_writer.send(b"\0")
 
     def _receive_report(self) -> None:
         packet = self._watchdog.recv(PACKET_BYTES)
-        if not packet:  # the watchdog has ended, and the program with it
+        if not packet:  # the watchdog has exited, and the program with it
             sys.exit(1)
         report = json.loads(packet)
         if not self._wrapper.ends_start(report):
@@ -262,28 +272,28 @@ class RunCandidate:
         if has_exited or "error" in report:
             self._log_exit(report)
         if self._wrapper.is_wanted and not has_exited:
-            self._log("has stopped the program: no agent answered in time")
+            self._log("stopped the program because no agent renewed its lease in time")
         self._is_ending = self._is_ending or has_exited
         if self._is_ending:
-            self._exit_code = report.get("exit", 0) or self._exit_code  # 1 for a program that hangs, whatever it says
+            self._exit_code = report.get("exit", 0) or self._exit_code  # an unhealthy program's exit code 0 becomes 1
         self._retry_at = 0.0
         self._change(self._wrapper.ended)
 
     def _log_exit(self, report: dict[str, Any]) -> None:
-        """For who finds only a container that starts again and again."""
+        """Log why the program exited, with a hint for a user who sees only a container that keeps restarting."""
         ran_ms = boottime() - self._started_at
         if "error" in report:
             reason = next((why for known, why in _WHY_NOT_EXECUTED.items() if known in report["error"]), "")
             message = f"{report['error']}{reason and ': '}{reason}"
         else:
-            message = f"the program has ended after {ran_ms / 1000:.1f} s, with exit code {report['exit']}"
+            message = f"the program exited with code {report['exit']} after {ran_ms / 1000:.1f} s"
             if ran_ms < _SHORT_MS:
-                message += f". {_WHY_IT_ENDED.get(report['exit'], 'Its own log should say why')}"
+                message += f". {_WHY_IT_ENDED.get(report['exit'], 'Check its output for the cause')}"
         print(f"raftq run: {message}", file=sys.stderr, flush=True)
 
 
 def _place() -> dict[str, str]:
-    """What the agents are told of this container."""
+    """Return the container, pod and namespace by which this wrapper identifies itself to the agents."""
     namespace = ""
     with contextlib.suppress(OSError, UnicodeDecodeError):
         namespace = _NAMESPACE.read_text().strip()

@@ -1,8 +1,11 @@
-"""`raftq run -- COMMAND`: runs a program in one place at a time.
+"""Entry point of `raftq run -- COMMAND`, which runs a program in only one place at a time.
 
-This process becomes the watchdog (`run/watchdog.py`), which starts and stops the program. The watchdog takes its
-orders from a process that it starts first: an agent of its own, which is a member of the cluster; with `--election` a
-candidate (`run/candidate.py`); with `--server` alone a follower of an agent that already runs (`run/follower.py`).
+This process becomes the watchdog (`run/watchdog.py`), which starts and stops the program. The watchdog first starts a
+controller process, from which it takes its orders. The options determine which controller that is:
+
+- with `--election`, a candidate in a singleton's election (`run/candidate.py`);
+- with `--server` alone, a process that polls an existing agent (`run/follower.py`);
+- with neither, an agent that is itself a member of the cluster.
 """
 
 import argparse
@@ -27,7 +30,11 @@ from raftq_k8s.text_input import suggest, trim
 
 _NOT_FOUND, _NOT_EXECUTABLE = 127, 126
 _INTERPRETER = [sys.executable, *(["-I"] if sys.flags.isolated else [])]
-"""Isolated in images without Python: the variables there are for another one."""
+"""Command that starts this Python interpreter.
+
+The interpreter that is copied into a user's image runs in isolated mode, because the image's `PYTHON*` variables are
+meant for a different interpreter.
+"""
 _MAX_SOCKET_NAME = 106
 _LOCK_RETRY_S = 0.2
 _USAGE = """raftq run [--SETTING VALUE]… -- COMMAND
@@ -36,7 +43,7 @@ _USAGE = """raftq run [--SETTING VALUE]… -- COMMAND
                  [--stop-timeout SECONDS] [--health-check URL] -- COMMAND
        raftq run --server URL [--token-file FILE] -- COMMAND"""
 OPTIONS = ("--election", "--server", "--token-file", "--lease", "--on-outage", "--stop-timeout", "--health-check")
-"""Those that are no settings of the agent."""
+"""The options of `raftq run` itself, as opposed to the agent settings that it passes on."""
 _LEASE_S = (5.0, 60.0)
 _DEFAULT_LEASE_S = 10.0
 _ON_OUTAGE = ("stop", "keep")
@@ -44,7 +51,11 @@ _DEFAULT_SERVER = "http://127.0.0.1:7480"
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Returns only if nothing was run: 2 for invalid arguments, 126 or 127 for a command that cannot be executed."""
+    """Parse the arguments, and replace this process with the watchdog.
+
+    Return an exit code only if nothing was run: 0 for `--help`, 2 for invalid arguments, and 126 or 127 for a command
+    that cannot be executed.
+    """
     _open_standard_streams()
     variables = image_variables.take_hidden()
     own, command = list(arguments), []
@@ -55,13 +66,13 @@ def main(arguments: Sequence[str]) -> int:
         if {"-h", "--help"} & set(own) or not own:
             print(_HELP)
             return 0 if own else 2
-        print("raftq run: no COMMAND after --: write raftq run OPTIONS -- COMMAND ARGUMENTS", file=sys.stderr)
+        print("raftq run: COMMAND is missing: use raftq run OPTIONS -- COMMAND ARGUMENTS", file=sys.stderr)
         return 2
     if shutil.which(command[0]) is None:
         code, problem = _explain_missing(command[0])
         print(f"raftq run: {command[0]}: {problem}", file=sys.stderr)
         return code
-    container = claim_container()  # before anything waits until another instance has ended
+    container = claim_container()  # must happen before any step that waits for another instance to exit
     options = {word.partition("=")[0] for word in own}
     if "--election" in options:
         controller = _candidate_command(own)
@@ -76,21 +87,21 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _explain_missing(program: str) -> tuple[int, str]:
-    """Exit code and problem of a program that cannot be executed."""
+    """Return the exit code and the error message for a program that cannot be executed."""
     if program.startswith("-"):
-        return 2, "this option is after --, where COMMAND begins: write it before --"
+        return 2, "this looks like an option, but COMMAND begins after --: put the options of raftq run before --"
     path = Path(program)
     if "/" in program and path.is_dir():
-        return _NOT_EXECUTABLE, "this is a directory: write the program in it"
+        return _NOT_EXECUTABLE, "this is a directory: specify the path of the executable"
     if "/" in program and path.exists():
-        return _NOT_EXECUTABLE, "not executable: chmod +x it in the image, or write its interpreter before it"
+        return _NOT_EXECUTABLE, "not executable: run chmod +x on it in the image, or put its interpreter before it"
     return _NOT_FOUND, (
-        "command not found. What the image runs by itself is its ENTRYPOINT and then its CMD: write both after --"
+        "command not found. To run the image's default command, put its ENTRYPOINT and then its CMD after --"
     )
 
 
 class _Parser(argparse.ArgumentParser):
-    """Complains in one line, for the log of a pod."""
+    """An argument parser that reports errors in a single line, which suits the log of a pod."""
 
     def __init__(self) -> None:
         super().__init__(prog="raftq run", add_help=False, allow_abbrev=False)
@@ -103,12 +114,12 @@ class _Parser(argparse.ArgumentParser):
 
 
 def _open_standard_streams() -> None:
-    """Open `/dev/null` where standard input, output or error is closed. Otherwise a socket would get its number."""
+    """Open `/dev/null` for each standard stream that is closed, so that no socket gets its file descriptor."""
     for descriptor in range(3):
         try:
             os.fstat(descriptor)
         except OSError:
-            os.set_inheritable(os.open(os.devnull, os.O_RDWR), True)  # gets the lowest number that is free
+            os.set_inheritable(os.open(os.devnull, os.O_RDWR), True)  # `open` returns the lowest free descriptor
     sys.stdout = sys.stdout or os.fdopen(1, "w")
     sys.stderr = sys.stderr or os.fdopen(2, "w")
 
@@ -124,11 +135,9 @@ def _candidate_command(own: list[str]) -> list[str]:
     parser.add_argument("--health-check", default="")
     options = parser.parse_args(own)
     if len(options.election) > 1:
-        parser.error("--election: a program has one election")
+        parser.error("--election can be given only once")
     if options.on_outage == "keep" and options.lease is not None:
-        parser.error(
-            "--lease: with --on-outage keep no time ends COMMAND while no agent answers; leave out one of them"
-        )
+        parser.error("--lease cannot be combined with --on-outage keep, whose lease never expires: remove one of them")
     given = " ".join(options.server or [os.environ.get("RAFTQ_SERVER", "")])
     servers = split_addresses(given) or [_DEFAULT_SERVER]
     try:
@@ -155,7 +164,10 @@ def _candidate_command(own: list[str]) -> list[str]:
 
 def _parse_name(text: str) -> str:
     if not ELECTION_NAME.fullmatch(trim(text)):
-        raise argparse.ArgumentTypeError(f"{text!r} is not a name: use letters, digits, dots and dashes")
+        raise argparse.ArgumentTypeError(
+            f"{text!r} is not a valid election name: use letters, digits, dots and dashes, and start and end with a "
+            "letter or digit"
+        )
     return trim(text)
 
 
@@ -183,17 +195,21 @@ def _parse_on_outage(text: str) -> str:
 
 
 def _find_escapes() -> str | None:
-    """How COMMAND could go on without this process, in a pod: then it must not start."""
+    """Return an error message if this is a pod in which COMMAND could outlive this process, or `None` otherwise.
+
+    Outside a pod, print a warning instead.
+    """
     if os.getpid() == 1:
         return None
     if "KUBERNETES_SERVICE_HOST" in os.environ or Path("/dev/termination-log").exists():
         return (
-            "COMMAND is not started: this process is not the first one of its container, so COMMAND could outlive it. "
-            "Make raftq run the command of the container, without a shell or an init process around it, and remove "
+            "refusing to start COMMAND: raftq run is not PID 1 of its container, so COMMAND could outlive it. Make "
+            "raftq run the command of the container, without a shell or an init process around it, and remove "
             "shareProcessNamespace and hostPID"
         )
     print_unless_full(
-        "raftq run: outside of a pod, processes that COMMAND has started outlive this one if it is killed (kill -9)"
+        "raftq run: warning: outside a pod, the child processes of COMMAND keep running if raftq run is killed with "
+        "SIGKILL"
     )
     return None
 
@@ -209,32 +225,35 @@ def _follower_command(own: list[str]) -> list[str]:
         parser.error(f"--server: {error}")
     if host not in ("localhost", "::1") and not host.startswith("127."):
         print_unless_full(
-            "raftq run: without --election, COMMAND runs when the one agent behind --server leads; to run it in one of "
-            "several pods, write --election NAME before --"
+            "raftq run: without --election, COMMAND runs only while the agent at --server is the leader; to run it "
+            "as a singleton in one of several pods, add --election NAME before --"
         )
     _lock(options.server)
     return [*_INTERPRETER, "-m", "raftq_k8s.run.follower", options.server, options.token_file]
 
 
 def _lock(server: str) -> None:
-    """Wait until no other `raftq run` of this network namespace uses the same address.
+    """Wait until no other `raftq run` in this network namespace uses the same agent address.
 
-    Today's agent allows one program, in any network namespace (`programs/program_claim.py`). Agents up to 530d61d allow
-    every program that asks, and treat all wrappers of those releases as one.
+    A current agent allows only one program to run, whatever its network namespace (`programs/program_claim.py`). Agents
+    of version 0.1.0 allow every program that polls them, and wrappers of that version send no key, so any agent treats
+    them as one program.
     """
     reported = False
     while not hold_name(f"raftq-run {server}"[:_MAX_SOCKET_NAME]):
         if not reported:
             reported = True
-            print_unless_full(f"raftq run: waiting for another raftq run that uses {server}")
+            print_unless_full(f"raftq run: waiting for another raftq run that uses {server} to exit")
         time.sleep(_LOCK_RETRY_S)
 
 
 def _become_watchdog(
     command: list[str], controller: list[str], container: str, variables: Mapping[str, str] | None = None
 ) -> NoReturn:
-    """Replace this process by an interpreter that loads only the standard library. `container`: its identity.
-    `variables`: for COMMAND alone."""
+    """Replace this process with the watchdog, in an interpreter that loads only the standard library.
+
+    `container` is the identity of this container. `variables` are environment variables that only COMMAND gets.
+    """
     configuration = {
         "command": command,
         "controller": controller,
@@ -245,45 +264,69 @@ def _become_watchdog(
     }
     sys.stdout.flush()
     sys.stderr.flush()
-    signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # they wait until the watchdog handles them
+    # Signals stay pending until the watchdog can handle them.
+    signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     os.execv(sys.executable, [sys.executable, "-I", "-S", watchdog.__file__, json.dumps(configuration)])
 
 
 _HELP = f"""usage: {_USAGE}
 
-Run COMMAND in one place at a time. It is started with RAFTQ_ROLE=leader and
-RAFTQ_TERM, the fencing token, in its environment. That number needs 64 bits
-(bigint). When another place is to run it, it is stopped with SIGTERM. It is
-killed, with all processes that it started, if it takes too long to stop, or if
-it may no longer run.
+Run COMMAND in only one pod or machine at a time.
 
-With --election, COMMAND runs in one of all pods or machines that name the
-same election. Raft runs elsewhere: --server is the URL of its agents, from
-RAFTQ_SERVER or {_DEFAULT_SERVER}. It can be repeated, for agents of
-one cluster. In a pod, a projected token for the audience raftq is found at
-/var/run/secrets/raftq/token. When COMMAND ends by itself, another pod starts
-it, and this command ends with its exit code.
---lease: if no agent answers, COMMAND stops within this time. After it, the
-program of a lost node starts elsewhere ({_LEASE_S[0]:g} to {_LEASE_S[1]:g}, default {_DEFAULT_LEASE_S:g}).
---on-outage keep: if no agent answers, COMMAND goes on, however long. Then the
-program of a lost node starts elsewhere only when its end is proved, or when a
-person confirms it (raftq elections release). The default is stop.
---stop-timeout: time that COMMAND has to stop when it is asked to (default 30).
-It is a tenth less when its pod ends, so that the agents hear of that in time.
---health-check: http URL or HOST:PORT of COMMAND on localhost, asked every
-{INTERVAL_S:g} seconds while it runs. After {TRIES} failures in a row COMMAND is stopped, and
-another pod starts it. Until it has answered once, it takes {FIRST_TRIES} failures.
+COMMAND starts with RAFTQ_ROLE=leader and with its fencing token in RAFTQ_TERM.
+Store the token as a 64-bit integer (bigint). When COMMAND has to move
+elsewhere, it gets SIGTERM. If it does not stop in time, or its lease expires,
+it is killed together with all of its child processes.
 
-Without --election and --server this command is a member of the cluster, with
-the settings of raftq agent (see raftq agent --help), and COMMAND runs on the
-leader only. When it ends by itself, another member becomes the leader, and
-this one remains a follower.
+raftq run has three modes:
 
-With --server alone it follows an agent that already runs, with the settings
-application_mode exclusive and application_status_source put. The exit code is
-that of COMMAND.
+With --election, COMMAND is a singleton. It runs in one of the pods or machines
+that use the same election name, and the others wait as standbys. The raftq
+agents that choose between them run separately. If COMMAND exits on its own, a
+standby takes over, and raftq run exits with the exit code of COMMAND.
 
-for example:
+With --server but without --election, COMMAND runs while the agent at that URL
+is the leader. Set that agent's application_mode to exclusive and its
+application_status_source to put. raftq run exits with the code of COMMAND.
+
+With neither option, raftq run starts its own agent as a member of the cluster,
+and accepts the settings of raftq agent (see raftq agent --help). COMMAND runs
+only on the leader. If COMMAND exits on its own, another member becomes the
+leader, and this member continues as a follower.
+
+options:
+  --election NAME
+      Name of the election. Give each singleton its own name.
+  --server URL
+      URL of the agents' HTTP API. With --election, you can repeat this option
+      for several agents of the same cluster, and the default is RAFTQ_SERVER
+      or else {_DEFAULT_SERVER}.
+  --token-file FILE
+      File with the token that authenticates raftq run to the agents. The
+      default is RAFTQ_TOKEN_FILE. Without a file, --election uses the pod's
+      projected service account token for the audience raftq, if it is mounted
+      at /var/run/secrets/raftq/token. Otherwise RAFTQ_TOKEN is used.
+
+options that require --election:
+  --lease SECONDS
+      If no agent responds, COMMAND is stopped within this time. If its node is
+      lost, a standby starts after this time ({_LEASE_S[0]:g} to {_LEASE_S[1]:g}, default {_DEFAULT_LEASE_S:g}).
+  --on-outage stop|keep
+      What happens to COMMAND while no agent responds (default stop). With
+      keep, it keeps running indefinitely. If its node is lost, a standby then
+      starts only when the agents have proof that COMMAND has exited, or when
+      you confirm that with raftq elections release.
+  --stop-timeout SECONDS
+      Time that COMMAND has to exit after SIGTERM (default 30). When its pod
+      terminates, it gets 10% less, which leaves time to report the exit to the
+      agents.
+  --health-check URL
+      An http URL or HOST:PORT of COMMAND on localhost, which is probed every
+      {INTERVAL_S:g} seconds while COMMAND runs. After {TRIES} consecutive failures, COMMAND is
+      stopped and a standby takes over. To allow for a slow start, the limit is
+      {FIRST_TRIES} failures until the first probe succeeds.
+
+examples:
   raftq run --election jobs --server http://raftq.raftq:7480 -- ./worker
   raftq run --name raftq-0 --service raftq-headless -- python3 worker.py
   raftq run --server http://127.0.0.1:7480 -- python3 worker.py"""

@@ -1,19 +1,21 @@
-"""The container whose process 1 is a watchdog: its next instance proves that this one ended (`lease.py`, rule 5).
+"""Identifies the watchdog's container, so that its next instance can prove that this one has exited.
 
-The kernel ends all processes of a container together with its process 1, and the kubelet starts the next instance after
-that. So a watchdog that is process 1 knows, as soon as it runs, that nothing of the previous instance is left. This
-does not hold for any other process: its container may live on with what it had started. With a PID namespace that is
-shared within the pod, or the host's, no watchdog is process 1.
+This is one of the proofs in rule 5 of `programs/lease.py`. When PID 1 of a container exits, the kernel kills all other
+processes in it, and only then does the kubelet start the next instance. A watchdog that is PID 1 therefore knows, as
+soon as it runs, that no process of the previous instance is left. This does not hold for any other process, because its
+container may keep running along with the processes that it started. If the pod shares its PID namespace, or uses the
+host's, no watchdog is PID 1.
 
-The kubelet mounts a file of the node as the termination log, whose path there names the pod's UID and the container. No
-other container has both, and nobody configures them. They are not on the volume: members with copies of one volume are
-in different places.
+The identity comes from the termination log, which the kubelet mounts from the node. Its path on the node contains the
+pod's UID and the container's name. This pair is unique, and cannot be misconfigured. It is not stored on the volume, so
+members that run on copies of one volume have different identities.
 
-The kubelet may lose an instance that the runtime has started too late, and start another one beside it. So process 1
-holds the name of an abstract socket until it ends. Such names belong to a network namespace, which the instances of a
-container share as long as the pod has the same sandbox. Where the name is held, an earlier instance runs: then this one
-proves nothing, and nothing is proved for it. A free name alone is no proof, because the kernel frees it before it has
-ended the rest of the container, and because another sandbox has names of its own.
+The kubelet may lose track of an instance that the runtime started too late, and start a second one alongside it. To
+detect this, PID 1 binds an abstract socket name and holds it until it exits. Such names belong to a network namespace,
+which the instances of a container share as long as the pod keeps its sandbox. If the name is taken, an earlier instance
+is still running. This instance then gets no identity: it proves no exit, and no later instance proves its exit. A free
+name alone is not proof, because the kernel frees it before it has killed the rest of the container, and because a new
+sandbox has its own names.
 """
 
 import contextlib
@@ -26,27 +28,31 @@ from pathlib import Path
 from raftq_k8s.nonblocking_output import print_unless_full
 
 PROGRAM_HEADER = "Raftq-Program"
-"""Header by which `raftq run --server` says for whom it asks: a JSON object with the fields of `Program`
-(`program_claim.py`)."""
+"""HTTP header in which `raftq run --server` identifies its program.
+
+The value is a JSON object with the fields of `Program` (`programs/program_claim.py`).
+"""
 IDENTITY_VARIABLE = "_RAFTQ_CONTAINER"
-"""By it the watchdog tells its controller what `claim_container` has returned. COMMAND does not get it."""
+"""Environment variable that passes the result of `claim_container` to the controller. COMMAND does not get it."""
 _MOUNTS = Path("/proc/self/mountinfo")
 _NETWORK = Path("/proc/self/ns/net")
 _TERMINATION_LOG = re.compile(r"^\d+ \d+ \S+ \S*/pods/([^/\s]+)/containers/([^/\s]+)/[^/\s]+ (/[^\\\s]+) ", re.M)
-"""Mostly at `/dev/termination-log`; pods may have a `terminationMessagePath`."""
+"""Matches the mount of the termination log: `/dev/termination-log`, unless the pod sets `terminationMessagePath`."""
 
 
 def container_of_watchdog() -> str | None:
-    """Identity of the container, for the controller of a watchdog. `None` if its next instance proves nothing."""
+    """Return the container's identity in a controller process, or `None` if its restart would prove nothing."""
     return os.environ.get(IDENTITY_VARIABLE) or None
 
 
 def claim_container() -> str:
-    """`POD-UID/CONTAINER/NETWORK-NAMESPACE` if this process is process 1 of a container that a kubelet started, and no
-    other instance of it runs. Otherwise empty.
+    """Claim this container, and return its identity as `POD-UID/CONTAINER/NETWORK-NAMESPACE`.
 
-    Process 1 of a container leads its own session. One of a PID namespace made inside of a container may not: there can
-    be several of them.
+    Return an empty string unless this process is PID 1 of a container that a kubelet started, and no other instance of
+    that container is running.
+
+    The process must also be a session leader, as PID 1 of a container is. This rules out PID 1 of a nested PID
+    namespace that has not started its own session; one container can have several of those.
     """
     if os.getpid() != 1 or os.getsid(0) != 1:
         return ""
@@ -60,19 +66,20 @@ def claim_container() -> str:
     except OSError:
         return ""
     print_unless_full(
-        "raftq run: another instance of this container still runs: only the lease says when either has ended"
+        "raftq run: another instance of this container is still running, so a container restart cannot prove that "
+        "the program has exited, and a failover may have to wait for the lease to expire; delete the pod to fix this"
     )
     return ""
 
 
 def container_in(mounts: str) -> str | None:
-    """`POD-UID/CONTAINER`. `mounts`: content of `/proc/self/mountinfo` (man proc_pid_mountinfo)."""
+    """Return `POD-UID/CONTAINER` from the content of `/proc/self/mountinfo`, or `None` without a termination log."""
     found = _TERMINATION_LOG.search(mounts)
     return None if found is None else f"{found[1]}/{found[2]}"
 
 
 def find_termination_log() -> Path | None:
-    """File that the kubelet copies into the status of the pod when this container ends."""
+    """Return the path of the file that the kubelet copies into the pod's status when this container exits, if any."""
     with contextlib.suppress(OSError):
         if found := _TERMINATION_LOG.search(_MOUNTS.read_text()):
             return Path(found[3])
@@ -80,10 +87,11 @@ def find_termination_log() -> Path | None:
 
 
 def hold_name(name: str) -> bool:
-    """Hold the name of an abstract socket until this process ends, whatever it executes. Returns whether it was free.
-    Raises `OSError`, also for a name of more than 107 bytes.
+    """Bind an abstract socket name, and hold it until this process exits, even across `exec`.
 
-    Nothing is left of such a name after the process, and no file system is needed. `subprocess` passes it to no child.
+    Return whether the name was free. Raise `OSError` on any other failure, including a name longer than 107 bytes.
+
+    Such a name needs no file system and disappears with the process. `subprocess` does not pass it on to children.
     """
     holder = socket.socket(socket.AF_UNIX)
     try:

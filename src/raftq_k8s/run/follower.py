@@ -1,11 +1,12 @@
-"""Process that tells the watchdog of `raftq run --server` when to run the program, by polling an agent.
+"""The controller process of `raftq run --server`, which polls an agent and tells the watchdog when to run the program.
 
-It is a process of its own because an HTTP request can take long and the watchdog must never wait. Leases count from
-before the request. If the agent does not respond, nothing is ordered and the last lease expires. The watchdog starts it
-as `python -m raftq_k8s.run.follower URL TOKEN_FILE DESCRIPTOR`.
+It is a separate process because an HTTP request can be slow and the watchdog must never block. Each lease is counted
+from before the request was sent. If the agent does not respond, no order is sent, and the latest lease expires. The
+watchdog starts this process as `python -m raftq_k8s.run.follower URL TOKEN_FILE DESCRIPTOR`.
 
-Several of them may ask one agent, which lets one program run at a time. So each request names the start that it is
-about by a random key, and where the program runs (`programs/program_claim.py`).
+Several such processes may poll the same agent, which allows only one program to run at a time. Each request therefore
+carries a random key that identifies the start, and the identity of the program's container
+(`programs/program_claim.py`).
 """
 
 import contextlib
@@ -31,7 +32,7 @@ from raftq_k8s.text_input import trim
 
 _POLL_INTERVAL_S = 0.25
 _RETRY_INTERVAL_S = 0.05
-"""While the port of the agent is closed. The next agent must hear soon that the program has ended."""
+"""Poll interval while the agent refuses connections, so that a restarted agent soon learns of the program's exit."""
 _TIMEOUT_S = 1.0
 _AFTER_REPORT_S = 0.01
 
@@ -41,28 +42,28 @@ class AgentUnavailable(Exception):
 
 
 class AgentEnded(AgentUnavailable):
-    """Nobody listens at the agent's address."""
+    """The agent's address refused the connection, so the agent has probably exited."""
 
 
 class ReportRefused(AgentUnavailable):
-    """The agent knows of no such start: it has ended already, or another program runs."""
+    """The agent rejected a report, because that start has already finished or another program is running."""
 
 
 class ApplicationClient:
-    """`/v1/application` of the agent that decides. `key` names a start of the program."""
+    """Client for an agent's `/v1/application`. In each method, `key` identifies one start of the program."""
 
     def __init__(self, url: str, token_file: str) -> None:
-        """Raises `ValueError` for an invalid address."""
+        """Create the client. Raise `ValueError` if `url` is invalid."""
         self._host, self._port = parse_address(url)
         self._token_file = Path(trim(token_file)) if trim(token_file) else None
         self._place = {"container": container_of_watchdog() or "", "instance": boottime()}
 
     def state(self, key: str) -> dict[str, Any]:
-        """Raises `AgentUnavailable`."""
+        """Return the application state that the agent reports for this start. May raise `AgentUnavailable`."""
         return self._request("GET", key, None)
 
     def report(self, key: str, **report: object) -> None:
-        """Raises `AgentUnavailable` or `ReportRefused`."""
+        """Send a report about this start to the agent. May raise `AgentUnavailable` or `ReportRefused`."""
         self._request("PUT", key, json.dumps(report))
 
     def _request(self, method: str, key: str, body: str | None) -> dict[str, Any]:
@@ -77,12 +78,15 @@ class ApplicationClient:
                 content = dict(json.loads(content_text))
             except (ValueError, TypeError):
                 raise AgentUnavailable(
-                    f"no agent at {self._host}:{self._port}: {describe_other_server(response.status, content_text)}"
+                    f"cannot use {self._host}:{self._port} as --server: "
+                    f"{describe_other_server(response.status, content_text)}"
                 ) from None
             if response.status == 401:
                 raise AgentUnavailable(f"{content.get('detail', response.status)} ({SET_TOKEN})")
             if response.status == 404:
-                raise AgentUnavailable("the agent manages no application: set application_mode to exclusive")
+                raise AgentUnavailable(
+                    "the agent is not configured to manage an application: set its application_mode to exclusive"
+                )
             if response.status == 409:
                 raise ReportRefused(str(content.get("detail", response.status)))
             if response.status != 200:
@@ -97,7 +101,7 @@ class ApplicationClient:
 
 
 def _authorization(token_file: Path | None) -> dict[str, str]:
-    """Raises `AgentUnavailable`."""
+    """Return the `Authorization` header, if any. Raise `AgentUnavailable` if the token file cannot be read."""
     try:
         return authorization(token_file)
     except ValueError as error:
@@ -110,22 +114,22 @@ class RunFollower:
         self._watchdog = watchdog
         self._start = 0
         self._key = urandom(8).hex()
-        """Of the current start, or of the next one."""
+        """Key of the current start or, if there is none, of the next start."""
         self._unreported: tuple[str, int | None] | None = None
-        """Key and term of a start whose end the agent may not know."""
+        """Key and term of a start whose exit has not yet been reported to the agent."""
         self._term: int | None = None
         """Term of the current start."""
         self._wanted = False
         self._may_run = False
         self._runs = False
-        """Reported by the watchdog."""
+        """Whether the watchdog has reported that the program is running."""
         self._kill_at = 0.0
         self._stops = 0
         self._ending = False
         self._last_message = ""
 
     def run(self) -> int:
-        """Run until the program has ended by itself or this process receives SIGTERM. Returns the exit code."""
+        """Run until the program exits on its own or this process receives SIGTERM. Return the exit code."""
         signal.signal(signal.SIGTERM, self._end)
         has_ended = False
         while True:
@@ -139,7 +143,7 @@ class RunFollower:
                 if has_ended:
                     interval_s = _RETRY_INTERVAL_S
                 if had_ended and has_ended:
-                    self._order_stop()  # another member leads by now, and waits for this
+                    self._order_stop()  # the agent is gone, and the new leader is waiting for this program to stop
             code = self._receive_reports(interval_s)
             if code is not None:
                 return code
@@ -150,7 +154,7 @@ class RunFollower:
         self._ending = True
 
     def _poll(self) -> str:
-        """Returns what the program waits for, if that is worth a line in the log."""
+        """Poll the agent once and send the resulting order. Return a status message to log, or an empty string."""
         if self._ending:
             self._order_stop()
             return ""
@@ -164,9 +168,14 @@ class RunFollower:
         if self._may_run:
             return ""
         if state["state"] == "stopping":
-            with contextlib.suppress(ReportRefused):  # agents of 530d61d and before know no keys, and wait for this
+            # Agents of version 0.1.0 do not track keys, and wait for this report.
+            with contextlib.suppress(ReportRefused):
                 self._agent.report(urandom(8).hex(), state="stopped", term=state["term"])
-        return "waiting for another program that uses this agent" if state["state"] in ("starting", "promoted") else ""
+        return (
+            "waiting, because this agent has allowed another program to run"
+            if state["state"] in ("starting", "promoted")
+            else ""
+        )
 
     def _order_run(self, state: dict[str, Any], asked_at: float) -> None:
         if not (self._wanted and self._term == state["term"]):
@@ -178,7 +187,8 @@ class RunFollower:
         self._kill_at = asked_at + state["lease_left_ms"]
         environment = {"RAFTQ_ROLE": "leader", "RAFTQ_TERM": str(self._term), "RAFTQ_LEADER": state["holder"] or ""}
         environment = variables_for_command() | environment
-        deadline = "renew_deadline_ms" if "renew_deadline_ms" in state else "ask_left_ms"  # from an agent of 8fbebe1
+        # Agents of the first 0.1.0 release send only `ask_left_ms`.
+        deadline = "renew_deadline_ms" if "renew_deadline_ms" in state else "ask_left_ms"
         order = {"start": self._start, "terminate_at": asked_at + state[deadline], "kill_at": self._kill_at}
         self._send(order | {"environment": environment})
         if self._runs and state["state"] == "starting":
@@ -191,16 +201,22 @@ class RunFollower:
             self._send({"start": 0, "stop": self._stops, "kill_at": self._kill_at})
 
     def _ended(self) -> None:
-        """Nothing runs. A late report must not end the next start, so that gets another key."""
+        """Record and report the program's exit.
+
+        The next start gets a new key, so that a late report cannot affect it.
+        """
         if self._may_run:
             self._unreported = self._key, self._term
             self._key = urandom(8).hex()
         self._may_run = self._runs = False
-        with contextlib.suppress(AgentUnavailable):  # repeated with the next poll
+        with contextlib.suppress(AgentUnavailable):  # the next poll retries the report
             self._report_end()
 
     def _report_end(self) -> None:
-        """Another member need not wait for the lease to expire. Raises `AgentUnavailable`."""
+        """Send a pending exit report, so that the next leader need not wait for the lease to expire.
+
+        May raise `AgentUnavailable`.
+        """
         if self._unreported is not None:
             key, term = self._unreported
             with contextlib.suppress(ReportRefused):
@@ -211,18 +227,18 @@ class RunFollower:
         self._watchdog.send(json.dumps(order).encode())
 
     def _receive_reports(self, duration_s: float) -> int | None:
-        """Returns the exit code of this process, once it is known."""
+        """Handle the watchdog's reports for up to `duration_s`. Return an exit code if this process should exit."""
         until = time.monotonic() + duration_s
         while (remaining_s := until - time.monotonic()) > 0:
             if not select.select([self._watchdog], [], [], remaining_s)[0]:
                 return None
             packet = self._watchdog.recv(PACKET_BYTES)
             if not packet:
-                return 1  # the watchdog has ended, and the program with it
+                return 1  # the watchdog has exited, and the program with it
             report = json.loads(packet)
             until = min(until, time.monotonic() + _AFTER_REPORT_S)
             if report["start"] == 0:
-                if report["stop"] == self._stops and not self._wanted:  # otherwise late: the next start was ordered
+                if report["stop"] == self._stops and not self._wanted:  # otherwise the report is stale
                     self._ended()
             elif report["start"] == self._start and report["running"]:
                 self._runs = True
@@ -236,7 +252,7 @@ class RunFollower:
         return None
 
     def _log_change(self, message: str) -> None:
-        """The same message is logged once, not at each poll."""
+        """Log a message, unless it is empty or repeats that of the previous poll."""
         if message not in ("", self._last_message):
             print(f"raftq run: {message}", file=sys.stderr, flush=True)
         self._last_message = message

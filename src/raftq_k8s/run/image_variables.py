@@ -1,9 +1,9 @@
-"""Variables of the image that would disturb the interpreter of `raftq run`, and belong to COMMAND all the same.
+"""Handles environment variables of the user's image that COMMAND needs but that would break the wrapper's interpreter.
 
-An image may preload a library, or choose another allocator. Such variables are meant for the C library of the image,
-and the folder `/raftq` brings its own. So its launcher (`deploy/portable_folder.py`) hides them before an interpreter
-starts: the first letter gets its highest bit. No process of `raftq run` has them in its environment, and the order to
-start COMMAND contains them.
+An image may use variables to preload a library or to choose a different allocator. They are meant for the image's C
+library, whereas the directory `/raftq` brings its own. The launcher in that directory (`deploy/portable_folder.py`)
+therefore hides them before it starts an interpreter, by setting the highest bit of the first character of each name. No
+process of `raftq run` has them in its environment. They reach COMMAND as part of the order to start it.
 """
 
 import json
@@ -11,19 +11,22 @@ import os
 import re
 
 VARIABLE = "_RAFTQ_IMAGE_VARIABLES"
-"""In it the controller of a watchdog is told what `take_hidden` has returned. COMMAND does not get it."""
+"""Environment variable that passes the result of `take_hidden` to the controller. COMMAND does not get it."""
 _HIDDEN = (b"LD", b"MALL", b"GLIB")
-"""How the names begin that the launcher hides. Some of them disturb nothing."""
+"""Prefixes of the variable names that the launcher hides. Some variables with these prefixes are harmless."""
 _DISTURBING = re.compile(
     r"GLIBC_TUNABLES|MALLOC_\w+|LD_(ASSUME_KERNEL|AUDIT|BIND_NO[TW]|DEBUG|DEBUG_OUTPUT|DYNAMIC_WEAK|HWCAP_MASK|"
     r"LIBRARY_PATH|ORIGIN_PATH|POINTER_GUARD|PREFER_MAP_32BIT_EXEC|PRELOAD|PROFILE|PROFILE_OUTPUT|SHOW_AUXV|"
     r"TRACE_LOADED_OBJECTS|USE_LOAD_BIAS|VERBOSE|WARN)"
 )
-"""What glibc reads (man ld.so, man mallopt). Others may be secrets, and must not get into a command line."""
+"""Matches the variables that glibc reads (see ld.so(8) and mallopt(3)).
+
+Only these are passed on a command line, because other hidden variables may contain secrets.
+"""
 
 
 def take_hidden() -> dict[str, str]:
-    """Give this process its hidden variables back, but for those that disturb an interpreter: they are returned."""
+    """Restore the harmless hidden variables to this process's environment, and return those that glibc would read."""
     disturbing: dict[str, str] = {}
     for hidden in list(os.environb):
         name = bytes([hidden[0] & 0x7F]) + hidden[1:] if hidden else hidden
@@ -35,5 +38,5 @@ def take_hidden() -> dict[str, str]:
 
 
 def variables_for_command() -> dict[str, str]:
-    """What the controller of a watchdog adds to the environment of COMMAND."""
+    """Return the hidden variables that the controller must add to the environment of COMMAND."""
     return dict(json.loads(os.environ.get(VARIABLE) or "{}"))

@@ -1,7 +1,7 @@
-"""COMMAND of `raftq run`, and all processes that it has started.
+"""Starts and signals the COMMAND of `raftq run` and all of its descendants.
 
-The watchdog adopts them when their parents end (`PR_SET_CHILD_SUBREAPER`), whatever group or session they are in. So
-all of them descend from it, and nothing is left of COMMAND when the watchdog has no other child than its controller.
+The watchdog adopts descendants whose parents exit (`PR_SET_CHILD_SUBREAPER`), whatever their process group or session.
+They all remain its descendants, so COMMAND is completely gone when the watchdog's only child is its controller.
 """
 
 import contextlib
@@ -13,16 +13,16 @@ from pathlib import Path
 
 _TASKS = Path("/proc/self/task")
 _SEARCHES = 5
-"""How often a signal for all looks for processes that have started meanwhile. The watchdog's next round goes on."""
+"""Maximum number of scans for newly forked processes in `signal_all`. The watchdog's next round continues the work."""
 _NOT_FOUND, _NOT_EXECUTABLE = 127, 126
-"""Exit codes of a shell."""
+"""The exit codes that a shell uses for a command that is missing or not executable."""
 
 
 def children() -> set[int]:
-    """Process ids of the children of this process, those included that have ended and were not waited for.
+    """Return the process IDs of this process's children, including zombies.
 
-    Only this process removes any, by waiting for them. So while it does not, none is overlooked that was there at the
-    start, and without children there are no descendants either.
+    A child disappears from the list only when this process reaps it. As long as it reaps none, the result includes
+    every child that existed when the call began. An empty result therefore proves that there are no descendants.
     """
     lists = [*_TASKS.glob("*/children")]
     if not lists:  # a kernel without CONFIG_PROC_CHILDREN
@@ -35,14 +35,14 @@ def children() -> set[int]:
 
 
 def _processes() -> list[int]:
-    """All that can be seen, usually parents before their children. None without `/proc`."""
+    """Return the IDs of all visible processes, usually with parents before their children. Empty without `/proc`."""
     if not Path("/proc/self").exists():
         return []
     return sorted(int(entry.name) for entry in os.scandir("/proc") if entry.name.isdecimal())
 
 
 def _parent_of(process: int) -> int | None:
-    """`None` if the process has ended."""
+    """Return the ID of a process's parent, or `None` if the process no longer exists."""
     try:
         return int(Path(f"/proc/{process}/stat").read_bytes().rpartition(b")")[2].split()[1])
     except OSError:
@@ -53,7 +53,7 @@ class NotExecuted(Exception):
     """COMMAND could not be started."""
 
     def __init__(self, code: int, reason: str) -> None:
-        """`code` is the exit code of a shell in this case."""
+        """Create the error. `code` is the exit code that a shell would use for this failure."""
         super().__init__(reason)
         self.code = code
 
@@ -72,14 +72,14 @@ class ProcessTree:
         return None if self._process is None else self._process.pid
 
     def start(self, environment: dict[str, str], prepare: Callable[[], None]) -> None:
-        """`prepare` is called in the new process. Raises `NotExecuted`."""
+        """Start COMMAND, calling `prepare` in the new process first. Raise `NotExecuted` on failure."""
         if os.getpid() not in _processes():
             raise NotExecuted(_NOT_EXECUTABLE, f"{self._command[0]}: not started, because /proc is not mounted")
         try:
             self._process = subprocess.Popen(
                 self._command,
                 env={**os.environ, **environment},
-                start_new_session=True,  # and with it a process group, which can be killed at once
+                start_new_session=True,  # also creates a process group, which one signal can kill as a whole
                 preexec_fn=prepare,
             )
         except OSError as error:
@@ -87,12 +87,12 @@ class ProcessTree:
             raise NotExecuted(code, f"{self._command[0]}: {error.strerror}") from error
 
     def signal(self, number: int) -> None:
-        """Signal COMMAND alone."""
+        """Send a signal to COMMAND, but not to its descendants."""
         if self._process is not None:
             _signal(os.kill, self._process.pid, number)
 
     def signal_all(self, *numbers: int) -> None:
-        """Signal COMMAND and all processes that it started, also those that start meanwhile."""
+        """Send the signals to COMMAND and all of its descendants, including those that are forked during the call."""
         family = {os.getpid()}
         for _ in range(_SEARCHES):
             known = len(family)
@@ -106,11 +106,14 @@ class ProcessTree:
 
     def kill(self) -> None:
         if self._process is not None:
-            _signal(os.killpg, self._process.pid, signal.SIGKILL)  # no process of the group can fork meanwhile
+            _signal(os.killpg, self._process.pid, signal.SIGKILL)  # atomic, so no group member can escape by forking
         self.signal_all(signal.SIGKILL)
 
     def reaped(self, code: int) -> None:
-        """COMMAND was waited for, so the kernel may reuse its process id from here on."""
+        """Record that COMMAND has been reaped.
+
+        Its process ID must no longer be used, because the kernel may reuse it.
+        """
         if self._process is not None:
             self._process.returncode = code
             self._process = None
@@ -120,9 +123,10 @@ class ProcessTree:
 
 
 def _signal(send: Callable[[int, int], None], process: int, number: int) -> None:
-    """Send a signal to a process that may have ended, or may belong to another user.
+    """Send a signal to a process that may have exited or may belong to another user.
 
-    One that cannot be killed remains, and no end is reported. In a container it ends with this process.
+    A process that the watchdog has no permission to kill keeps running, so the program's exit is never reported. If the
+    watchdog is PID 1, it exits instead, which makes the kernel kill every process in the container.
     """
     try:
         send(process, number)

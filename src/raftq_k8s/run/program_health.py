@@ -1,8 +1,8 @@
-"""Health check of the program that `raftq run --election` runs (`--health-check`).
+"""Health check of a singleton (`raftq run --election --health-check`).
 
-A liveness probe cannot do this, because the pod that waits does not answer it. A thread asks the program, so that a
-check that blocks delays no renewal. It counts checks instead of time: after a pause of the whole machine the program
-still has all its tries.
+A liveness probe cannot do this job, because the standby pod would fail it. The check runs in a thread, so that a
+blocked check does not delay lease renewals. It counts failed checks rather than elapsed time, so the program still gets
+all of its attempts after the whole machine has been paused.
 """
 
 import socket
@@ -16,27 +16,33 @@ from raftq_k8s.run.agent_address import RELEASE
 from raftq_k8s.text_input import trim
 
 INTERVAL_S = 3.0
-"""Time between two checks, and the longest time that one may take."""
+"""Interval between two checks in seconds, which is also the timeout of each check."""
 TRIES = 10
-"""Failures in a row after which the program is replaced."""
+"""Number of consecutive failed checks after which the program is replaced."""
 FIRST_TRIES = 100
-"""The same, as long as the program has never been healthy: it may start slowly."""
+"""Number of consecutive failed checks after which a program that has not yet passed one is replaced.
+
+It is higher than `TRIES` to allow for a slow start.
+"""
 _LOOPBACK = ("127.0.0.1", "::1")
 
 
 class HealthCheck(NamedTuple):
-    """A URL must be answered with a status from 200 to 399. With `HOST:PORT` it is enough that a connection is
-    accepted, which the kernel also does for a frozen process."""
+    """An HTTP or TCP health check.
+
+    A URL is healthy if it responds with a status from 200 to 399. `HOST:PORT` is healthy if it accepts a connection.
+    The kernel accepts connections even for a frozen process.
+    """
 
     target: str
     host: str
     port: int
     path: str | None
-    """`None`: only connect."""
+    """Path and query of the HTTP request, or `None` for a TCP check."""
 
     def find_problem(self, timeout_s: float) -> str | None:
-        """Why the program counts as unhealthy; `None` if it is healthy."""
-        import http.client  # not above: `run/command.py` imports this module, and each start would wait for it
+        """Run the check, and return why it failed, or `None` if the program is healthy."""
+        import http.client  # imported late, because `run/command.py` imports this module and must start quickly
 
         try:
             with self._connect(timeout_s) as connected:
@@ -46,14 +52,14 @@ class HealthCheck(NamedTuple):
                 connection.sock = connected
                 connection.request("GET", self.path, headers=RELEASE)
                 status = connection.getresponse().status
-                return None if 200 <= status < 400 else f"{self.target} answered {status}"
+                return None if 200 <= status < 400 else f"{self.target} responded with status {status}"
         except TimeoutError:
             return f"{self.target} did not respond within {timeout_s:g} s"
         except (OSError, http.client.HTTPException) as error:
             return f"{self.target}: {(error.strerror if isinstance(error, OSError) else None) or error}"
 
     def _connect(self, timeout_s: float) -> socket.socket:
-        """Looks up no name: an image may lack /etc/hosts. Raises `OSError`."""
+        """Connect without a name lookup, because the image may lack /etc/hosts. May raise `OSError`."""
         first, *others = _LOOPBACK if self.host == "localhost" else (self.host,)
         try:
             return socket.create_connection((first, self.port), timeout_s)
@@ -67,17 +73,17 @@ class HealthCheck(NamedTuple):
 
 
 def parse_health_check(text: str) -> HealthCheck:
-    """Raises `ValueError` for a target that is not in this pod, or that cannot be asked."""
+    """Parse the value of `--health-check`. Raise `ValueError` if it is malformed, uses HTTPS, or is not in this pod."""
     target = trim(text)
     try:
         parts = urlsplit(target if "://" in target else f"tcp://{target}")
         host, port = parts.hostname or "", parts.port
-    except ValueError:  # its message does not name the target
+    except ValueError:  # the original message does not include the target, so a better one is raised below
         parts, host, port = urlsplit(""), "", None
     if not (target.isascii() and target.isprintable()) or " " in target:
-        raise ValueError(f"{target!r} has blanks or letters that a URL cannot have")
+        raise ValueError(f"{target!r} contains whitespace or other characters that are not allowed in a URL")
     if parts.scheme == "https" and host:
-        raise ValueError(f"{target!r} needs TLS, which raftq run does not speak: use http, or HOST:PORT")
+        raise ValueError(f"{target!r} needs TLS, which raftq run does not support: use an http URL or HOST:PORT")
     is_url = parts.scheme == "http"
     if not host or not (is_url or (parts.scheme == "tcp" and port and not parts.path)):
         raise ValueError(f"{target!r} is neither an http URL nor HOST:PORT")
@@ -88,7 +94,7 @@ def parse_health_check(text: str) -> HealthCheck:
 
 
 def _is_local(host: str) -> bool:
-    """Whether this machine has the address: only then a socket can be bound to it."""
+    """Return whether `host` is localhost or an IP address of this machine, by trying to bind a socket to it."""
     if host == "localhost":
         return True
     try:
@@ -102,7 +108,7 @@ def _is_local(host: str) -> bool:
 
 
 class HealthWatch:
-    """Asks one start of the program until `end` is called."""
+    """Checks the health of one start of the program in a background thread, until `end` is called."""
 
     def __init__(
         self,
@@ -110,17 +116,17 @@ class HealthWatch:
         on_failure: Callable[[], None],
         interval_s: float = INTERVAL_S,
     ) -> None:
-        """`on_failure` is called in another thread, whenever `problem` is set."""
+        """Start checking. `on_failure` is called from the background thread whenever `problem` is set."""
         self._find_problem = find_problem
         self._on_failure = on_failure
         self._interval_s = interval_s
         self._has_ended = Event()
         self.problem: str | None = None
-        """Why the program is to be replaced; `None` unless the last checks have failed."""
+        """Reason for replacing the program, or `None` unless too many consecutive checks have failed."""
         Thread(target=self._watch, name="health check", daemon=True).start()
 
     def end(self) -> None:
-        """Does not wait for a check that has begun."""
+        """Stop checking, without waiting for a check that is in progress."""
         self._has_ended.set()
 
     def _watch(self) -> None:

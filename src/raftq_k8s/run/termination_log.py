@@ -1,13 +1,13 @@
-"""Names a start in the termination log of its container, so that the record of its end does, too.
+"""Writes the identity of the current start to the container's termination log, so that the pod's status includes it.
 
-When a container ends, the kubelet copies this file into the status of the pod, whoever killed it. The log of the
-cluster names a start by the digest of its key. From before a program starts until the agents know of its end, the file
-has the same digest. So agents that may read the pod need no clock to tell which start has ended with the container
-(`programs/program_end.py`).
+When a container exits, for whatever reason, the kubelet copies this file into the pod's status. The Raft log identifies
+a start by the digest of its key. The file contains the same digest from before the program starts until the agents know
+that it has exited. Agents with permission to read the pod can therefore tell, without comparing clocks, which start
+exited with the container (`programs/program_end.py`).
 
-The file belongs to the program. It is written only while it is empty and no program runs, and our line leaves it with
-the report of the end: what the program has written remains, and otherwise Kubernetes shows the last lines of the log,
-if the pod wants that (`terminationMessagePolicy: FallbackToLogsOnError`).
+The file belongs to the program, so the wrapper adds its line only while the file is empty and no program is running,
+and removes the line once it has reported the exit. Anything that the program has written is kept. If the program wrote
+nothing, the file is empty again, so `terminationMessagePolicy: FallbackToLogsOnError` still works.
 """
 
 import contextlib
@@ -15,15 +15,18 @@ import re
 from hashlib import sha256
 from pathlib import Path
 
-_LINE = "raftq run could not report the end of the program: see the log of this container [start {}]\n"
-"""For people, but for its end. Earlier wrappers may have other words."""
+_LINE = "raftq run could not report the program's exit to the agents: see this container's log [start {}]\n"
+"""The line in the termination log.
+
+Agents parse only the `[start …]` suffix, so the wording may vary between versions.
+"""
 _NAMED = re.compile(r"[^\n]*\[start ([0-9a-f]{64})\]\n")
 _SHOWN_BYTES = 4096
-"""The kubelet copies no more, from the end of the file."""
+"""Maximum number of bytes that the kubelet copies into the pod's status. It takes them from the end of the file."""
 
 
 def named_start(message: str) -> bytes | None:
-    """Digest of the key of the start that a termination message names in its first line."""
+    """Return the key digest from the first line of a termination message, or `None` if it has none."""
     found = _NAMED.match(message)
     return None if found is None else bytes.fromhex(found[1])
 
@@ -32,10 +35,13 @@ class TerminationLog:
     def __init__(self, file: Path) -> None:
         self._file = file
         self._line = b""
-        """What this process has written."""
+        """The line that this process last wrote, or tried to write, to the file."""
 
     def name_start(self, key: str | None) -> None:
-        """Have the file name the start with this key, or none. If it cannot, another proof ends the start, or time."""
+        """Write the digest of `key` to the file, or remove the wrapper's line if `key` is `None`.
+
+        Errors are ignored, because another proof or the expiry of the lease can also establish the program's exit.
+        """
         line = b"" if key is None else _LINE.format(sha256(key.encode()).hexdigest()).encode()
         if line != self._line:
             with contextlib.suppress(OSError):

@@ -1,34 +1,37 @@
-"""Watchdog of `raftq run`: the process that starts COMMAND and stops it, on order or when orders cease.
+"""The watchdog of `raftq run`: the process that starts COMMAND, and stops it when told to or when its orders expire.
 
-Its *controller* (an agent, or a process that polls one) may freeze or die at any moment. So the watchdog relies only
-on its orders, each with the deadlines until which it holds, and on its own clock. It has no threads and no event loop.
-It is executed as a file by an interpreter that loads the standard library and two files beside this one, so little can
-block it. It prints nothing, because a full pipe that nobody reads would block it, too: the controller does.
+The watchdog gets its orders from a *controller*, which is an agent or a process that talks to agents. The controller
+may freeze or die at any moment, so the watchdog relies only on the deadlines in its orders and on its own clock. To
+keep it from blocking, it has no threads and no event loop, and it runs as a script that loads only the standard library
+and three small modules of this package. It prints nothing, because a full pipe would block it. The controller prints
+messages on its behalf.
 
-An order to run names the time at which COMMAND is asked to stop (SIGTERM) and the time at which it is killed; later
-orders extend both. When the controller is frozen, dead or cut off, orders cease and the deadlines pass. The watchdog
-kills COMMAND and all processes that it started: those become children of the watchdog when their parents end. If the
-watchdog itself is killed, the kernel kills COMMAND and the controller. If only the watchdog is frozen, nothing but a
-fencing token helps.
+An order to run contains the time at which COMMAND is asked to stop (SIGTERM) and the time at which it is killed. Later
+orders extend both deadlines. If the controller is frozen, dead or cut off from the cluster, no more orders arrive and
+the deadlines pass. The watchdog then kills COMMAND and all of its descendants, which become children of the watchdog
+when their parents exit. If the watchdog itself is killed, the kernel kills COMMAND and the controller. If only the
+watchdog is frozen, nothing but the fencing token protects external systems.
 
-COMMAND alone is asked to stop, and asks its workers by itself: a pool that gets SIGTERM from elsewhere loses its work.
-What is left after the end of COMMAND gets SIGTERM, too. The end is reported when nothing is left.
+The watchdog sends SIGTERM only to COMMAND, which must stop its own workers, because a worker pool loses its work if the
+workers get SIGTERM from elsewhere. Processes that remain after COMMAND has exited then get SIGTERM too. The exit is
+reported only when no process is left.
 
-SIGTERM and SIGINT end `raftq run`: the controller orders the stop. COMMAND gets SIGTERM in both cases, as when it is
-moved, so that one handler is enough. A shell that gets SIGINT alone would wait for its child. All other signals go to
-COMMAND as they come. Signals that were ignored when `raftq run` started (`nohup`, `&` in a script) do, too: COMMAND
-ignores them from its start, but may handle them.
+SIGTERM and SIGINT shut down `raftq run`: the watchdog notifies the controller, which orders the stop. In both cases
+COMMAND gets SIGTERM, as it does when the program moves elsewhere, so it needs only one signal handler. Also, a shell
+that got only SIGINT would keep waiting for its child. All other signals are forwarded to COMMAND unchanged. So are
+signals that were ignored when `raftq run` started (under `nohup`, or with `&` in a script): COMMAND starts with them
+ignored, but may install handlers for them.
 
-Orders and reports are JSON objects, one per packet of a socket pair. Times are milliseconds of CLOCK_BOOTTIME.
+Orders and reports are JSON objects, one per packet on a socket pair. Times are milliseconds of CLOCK_BOOTTIME.
 
     {"start": N, "terminate_at": MS, "kill_at": MS, "environment": {…}}   run; repeating N extends the deadlines
-    {…, "start_by": MS, "stop_timeout_ms": MS}                           the same, for a lease that may last for years
+    {…, "start_by": MS, "stop_timeout_ms": MS}                           run, with limits for a very long lease
     {"start": 0, "stop": M, "kill_at": MS}                               stop
-    {"start": 0, "stop": M, "kill_at": MS, "extends": true}              the same; a later one may give it more time
+    {"start": 0, "stop": M, "kill_at": MS, "extends": true}              stop; may also postpone the kill deadline
     {"start": N, "running": true}                                        report: running
-    {"start": N, "running": false, "exit": CODE, "asked": BOOL}          report: exited, and whether it was asked to
-    {…, "error": "COMMAND: REASON"}                                      in that report: a line for the log
-    {"start": 0, "stop": M}                                              report: nothing runs
+    {"start": N, "running": false, "exit": CODE, "asked": BOOL}          report: exited; `asked` if told to stop
+    {…, "error": "COMMAND: REASON"}                                      part of an exit report: a line for the log
+    {"start": 0, "stop": M}                                              report: nothing is running
 """
 
 import contextlib
@@ -46,7 +49,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-if __name__ == "__main__":  # this interpreter knows the standard library alone
+if __name__ == "__main__":  # when run as a script, the interpreter has only the standard library on its path
     sys.path.append(str(Path(__file__).parents[2]))
 
 from raftq_k8s.boottime import boottime
@@ -56,7 +59,7 @@ from raftq_k8s.run.watchdog_state import MIN_POLL_MS, Order, WatchdogState
 PACKET_BYTES = 65536
 _FINAL_KILL_MS = 1000.0
 _MAX_REAPED = 1000
-"""Processes that are reaped in one round. More may end in that time, while a program forks without end."""
+"""Maximum number of processes that are reaped in one round, so that a program that keeps forking cannot stall it."""
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
 _ENDING_SIGNALS = {signal.SIGTERM, signal.SIGINT}
@@ -65,22 +68,22 @@ _OWN_SIGNALS = {
     *(signal.SIGILL, signal.SIGTRAP, signal.SIGABRT, signal.SIGBUS, signal.SIGFPE, signal.SIGSEGV, signal.SIGSYS),
     *(signal.SIGPIPE, signal.SIGXCPU, signal.SIGXFSZ),
 }
-"""What the kernel tells a process about itself. All others are forwarded to COMMAND."""
+"""Signals that concern the watchdog process itself. All other signals are forwarded to COMMAND."""
 _FORWARDED_SIGNALS = signal.valid_signals() - _OWN_SIGNALS
 _WENT_TO_BACKGROUND = (
-    "ended with exit code 0, and the processes that it left in the background were stopped: it must stay in the "
-    "foreground (look for an option like --foreground, or leave out --detach, --daemon or &)"
+    "exited with code 0, and its background processes were stopped. It must stay in the foreground: look for an "
+    "option such as --foreground, or remove --detach, --daemon or &"
 )
 _WAS_KILLED = (
-    "did not stop in its time, and was killed with all processes that it had started: at SIGTERM it must end them, and "
-    "start no new ones. If it needs longer, see --stop-timeout in raftq run --help"
+    "did not stop in time, and was killed together with all of its child processes. On SIGTERM it must stop its "
+    "children and start no new ones. If it needs more time, see --stop-timeout in raftq run --help"
 )
 
 
 def die_with_parent(parent: int) -> Callable[[], None]:
-    """A `preexec_fn` that has the kernel kill the child when the thread that started it ends (Linux only).
+    """Return a `preexec_fn` that makes the kernel kill the child when the thread that started it exits (Linux only).
 
-    `parent` is the process id of the caller, which may end before the child runs this.
+    `parent` is the caller's process ID. It is needed because the caller may exit before the child runs the function.
     """
 
     def request_parent_death_signal() -> None:
@@ -99,17 +102,20 @@ class Watchdog:
     def __init__(
         self, command: Sequence[str], controller: Sequence[str], controller_environment: Mapping[str, str]
     ) -> None:
-        """`controller` is a command line that gets the number of its socket as an additional last argument.
-        `controller_environment`: variables for it that COMMAND does not get."""
+        """Start the controller process.
+
+        `controller` is its command line, to which the file descriptor of its socket is appended.
+        `controller_environment` has variables that only the controller gets, not COMMAND.
+        """
         self._state = WatchdogState()
         if _libc is not None:
             _libc.prctl(_PR_SET_CHILD_SUBREAPER, 1)
         self._tree = ProcessTree(command)
         self._name = command[0]
         self._command_exit: int | None = None
-        """Exit code of COMMAND while processes that it started may still run."""
+        """Exit code of COMMAND, which is kept here until all of its descendants have exited too."""
         self._advice: str | None = None
-        """For the report of the end, if COMMAND has not ended as it should."""
+        """Message to add to the exit report if COMMAND did not exit cleanly."""
         self._controller_exit: int | None = None
         self._signals: list[int] = []
         self._ignored = {number for number in _FORWARDED_SIGNALS if signal.getsignal(number) == signal.SIG_IGN}
@@ -125,7 +131,8 @@ class Watchdog:
                 [*controller, str(theirs.fileno())],
                 env={**os.environ, **controller_environment},
                 pass_fds=[theirs.fileno()],
-                process_group=0,  # so that it gets a Ctrl-C once, from this process, and not from the terminal too
+                # So that a Ctrl-C reaches it only through the watchdog, and not also from the terminal.
+                process_group=0,
                 preexec_fn=self._prepare_child(),
             )
         self._tree.others.add(self._controller.pid)
@@ -136,10 +143,10 @@ class Watchdog:
             signal.signal(number, lambda number, frame: self._signals.append(number))
         for number in (signal.SIGTTIN, signal.SIGTTOU):
             signal.signal(number, lambda number, frame: None)  # a suspended watchdog could not stop COMMAND
-        signal.pthread_sigmask(signal.SIG_SETMASK, ())  # `command.py` has blocked all until here
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())  # `command.py` blocked all signals before the exec
 
     def _prepare_child(self) -> Callable[[], None]:
-        """A `preexec_fn`: signals are as they were for `raftq run`, and the child ends with this process."""
+        """Return a `preexec_fn` that restores the ignored signals, and makes the child die with the watchdog."""
         die = die_with_parent(os.getpid())
 
         def prepare() -> None:
@@ -150,10 +157,10 @@ class Watchdog:
         return prepare
 
     def run(self) -> int:
-        """Run until the controller and COMMAND have ended. Returns the exit code of the controller."""
+        """Run until both the controller and COMMAND have exited, and return the controller's exit code."""
         try:
             return self._run()
-        except BaseException:  # nothing would stop the processes that are left
+        except BaseException:  # once the watchdog is gone, nothing would stop the remaining processes
             self._kill_all()
             raise
 
@@ -221,12 +228,13 @@ class Watchdog:
                     self._tree.signal(number)
                 continue
             if number == signal.SIGINT and self._state.asked:
-                self._tree.signal(number)  # a second Ctrl-C. A second SIGTERM would end many programs at once
+                # Forward a second Ctrl-C, but not a second SIGTERM, on which many programs exit immediately.
+                self._tree.signal(number)
             if self._controller_exit is None:
-                os.kill(self._controller.pid, signal.SIGTERM)  # not reaped yet, so the process id is still its own
+                os.kill(self._controller.pid, signal.SIGTERM)  # not reaped yet, so its PID cannot have been reused
 
     def _reap(self) -> None:
-        """Wait for children that have ended, inherited ones included."""
+        """Reap the children that have exited, including adopted orphans."""
         for _ in range(_MAX_REAPED):
             try:
                 pid, status = os.waitpid(-1, os.WNOHANG)
@@ -282,7 +290,7 @@ class Watchdog:
 
     def _report(self, report: dict[str, Any]) -> None:
         if self._orders is not None:
-            with contextlib.suppress(OSError):  # the controller is frozen, and will ask again
+            with contextlib.suppress(OSError):  # the controller is frozen, and will repeat its order
                 self._orders.send(json.dumps(report).encode())
 
 

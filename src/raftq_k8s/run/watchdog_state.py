@@ -1,51 +1,56 @@
-"""Decisions of the watchdog (`watchdog.py`): what to do with COMMAND, from orders and a clock.
+"""Decision logic of the watchdog (`watchdog.py`): when to start, terminate or kill COMMAND.
 
-Times are milliseconds of CLOCK_BOOTTIME, and arguments.
+All times are passed in as arguments, in milliseconds of CLOCK_BOOTTIME.
 """
 
 import math
 from typing import NamedTuple
 
 _MAX_POLL_MS = 100.0
-"""While COMMAND runs. The poll timeout does not count time in which the machine sleeps, but the deadlines do."""
+"""Longest poll timeout while COMMAND runs.
+
+It is short because the deadlines include time for which the machine is suspended, but a poll timeout does not.
+"""
 _MAX_IDLE_POLL_MS = 60_000.0
 MIN_POLL_MS = 5.0
 _HELPER_MS = 100.0
-"""Helpers that end together with COMMAND, as those of Python's `multiprocessing` do, have this time for it."""
+"""Time that helper processes, such as those of Python's `multiprocessing`, get to exit on their own after COMMAND."""
 _REMAINDER_MS = 3000.0
-"""If COMMAND ends by itself, the processes that it leaves have this time to stop, as long as s6-overlay gives by
-default. The next program waits for them."""
+"""Time that the remaining processes get to stop after COMMAND has exited on its own.
+
+It matches the default of s6-overlay. The next start of the program waits for these processes.
+"""
 
 
 class Order(NamedTuple):
     start: int
-    """Number of the start; 0 if nothing is to run."""
+    """Sequence number of the start that should run, or 0 for an order to stop."""
     terminate_at: float
     kill_at: float
     environment: dict[str, str]
     extends: bool = False
-    """Whether an order to stop may put the end off."""
+    """Whether this order to stop may postpone the time at which COMMAND is killed."""
     stop_timeout_ms: float = math.inf
-    """Time that COMMAND has to stop when the controller is lost, if `kill_at` is not earlier."""
+    """Time that COMMAND gets to stop if the controller is lost, unless `kill_at` comes first."""
     start_by: float = math.inf
-    """COMMAND does not start later than that by this order."""
+    """Latest time at which this order may start COMMAND."""
 
 
 class WatchdogState:
-    """Decides what to do with COMMAND next, from the orders so far, the clock, and what runs."""
+    """Decides what to do with COMMAND next, based on the orders received, the time, and the state of its processes."""
 
     def __init__(self) -> None:
         self._order = Order(0, 0.0, 0.0, {})
         self.running = 0
-        """Number of the start that runs; 0 if none does."""
+        """Sequence number of the running start, or 0 if nothing is running."""
         self._last_start = 0
         self._terminate_at = self._kill_at = 0.0
         self._stop_timeout_ms = math.inf
         self._terminated = self._killed = False
         self._exited = False
-        """Whether COMMAND has ended, and processes that it started may still run."""
+        """Whether COMMAND itself has exited. Its descendants may still be running."""
         self.asked = False
-        """Whether COMMAND was asked to stop, before it ended."""
+        """Whether COMMAND was asked to stop before it exited."""
 
     def apply_order(self, order: Order) -> None:
         self._order = order
@@ -60,13 +65,16 @@ class WatchdogState:
                 self._kill_at = order.kill_at if may_extend else min(self._kill_at, order.kill_at)
 
     def lose_controller(self, now: float) -> None:
-        """No further orders will come: stop COMMAND."""
+        """Schedule the stop of COMMAND, because the controller is gone and no more orders will arrive."""
         self._kill_at = min(self._kill_at, now + self._stop_timeout_ms)
         self._order = Order(0, 0.0, self._kill_at, {})
         self._terminate_at = 0.0
 
     def next_action(self, now: float) -> str | None:
-        """`start`, `terminate`, `kill` or nothing. What COMMAND has left is terminated after its end."""
+        """Return the action that is due: `start`, `terminate`, `kill` or `None`.
+
+        After COMMAND has exited, `terminate` and `kill` apply to its remaining descendants.
+        """
         if self.running:
             if now >= self._kill_at:
                 return "kill"
@@ -90,7 +98,10 @@ class WatchdogState:
         self._killed = True
 
     def command_exited(self, now: float) -> None:
-        """What COMMAND leaves is asked to stop next. It has the rest of COMMAND's time, or a short one."""
+        """Record that COMMAND has exited, and schedule the stop of its remaining descendants.
+
+        They get the rest of COMMAND's stop time if it was asked to stop, and at most `_REMAINDER_MS` otherwise.
+        """
         self._exited, self._terminated = True, False
         self._terminate_at = now
         if not self.asked:
@@ -98,15 +109,15 @@ class WatchdogState:
             self._kill_at = min(self._kill_at, now + _REMAINDER_MS)
 
     def ended(self) -> tuple[int, bool]:
-        """Number of the start that ended, and whether COMMAND had been asked to stop."""
+        """Record that no process is left. Return the start's number and whether COMMAND had been asked to stop."""
         ended, self.running = self.running, 0
         return ended, self.asked
 
     def poll_timeout_ms(self, now: float) -> float:
-        """Milliseconds until the next deadline, within bounds."""
+        """Return how many milliseconds the watchdog may sleep before it must check the deadlines again."""
         if not self.running:
             return _MAX_IDLE_POLL_MS
-        if self._killed and now >= self._kill_at:  # SIGCHLD ends the wait
+        if self._killed and now >= self._kill_at:  # SIGCHLD will wake the watchdog when a killed process exits
             return _MAX_POLL_MS
         deadline = self._kill_at if self._terminated else min(self._terminate_at, self._kill_at)
         return min(_MAX_POLL_MS, max(MIN_POLL_MS, deadline - now))

@@ -1,14 +1,15 @@
-"""What `raftq run --election` asks the agents, and what it orders its watchdog (`programs/desk.py` has the rules).
+"""Decision logic of `raftq run --election`: which requests to send to the agents, and which orders to the watchdog.
 
-Nothing here waits, and times are arguments: milliseconds of one clock of the machine. Only the standard library is
-imported, because this also runs in images without Python.
+`programs/desk.py` has the rules of an election. This module does no I/O, and all times are passed in as milliseconds of
+one local clock. It imports only the standard library, because it also runs in images without Python.
 
-A wrapper *joins*, and is told a token when it may start. It *renews* that token until the program has ended, and then
-reports the token as *stopped*. If the log names an earlier start of the same container, the answer to `join` says so:
-nothing of that runs any more, because this wrapper does. So it is reported as stopped first.
+A wrapper *joins* the election, and receives a fencing token when it may start the program. It *renews* that token until
+the program has exited, and then reports the token as *stopped*. If the Raft log still records a start by an earlier
+instance of the same container, the response to `join` includes its token. The fact that this wrapper is running proves
+that the earlier instance has exited, so the wrapper first reports that token as stopped.
 
-A program that may go on without an answer (`--on-outage keep`) has a lease that no outage outlasts. All rules are the
-same, only requests keep to the pace of a common lease.
+With `--on-outage keep`, the program has a lease that is longer than any outage. All rules stay the same, except that
+requests are sent as often as for the default lease.
 """
 
 import re
@@ -18,30 +19,34 @@ from typing import Any, NamedTuple
 
 ELECTION_NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9_.-]{0,251}[A-Za-z0-9])?")
 KEEPS_MS = 10**12
-"""Lease of a program that goes on while no agent answers, however long: 31 years. The next start then waits for proof
-of its end, or for a person (`raftq elections release`), and never for time."""
+"""Lease of a program that runs with `--on-outage keep`: about 31 years, so it never expires in practice.
+
+The next start waits for proof that the program has exited, or for an operator (`raftq elections release`).
+"""
 _KEEPS_PACE_MS = 10_000
-"""The requests for such a program are as frequent as for one with this lease."""
+"""With `--on-outage keep`, requests are sent as often as for a lease of this length."""
 _LOST_MS = 1000.0
-"""A program has this time to stop when it should have stopped already."""
+"""Time that a program gets to stop after the agents have said that it no longer holds the lease."""
 _REPORT_SHARE = 0.1
-"""Part of the time to stop that is left for the report of the end. The kubelet kills this container when that time is
-over, and then nothing proves the end."""
+"""Fraction of the stop timeout that is reserved for reporting the program's exit when the pod terminates.
+
+The kubelet kills the container at the end of the grace period, after which the wrapper can no longer report the exit.
+"""
 _ANSWER_MS = 1000.0
 _RENEWALS = 10
-"""In the time of a lease."""
+"""Number of renewals per lease duration."""
 _STOP_SHARE = 0.3
-"""Part of that time which the program has for its own end, if renewals fail."""
+"""Fraction of the lease duration that the program gets for a graceful shutdown if renewals fail."""
 _LATE_SHARE = 0.7
-"""If less of that time is left, an agent is asked to answer at once."""
+"""If less than this fraction of the lease is left, the agent is asked to respond to a renewal without delay."""
 
 
 class Request(NamedTuple):
     action: str
-    """`join`, `renew` or `stopped`."""
+    """Last segment of the request path: `join`, `renew` or `stopped`."""
     body: dict[str, Any]
     timeout_ms: float
-    """An agent that works answers within this time."""
+    """Time within which a healthy agent responds to this request."""
 
 
 class Wrapper:
@@ -54,50 +59,58 @@ class Wrapper:
         began_at: float,
         environment: Mapping[str, str] | None = None,
     ) -> None:
-        """`place`: what the agents are told of this container. `key`: random, for this wrapper alone; the key of each
-        start begins with it. `lease_ms`: without renewals the program stops within this time. `stop_timeout_ms`: time
-        that it has when it is asked to stop, as long as renewals succeed. `began_at`: seconds since the epoch.
-        `environment`: variables for the program, beside those of the watchdog."""
+        """Create the state of a wrapper.
+
+        - `place` describes this container to the agents.
+        - `key` is random and unique to this wrapper. It is the prefix of the key of each start.
+        - `lease_ms` is the time within which the program stops if renewals fail.
+        - `stop_timeout_ms` is the time that the program gets when it is asked to stop, provided that renewals succeed.
+        - `began_at` is the wrapper's start time in seconds since the epoch.
+        - `environment` has variables for the program, in addition to those that it inherits from the watchdog.
+        """
         self._place = dict(place)
         self._lease_ms = lease_ms
         self.keeps = lease_ms == KEEPS_MS
-        """Whether the program goes on while no agent answers."""
+        """Whether the program keeps running while no agent responds (`--on-outage keep`)."""
         self._pace_ms = _KEEPS_PACE_MS if self.keeps else lease_ms
         self._stop_timeout_ms = stop_timeout_ms
         self._began_at = began_at
         self._environment = dict(environment or {})
         self._keys = (f"{key}-{number}" for number in count())
         self._key = next(self._keys)
-        """Of the present start, or of the next one."""
+        """Key of the current start or, if there is none, of the next start."""
         self._token: int | None = None
-        """Of the start to which an agent has invited this wrapper, until the program has ended."""
+        """Fencing token of the current start, from the invitation until the program has exited."""
         self._unreported: list[dict[str, Any]] = []
-        """Starts that have ended, which the log may still name."""
+        """Pending `stopped` reports for starts that have exited but may still be recorded in the Raft log."""
         self._start = 0
-        """Number of the start for the watchdog."""
+        """Sequence number that identifies the current start to the watchdog."""
         self._may_run = False
-        """Whether the watchdog was told to run the program, and has not reported its end."""
+        """Whether the watchdog was told to run the program and has not yet reported its exit."""
         self._kill_at = 0.0
         self._start_by = 0.0
-        """Later the program must not start without another renewal: a person may have released its election."""
+        """Latest time at which the program may start without another renewal.
+
+        After that time, an operator may have released the election.
+        """
         self._stops = 0
         self._stop_by: float | None = None
-        """When the program must have stopped, if it was asked to."""
+        """Time by which the program must have stopped, or `None` if it has not been asked to stop."""
         self._is_lost = False
-        """Whether renewals of this start are answered no more."""
+        """Whether the agents have refused to renew the current start."""
         self._is_ending = False
         self._problem: str | None = None
-        """Of the election, as an agent has found it while this wrapper waits."""
+        """Problem with the election that an agent reported while this wrapper was waiting."""
 
     # --------------------------------------------------------------------------------------------------------- requests
 
     def next_request(self, now: float) -> Request | None:
-        """`None`: there is nothing to ask before the program has ended."""
+        """Return the next request to send, or `None` if there is nothing to send in the current state."""
         if self._unreported:
             return Request("stopped", self._unreported[0], _ANSWER_MS)
         if self._token is not None:
             if self._is_lost or (self._stop_by is not None and now >= self._stop_by):
-                return None  # the watchdog kills the program when its time is over
+                return None  # the watchdog kills the program at its deadline
             is_on_time = self._may_run and self._kill_at - now > _LATE_SHARE * self._lease_ms
             hold_ms = self.renewal_interval_ms if is_on_time else 0.0
             renewal = {**self._election_of_start, "hold_ms": hold_ms}
@@ -110,7 +123,7 @@ class Wrapper:
 
     @property
     def renewal_interval_ms(self) -> float:
-        """Time between two renewals while all is well."""
+        """Interval between two renewals in normal operation."""
         return self._pace_ms / _RENEWALS
 
     @property
@@ -120,14 +133,18 @@ class Wrapper:
     def answered(
         self, request: Request, answer: Mapping[str, Any], asked_at: float, heard_at: float | None = None
     ) -> None:
-        """`asked_at`: when the request was sent, or earlier. `heard_at`: when the answer came, if that was later."""
+        """Update the state with an agent's response to `request`.
+
+        `asked_at` must not be later than the time at which the request was sent. `heard_at` is when the response
+        arrived, and defaults to `asked_at`.
+        """
         now = asked_at if heard_at is None else heard_at
         if request.action == "stopped":
             self._unreported.remove(request.body)
         elif request.action == "join":
-            self._place["namespace"] = answer["namespace"]  # that of the pod's token counts
+            self._place["namespace"] = answer["namespace"]  # the agent takes it from the pod's service account token
             self._token = answer["token"]
-            self._problem = answer.get("problem")  # agents of earlier releases do not say it
+            self._problem = answer.get("problem")  # older agents do not send this field
             if answer["previous"] is not None:
                 self._unreported.append({"token": answer["previous"], **self._place})
         elif answer["lease_ms"] is None:
@@ -143,10 +160,13 @@ class Wrapper:
                 self._stop(now + self._stop_timeout_ms)
 
     def _lost(self, now: float) -> None:
-        """The log names another start, or none. With correct clocks the program has ended by then, so the cluster has
-        lost its state, or this machine was frozen: another program may run already.
+        """Handle a refused renewal, which means that the Raft log records a different start, or none.
 
-        The end is reported all the same: the log may name this start again, if what the leader wants is not committed.
+        With correct clocks, the program would already have stopped. So the cluster has lost its state or this machine
+        was frozen, and another instance of the program may already be running.
+
+        The exit is still reported, because this start may become the current one again if the leader's proposal is not
+        committed.
         """
         self._is_lost = True
         if self._may_run:
@@ -157,7 +177,7 @@ class Wrapper:
     # ----------------------------------------------------------------------------------------------------------- orders
 
     def order(self) -> dict[str, Any] | None:
-        """For the watchdog, after each change. `None`: nothing runs."""
+        """Return the order to send to the watchdog after each change, or `None` if no program is running."""
         if not self._may_run:
             return None
         if self._stop_by is not None:
@@ -173,13 +193,13 @@ class Wrapper:
         }
 
     def _stop(self, by: float) -> None:
-        """The first order to stop counts, unless a later one leaves less time."""
+        """Order the program to stop before the time `by`. A later call can shorten the deadline but not extend it."""
         if self._stop_by is None:
             self._stops, self._stop_by = self._stops + 1, by
         self._stop_by = min(self._stop_by, by)
 
     def end(self, now: float) -> None:
-        """Join no more. The program has its time to stop."""
+        """Leave the election, and ask a running program to stop within 90% of its stop timeout."""
         self._is_ending = True
         if self._may_run:
             self._stop(now + (1 - _REPORT_SHARE) * self._stop_timeout_ms)
@@ -187,18 +207,21 @@ class Wrapper:
             self.ended()
 
     def ends_start(self, report: Mapping[str, Any]) -> bool:
-        """Whether a report of the watchdog says that nothing of the present start runs any more.
+        """Return whether a report from the watchdog shows that all processes of the current start have exited.
 
-        An order to stop that was repeated may be answered after the next start was ordered.
+        The watchdog may answer a repeated stop order after the next start was ordered, and such a report does not
+        count.
         """
         if report["start"] == 0:
             return self._stop_by is not None and bool(report["stop"] == self._stops)
         return bool(report["start"] == self._start and not report["running"])
 
     def ended(self) -> None:
-        """Nothing of the program runs any more.
+        """Record that all processes of the program have exited.
 
-        The next start gets another key, so that no agent takes it for this one: a late report would end it."""
+        The next start gets a new key. Otherwise an agent could confuse the two starts, and a late report would stop the
+        new one.
+        """
         if self._token is not None:
             self._unreported.append(self._election_of_start)
             self._key = next(self._keys)
@@ -207,26 +230,26 @@ class Wrapper:
 
     @property
     def unreported_key(self) -> str | None:
-        """Key of the start that the log may name, from its invitation until its end is reported."""
+        """Key of the start that the Raft log may record, from the invitation until the exit is reported, or `None`."""
         if self._token is not None:
             return self._key
         return next((each["key"] for each in self._unreported if "key" in each), None)
 
     @property
     def is_wanted(self) -> bool:
-        """Whether the program is to run, as far as this wrapper knows."""
+        """Whether the program should be running, as far as this wrapper knows."""
         return self._may_run and self._stop_by is None
 
     @property
     def doing(self) -> str:
-        """For people."""
+        """Description of the wrapper's current activity, for its log."""
         if self.is_wanted:
-            return f"runs the program, with token {self._token}"
+            return f"running the program with fencing token {self._token}"
         if self._may_run:
-            return "stops the program: another pod is to run it"
-        return "waits to run the program" + (f": {self._problem}" if self._problem else "")
+            return "stopping the program so that another pod can run it"
+        return "waiting to run the program" + (f": {self._problem}" if self._problem else "")
 
     @property
     def is_released(self) -> bool:
-        """Whether nothing runs, and the log has been told so."""
+        """Whether no program is running and every exit has been reported to the agents."""
         return not self._may_run and self._token is None and not self._unreported
