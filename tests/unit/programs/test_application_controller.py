@@ -1,4 +1,4 @@
-"""What the controller does with the application, and when."""
+"""Tests of when the application controller starts and stops the application."""
 
 import asyncio
 from types import SimpleNamespace
@@ -73,7 +73,7 @@ async def test_leader_starts_when_the_previous_holder_has_stopped():
 
 
 async def test_leader_starts_nothing_before_it_has_applied_all():
-    """The log may name another holder in what is missing."""
+    """The entries that are not applied yet may record another holder."""
     async with Scene() as scene:
         scene.node.has_applied_all = False
         scene.node.lead(3)
@@ -92,7 +92,7 @@ async def test_leader_stops_the_application_when_its_quorum_has_expired():
 
 
 def test_time_is_read_before_the_state_that_it_dates():
-    """A process may freeze in between, and the lease must not begin when it goes on."""
+    """If the process freezes between the two reads, the lease must not be counted from when it resumes."""
     scene = Scene()
     now, status = [0.0], scene.node.status
 
@@ -176,7 +176,7 @@ async def test_failed_start_is_stopped_and_causes_a_transfer():
 
 @pytest.mark.parametrize("takes_over", [True, False])
 async def test_leadership_is_transferred_to_each_member_in_turn(takes_over):
-    """The application may work on one of them alone, and one may never take over."""
+    """The application may work on only one member, and some member may never accept the leadership."""
     async with Scene() as scene:
         others = [MemberStatus(f"raftq-{n}", "i", "voter", True, 1, 0, 1.0, 1.0, None) for n in (1, 2)]
         scene.node.members.statuses = lambda: others
@@ -191,7 +191,7 @@ async def test_leadership_is_transferred_to_each_member_in_turn(takes_over):
 
 
 async def test_calls_of_hooks_are_counted_from_zero():
-    """Prometheus sees no increase in a counter that begins with 1."""
+    """Prometheus cannot detect the first increase of a counter that first appears with the value 1."""
     async with Scene() as scene:
         counts = {outcome: scene.controller.hook_calls.get(("recording", outcome)) for outcome in ("failed", "killed")}
         assert counts == {"failed": 0, "killed": 0}
@@ -202,12 +202,12 @@ async def test_paused_cluster_transfers_nothing():
         scene.node.paused = "disks"
         scene.hook.failing.add("start")
         scene.node.lead(3)
-        await until(lambda: len(scene.calls("start")) == 2)  # here again, after a while
+        await until(lambda: len(scene.calls("start")) == 2)  # retried on this member after a back-off
         assert scene.node.transfers == []
 
 
 async def test_application_starts_in_a_new_term_after_an_unknown_release():
-    """Otherwise a single member would never start it again."""
+    """Otherwise a cluster with one member would never start the application again."""
     async with Scene() as scene:
         scene.node.takes_over = False
         scene.node.lead(3)
@@ -285,7 +285,7 @@ async def test_abandon_tells_the_application_to_stop_once():
     await scene.controller.abandon()
     assert scene.calls("stop")[-1] == ("stop", 3)
     await scene.controller.abandon()
-    assert len(scene.calls("stop")) == 2  # one was before the start
+    assert len(scene.calls("stop")) == 2  # the first stop was before the start
 
 
 async def test_restarted_controller_stops_the_running_application():
@@ -307,7 +307,7 @@ async def test_application_is_stopped_when_the_node_fails():
         await until(lambda: scene.calls("stop")[1:])
         scene.hook.failing.clear()
         await until(lambda: scene.controller.state().state == "stopped")
-        assert len(scene.calls("stop")) == 3  # it was told again
+        assert len(scene.calls("stop")) == 3  # the stop was repeated
         await asyncio.sleep(0.15)
         assert not scene._task.done()
         assert scene.controller.promoted_in() is None
@@ -378,6 +378,6 @@ async def test_cluster_that_continues_another_one_starts_nothing_at_first(caplog
         (warning,) = logged(caplog, "programs.application_controller")
         assert f"{LONGEST_LEASE / 1000:g}" in warning
         assert scene.node.submitted == []
-        scene.node.hold(ApplicationStarting(1003, "raftq-1@there", 0))  # another leader has waited
+        scene.node.hold(ApplicationStarting(1003, "raftq-1@there", 0))  # another leader has already done the wait
         scene.node.lead(1005)
         await scene.promoted(1005)

@@ -1,9 +1,9 @@
-"""Random histories: two applications never run at the same time, within the assumptions of the application lease.
+"""Checks on random histories that two applications never run at the same time, given the lease's assumptions.
 
-Consensus is a model (`consensus_model.py`). Agents freeze at any time, also between a decision and its execution; the
-watchdog beside each of them does not. Agents are killed together with their watchdog: in a container nothing is left,
-elsewhere what the application had started may run until the end of its lease. Once in a while all but one member are
-lost, and that one continues as another cluster, with a part of the log.
+Consensus is replaced by a model (`consensus_model.py`). Agents can freeze at any time, even between a decision and its
+execution, but their watchdogs do not. Agents are killed together with their watchdog. In a container, that leaves no
+process behind. Elsewhere, the application's child processes may run until its lease expires. Occasionally all members
+but one are lost, and the survivor continues as a new cluster with part of the log.
 """
 
 import math
@@ -33,7 +33,7 @@ NAMES = ("a", "b", "c")
 
 
 class Orphan(NamedTuple):
-    """An application whose agent and watchdog are gone. It ends with its lease."""
+    """An application whose agent and watchdog have died. It stops when its lease expires."""
 
     rate: float
     kill_at: float
@@ -53,11 +53,11 @@ class Agent(ModelMember):
         self.pending = None
 
     def is_witness(self):
-        """Whether nothing of the previous process can run beside the next one."""
+        """Return whether a restart of this agent proves that its previous application has exited."""
         return self.in_container
 
     def restart(self):
-        """The process and its watchdog are killed, and started again."""
+        """Kill the agent and its watchdog, and start both again."""
         if not self.in_container:
             self.leave_orphan()
         self.watched = None
@@ -80,7 +80,7 @@ class Agent(ModelMember):
         )
 
     def watch(self):
-        """The watchdog: relies only on the last lease and its own clock."""
+        """Act as the watchdog, which relies only on the latest lease and its own clock."""
         if self.watched is not None and self.clock() >= self.watched.kill_at:
             self.watched = None
 
@@ -122,7 +122,7 @@ class Agent(ModelMember):
 
     def stop(self):
         if self.world.rng.random() < 0.3:
-            self.pending = self.stop  # it takes its time
+            self.pending = self.stop  # the application is slow to stop
             return
         self.watched = None
         self.lease.stopped()
@@ -159,7 +159,10 @@ class World(ModelConsensus):
         return self.places
 
     def recover(self):
-        """The survivor knows a part of the log. Whatever ran beside a member ends with its lease."""
+        """Recover from a lost quorum.
+
+        The survivor has part of the log, and each application stops when its lease expires.
+        """
         for agent in self.agents:
             agent.leave_orphan()
         self.log, self.late = self.log[: self.rng.randint(0, len(self.log))], []
@@ -177,12 +180,12 @@ class World(ModelConsensus):
         self.has_leader = True
 
     def submit(self, agent, command):
-        """Whether its outcome is known."""
+        """Submit a command, and return whether its outcome is known."""
         if agent.clock() < agent.leads_until and agent is not self.leader:
-            return False  # it is appended to a log that is never committed
+            return False  # the command is appended to a log that is never committed
         fate = self.rng.random()
         if fate < 0.15:
-            self.late.append(command)  # it comes once more, whenever it likes
+            self.late.append(command)  # the command is delivered again at a random later time
         if fate < 0.1:
             return False
         self.log.append(command)
@@ -229,12 +232,12 @@ class World(ModelConsensus):
 
 @pytest.fixture(autouse=True)
 def longest_lease(monkeypatch):
-    """That of the model. A minute would fill most of a history."""
+    """Shorten the longest lease to the model's lease, because 60 seconds would fill most of a history."""
     monkeypatch.setattr(rule, "LONGEST_LEASE", STOP)
 
 
 def lived(seed, restart_rate, steps=1500):
-    """Number of starts in one history. `restart_rate`: restarts per step."""
+    """Run one history and return the number of starts. `restart_rate` is the probability of a restart in each step."""
     world = World(seed, restart_rate)
     for _ in range(steps):
         world.step()
@@ -244,7 +247,7 @@ def lived(seed, restart_rate, steps=1500):
 @pytest.mark.slow
 def test_two_applications_never_run_at_once():
     starts = [lived(seed, restart_rate=0.01) for seed in range(20)]
-    assert min(starts) > 2  # and yet it runs
+    assert min(starts) > 2  # the application does run, so the check is not vacuous
     assert sum(lived(seed, restart_rate=0.1) for seed in range(60, 90)) > 30
 
 
@@ -293,7 +296,8 @@ def test_histories_reveal_a_wrong_rule(monkeypatch, wrong):
     original = ApplicationLease.next_action
     monkeypatch.setattr(ApplicationLease, "next_action", lambda lease, raft: wrong(lease, raft, original))
     with pytest.raises(TwoAtOnce):
-        sum(lived(seed, restart_rate=0.0) for seed in (*range(170, 300), *range(170)))  # the rarest is at 175
+        # The rarest violation needs seed 175.
+        sum(lived(seed, restart_rate=0.0) for seed in (*range(170, 300), *range(170)))
 
 
 def restarted_leader_continues(world, agent):
@@ -306,13 +310,13 @@ def restarted_leader_continues(world, agent):
 @pytest.mark.parametrize(
     ("owner", "part", "without", "first_seed"),
     [
-        (Agent, "is_witness", lambda agent: True, 0),  # also outside of a container
-        (World, "restart", restarted_leader_continues, 50),  # in the term whose end it has reported
+        (Agent, "is_witness", lambda agent: True, 0),  # even outside a container
+        (World, "restart", restarted_leader_continues, 50),  # in the term whose lease it has released
         (ApplicationView, "may_lack_start", False, 9),
     ],
 )
 def test_histories_reveal_a_missing_part(monkeypatch, owner, part, without, first_seed):
-    """`first_seed` is the first history that showed the fault. The others are tried too, in case the model changes."""
+    """`first_seed` is the first seed that revealed the fault. Other seeds are tried too, in case the model changes."""
     monkeypatch.setattr(owner, part, without)
     with pytest.raises(TwoAtOnce):
         sum(lived(seed, restart_rate=0.1) for seed in (*range(first_seed, 300), *range(first_seed)))

@@ -1,4 +1,4 @@
-"""Decisions of the application lease, one by one."""
+"""Tests of the individual decisions of `ApplicationLease`."""
 
 import math
 
@@ -26,7 +26,7 @@ OTHER = ApplicationHolder(3, "raftq-1@pod-b", 10_000)
 
 
 def raft(now=0.0, term=5, holder=None, **changes):
-    """A leader of term 5 that has just heard a quorum."""
+    """Return the view of a leader in term 5 that has just heard from a quorum."""
     plain = ApplicationView(
         now, term, leader="raftq-0", leads=True, quorum_until=now + 900.0, applied=True, holder=holder
     )
@@ -97,7 +97,8 @@ def test_wait_begins_again_with_each_election():
 
 def test_wait_is_the_promise_of_the_holder():
     assert lease().next_action(raft(holder=ApplicationHolder(3, OTHER.holder, 25_000))) == Wait(25_000.0)
-    assert lease().next_action(raft(holder=ApplicationHolder(3, OTHER.holder, 0))) == AcquireLease(5)  # a fenced one
+    # A holder in `fenced` mode.
+    assert lease().next_action(raft(holder=ApplicationHolder(3, OTHER.holder, 0))) == AcquireLease(5)
 
 
 @pytest.mark.parametrize(
@@ -306,7 +307,7 @@ def test_failed_stop_is_repeated_and_causes_a_transfer():
     assert one.next_action(raft(1060.0, term=8, holder=mine())) == Wait(3030.0)
     assert one.next_action(raft(9000.0, term=8, holder=mine())) == StopApplication(
         by=19_000.0
-    )  # too late, and still to be done
+    )  # the lease has expired, but the application must still be stopped
 
 
 @pytest.mark.parametrize("late", ["promoted", "start_failed"])

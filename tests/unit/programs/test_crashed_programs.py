@@ -1,4 +1,4 @@
-"""When the pods of silent programs are read, and what their records end."""
+"""Tests of when the leader reads the pods of silent singletons, and which exits their status proves."""
 
 import logging
 from hashlib import sha256
@@ -22,7 +22,7 @@ def start(token, namespace="shop", container=f"{UID}/main/1"):
 
 
 class FakeElections:
-    """All programs are silent."""
+    """A stand-in for `Elections` in which every program has stopped renewing."""
 
     def __init__(self, *starts):
         self.silent = {each.token: each for each in starts}
@@ -40,12 +40,12 @@ class FakeElections:
 
 
 class FakeKube:
-    """Answers each read with `answer`, which may be an exception."""
+    """A Kubernetes client that responds to each read with `answer`, which may be an exception."""
 
     def __init__(self, answer):
         self.answer = answer
         self.reads = []
-        """Namespaces."""
+        """Namespace of each read."""
         self.before_answer = lambda: None
 
     def in_namespace(self, namespace):
@@ -71,7 +71,7 @@ def killed():
 
 @pytest.fixture
 def run(monkeypatch):
-    """Runs the controller for some seconds, which pass only between its rounds."""
+    """Run the controller for some simulated seconds. Time passes only between its rounds."""
     now = [1000.0]
     monkeypatch.setattr(crashed_programs, "loop_time", lambda: now[0])
 
@@ -101,7 +101,7 @@ async def test_program_that_is_heard_of_again_is_not_ended(run):
 
 
 async def test_pod_is_read_ever_more_rarely(run):
-    """That of a lost node has no record for minutes."""
+    """A pod on a lost node has no termination record for minutes."""
     kube = FakeKube(living())
     programs = CrashedPrograms(kube, FakeElections(start(7)))
     await run(programs, 3.0)

@@ -1,4 +1,4 @@
-"""Decisions about elections, one by one. `test_every_history.py` searches for orders of events in which they fail."""
+"""Tests of the election coordinator's individual decisions. `test_every_history.py` tests orders of events."""
 
 import random
 
@@ -31,7 +31,7 @@ from tests.support.programs.desk_member import ANNA, BERT, CARL, FOREVER, LEASE,
 
 @pytest.fixture
 def leader():
-    """It leads for long, and earlier programs have ended."""
+    """Return a leader that was elected so long ago that all earlier programs have stopped."""
     return Member().lead(term=3)
 
 
@@ -100,7 +100,7 @@ def test_replaced_start_is_not_renewed_before_the_next_one_is_committed(leader):
 
 
 def test_program_whose_end_was_proposed_is_not_renewed(leader):
-    """It renews late, while its end is on the way into the log. Otherwise the next one would start beside it."""
+    """A renewal arrives while the exit is being committed. Granting it would let two programs run at the same time."""
     token = leader.start()
     assert leader.at(LEASE).desk.forget(leader.raft, leader.table, ORDERS).command.token == token
     assert leader.renew(token) == Lost()
@@ -146,7 +146,7 @@ def test_one_start_is_proposed_at_a_time(leader):
 
 @pytest.mark.parametrize(("first_term", "awaited"), [(1, USUAL_LEASE), (1001, LONGEST_LEASE)])
 def test_cluster_waits_for_programs_that_its_log_may_lack(first_term, awaited):
-    """It was installed again after the loss of all volumes, or continues another one."""
+    """The cluster was reinstalled after the loss of all volumes, or was recovered or restored."""
     leader = Member(ElectionTable()).lead(first_term, now=100.0, first_term=first_term)
     leader.join(ANNA)
     assert leader.propose() == 100.0 + awaited
@@ -162,7 +162,7 @@ def test_new_cluster_waits_for_a_program_like_the_next_one(lease, awaited):
 
 
 def test_new_cluster_waits_for_programs_with_longer_leases(leader):
-    """The agents were installed again without their volumes, and then their leader changes."""
+    """The agents were reinstalled without their volumes, and then their leader changes."""
     ends_at = leader.renew(leader.start()).lease_ms
     new = Member(ElectionTable()).lead(term=1)
     new.join(msgspec.structs.replace(BERT, stops_within_ms=LEASE // 2), MAIL)
@@ -191,7 +191,7 @@ def test_candidate_that_has_gone_before_its_invitation_is_replaced_at_once(leade
 
 
 def test_slow_candidates_get_more_time_each(leader):
-    """Three that need 1.2 s for their first renewal do not replace each other for ever."""
+    """Three candidates that each need 1.2 s for their first renewal must not replace each other indefinitely."""
     now, patience = 0.0, []
     for candidate in (ANNA, BERT, CARL, ANNA, BERT, CARL):
         other = CARL if candidate is BERT else BERT
@@ -204,7 +204,7 @@ def test_slow_candidates_get_more_time_each(leader):
 
 
 def test_invited_candidate_whose_start_was_to_be_replaced_waits_like_others(leader):
-    """The start that was to replace it never came into the log, and its candidate has gone."""
+    """The start that should have replaced it was never committed, and that start's candidate has left."""
     token = leader.start()
     leader.at(INVITATION).join(BERT)
     refused = leader.propose()
@@ -257,7 +257,7 @@ def test_restarted_pod_does_not_make_its_workload_newer():
     assert next_candidate([*old, waiting("new-a", began_at=5.0)], None).candidate.pod == "new-a"
 
 
-# ----------------------------------------------------------------------------------------------------------------- ends
+# ---------------------------------------------------------------------------------------------------------------- exits
 
 
 def test_report_of_an_earlier_start_ends_nothing(leader):
@@ -294,7 +294,7 @@ def test_election_of_which_nothing_is_left_is_forgotten(leader):
     assert leader.desk.elections == {}
 
 
-# --------------------------------------------------------------------------------------------------------------- people
+# ------------------------------------------------------------------------------------------------------------ operators
 
 
 def test_wrapper_is_told_once_at_once_that_its_program_is_moved(leader):
@@ -341,7 +341,7 @@ def test_other_programs_need_no_release(leader, snapshot):
 
 
 class Clock:
-    """A clock with a rate of its own, as far apart as the rules allow."""
+    """A clock with its own rate. The rates of two such clocks differ as much as the rules allow."""
 
     def __init__(self, rng):
         self.rate = rng.choice((0.955, 1.0, 1.045))
@@ -355,7 +355,7 @@ class Clock:
 
 
 def time_between_programs(seed, *, counts_from_answer=False):
-    """Time from the end of a program, whose wrapper hears nothing after one renewal, to the next start."""
+    """Return the time between the stop of a program that is cut off after one renewal and the next start."""
     rng = random.Random(seed)
     leader_clock, wrapper_clock, next_clock = Clock(rng), Clock(rng), Clock(rng)
     round_at = 100_000.0
@@ -370,7 +370,7 @@ def time_between_programs(seed, *, counts_from_answer=False):
     ends_at = wrapper_clock.time(wrapper_clock.read(counted_from) + renewal.lease_ms)
     if rng.random() < 0.5:
         return leader_clock.time(leader.may_start_at()) - ends_at
-    elected_at = rng.choice((round_at, answered_at))  # a transfer may follow at once
+    elected_at = rng.choice((round_at, answered_at))  # a leadership transfer may follow immediately
     successor = Member(leader.table).lead(term=4, now=next_clock.read(elected_at))
     return next_clock.time(successor.may_start_at()) - ends_at
 

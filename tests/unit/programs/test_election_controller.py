@@ -1,4 +1,4 @@
-"""What the controller of elections does with the decisions of its desk, on a node whose commits the test decides."""
+"""Tests of how `Elections` carries out the coordinator's decisions, on a node whose commits the test controls."""
 
 import asyncio
 import logging
@@ -25,7 +25,7 @@ def candidate(name, lease=10_000):
 
 
 class FakeNode:
-    """Leads in one term after the other. Commits when it is told to."""
+    """A node that is the leader in successive terms, and commits only when the test tells it to."""
 
     def __init__(self):
         self.term = Term(3)
@@ -91,7 +91,7 @@ async def elections(node, clock):
 
 
 async def turn():
-    """Let everything happen that needs no time."""
+    """Run the event loop until all work that needs no waiting is done."""
     for _ in range(20):
         await asyncio.sleep(0)
 
@@ -101,7 +101,7 @@ def joining(elections, name, election="orders", hold_s=60.0):
 
 
 async def run(elections, name, election="orders"):
-    """Returns the token of its program."""
+    """Start a candidate's program, and return its fencing token."""
     token = (await joining(elections, name, election)).token
     assert isinstance(await elections.renew(election, token, name.encode(), 0.0), Renewed)
     return token
@@ -119,7 +119,7 @@ async def test_start_of_an_earlier_term_is_not_committed_in_the_next_one(electio
 
 
 async def test_start_is_not_replaced_while_it_may_still_be_committed(elections, node, monkeypatch):
-    """On a slow disk each start would end the one before, and no program would ever run."""
+    """Otherwise, on a slow disk, each start would replace the previous one, and no program would ever run."""
 
     async def submit(command, timeout_s, *, only_in):
         asyncio.get_running_loop().call_later(0.3, node.state.elections.apply, Index(1), command)
@@ -145,7 +145,7 @@ async def test_wait_for_earlier_programs_begins_with_the_election(elections, nod
     await run(elections, "anna")
     node.elect(leads=True)
     await turn()
-    clock.now += USUAL_LEASE  # nobody has asked anything meanwhile
+    clock.now += USUAL_LEASE  # no request has arrived in the meantime
     assert isinstance(await joining(elections, "bert"), Invitation)
 
 
@@ -160,7 +160,7 @@ async def test_invited_candidate_has_its_time(elections, node, clock):
 
 
 async def test_start_of_a_candidate_that_has_gone_does_not_delay_the_next_leader(elections, node):
-    """Its program would go on without agents. Nobody can report the end of what never ran."""
+    """The start uses `--on-outage keep`, and nobody can report the exit of a program that never ran."""
     node.may_commit.clear()
     waiting = asyncio.create_task(elections.join("orders", candidate("anna", 10**12), began_at=0.0, hold_s=60.0))
     await turn()
@@ -173,7 +173,7 @@ async def test_start_of_a_candidate_that_has_gone_does_not_delay_the_next_leader
 
 
 async def test_end_is_recorded_for_the_program_that_was_lost_alone(elections, node, clock):
-    """While one end is committed, the next election gets a new program."""
+    """While one program's exit is being committed, a new program starts in another election."""
     for name in ("mail", "orders"):
         await joining(elections, "anna", name)
     clock.now += USUAL_LEASE
@@ -223,7 +223,7 @@ async def test_programs_that_were_lost_make_room_for_others(elections, node, clo
 
 
 async def test_wrapper_that_is_told_to_stop_is_not_answered_at_once_again(elections, node):
-    """Otherwise it would ask hundreds of times a second until its program has stopped."""
+    """Otherwise the wrapper would send hundreds of requests per second until its program has stopped."""
     token = await run(elections, "anna")
     joining(elections, "bert")
     await turn()
@@ -238,7 +238,7 @@ async def test_wrapper_that_is_told_to_stop_is_not_answered_at_once_again(electi
 
 
 async def test_move_ends_with_the_term(elections, node):
-    """Also if the same member leads in the next one."""
+    """The move fails even if the same member is the leader of the next term."""
     await run(elections, "anna")
     joining(elections, "bert")
     await turn()
@@ -266,11 +266,11 @@ async def test_program_is_silent_while_its_wrapper_has_no_request_open(elections
     stranger = asyncio.create_task(elections.renew("orders", token, b"bert", 60.0))
     await turn()
     assert elections.silent_starts() == ()
-    renewing.cancel()  # as its connection is closed
+    renewing.cancel()  # as happens when its connection is closed
     await turn()
     assert elections.silent_starts() == (start,)
     clock.now += USUAL_LEASE
-    assert elections.silent_starts() == ()  # it has stopped
+    assert elections.silent_starts() == ()  # the program has stopped by now
     stranger.cancel()
 
 

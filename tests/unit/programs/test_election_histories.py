@@ -1,13 +1,13 @@
-"""Random histories: the programs of one election never run at the same time, within the assumptions of `lease.py`, and
-each has a higher token than the one before.
+"""Checks on random histories that a singleton never runs twice at the same time, and that fencing tokens increase.
 
-Desks, wrappers and watchdogs are the real ones. Consensus is a model (`consensus_model.py`). What a leader had not
-committed may get into the log with its successor, or not.
+The histories stay within the assumptions of `lease.py`. The election coordinators, wrappers and watchdogs are the real
+ones, and consensus is replaced by a model (`consensus_model.py`). A leader's uncommitted entries may or may not be
+committed by its successor.
 
-Requests and answers arrive late and in any order. Agents and wrappers freeze at any time, also between a decision and
-its execution; watchdogs do not. Containers are killed and started again, and one is started twice, as a kubelet does
-after a timeout. Once in a while the cluster is lost, and another one continues with a part of its log, or is
-installed with empty volumes.
+Requests and responses arrive late and in any order. Agents and wrappers can freeze at any time, even between a decision
+and its execution, but watchdogs do not. Containers are killed and restarted, and one is started twice, as a kubelet may
+do after a timeout. Occasionally the cluster is lost, and a new one continues with part of its log or is installed with
+empty volumes.
 """
 
 import random
@@ -35,7 +35,7 @@ class Agent(ModelMember):
         super().__init__(world, ElectionTable())
         self.desk = SimulatedDesk(self, world.rng, WINDOW)
         self.pending = []
-        """Decided, and not done yet."""
+        """Actions that have been decided but not yet carried out."""
 
     def look(self):
         leads = self.clock() < self.leads_until
@@ -64,7 +64,7 @@ class World(ModelConsensus):
         self.now = 0.0
         self.log, self.uncommitted = [], []
         self.wire = []
-        """When something arrives, and what happens then."""
+        """Messages in flight, each with its arrival time and the function that handles it."""
         self.term, self.first_term = 0, 1
         self.agents = [Agent(self) for _ in range(3)]
         self.containers = [
@@ -75,7 +75,10 @@ class World(ModelConsensus):
         self.elect(transfer=True)
 
     def name_of_twin(self):
-        """Of the second instance of a container whose first one lives: that one holds the name, so this has none."""
+        """Return the identity of a container's second instance.
+
+        It is empty, because the first instance holds the name.
+        """
         return ""
 
     # ------------------------------------------------------------------------------------------------------- consensus
@@ -86,7 +89,7 @@ class World(ModelConsensus):
         self.uncommitted = []
 
     def propose(self, agent, proposal, committed):
-        """Only in this term, by its leader."""
+        """Submit a proposal, which takes effect only in its own term and through that term's leader."""
         if agent is self.leader and proposal.term == self.term:
             self.uncommitted.append((proposal.command, committed))
 
@@ -99,7 +102,9 @@ class World(ModelConsensus):
                 committed()
 
     def continue_elsewhere(self):
-        """Another cluster continues with a part of the log and knows that there were terms before, or is a new one."""
+        """Replace the cluster with a recovered one, which has part of the log and knows of the earlier terms, or a new
+        one.
+        """
         is_new = self.rng.random() < 0.5
         self.log = [] if is_new else self.log[: self.rng.randint(0, len(self.log))]
         self.uncommitted = []
@@ -177,13 +182,13 @@ class World(ModelConsensus):
 
 @pytest.fixture(autouse=True)
 def longest_lease(monkeypatch):
-    """All programs of the model have the same. A minute would fill most of a history."""
+    """Shorten the longest lease to the model's lease, because 60 seconds would fill most of a history."""
     monkeypatch.setattr(rule, "LONGEST_LEASE", LEASE)
     monkeypatch.setattr(rule, "USUAL_LEASE", LEASE)
 
 
 def lived(seed, kill_rate=0.005, steps=2500):
-    """Number of starts in one history."""
+    """Run one history and return the number of starts."""
     world = World(seed, kill_rate)
     for _ in range(steps):
         world.step()
@@ -192,11 +197,11 @@ def lived(seed, kill_rate=0.005, steps=2500):
 
 def test_two_programs_never_run_at_once():
     starts = [lived(seed) for seed in range(20)]
-    assert min(starts) > 2  # and yet they run
+    assert min(starts) > 2  # programs do run, so the check is not vacuous
     assert sum(starts) > 100
 
 
-# --------------------------------------------------------------------------------------------- without a part of a rule
+# ------------------------------------------------------------------------------------------ with part of a rule removed
 
 
 def takes_each_for_the_next_instance(desk, table, name, candidate):
@@ -227,9 +232,10 @@ def runs_without_renewal(wrapper, request, answer, asked_at, original=Wrapper.an
     ],
 )
 def test_histories_reveal_a_missing_part(monkeypatch, owner, part, without, seed):
-    """`test_every_history.py` has the parts that decide in rare orders of events.
+    """`test_every_history.py` covers the parts of the rules that matter only in rare orders of events.
 
-    `seed`: where the first history with two programs was. After a change of the model it may be another one."""
+    `seed` is the first seed that made two programs run. It may change when the model changes.
+    """
     monkeypatch.setattr(owner, part, without)
     with pytest.raises(TwoAtOnce):
         sum(lived(each) for each in (*range(seed, 300), *range(seed)))

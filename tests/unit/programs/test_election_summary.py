@@ -1,4 +1,4 @@
-"""What people read about an election, on Raft's leader."""
+"""Tests of the election status that the Raft leader shows to users."""
 
 import msgspec
 

@@ -1,9 +1,10 @@
-"""Every history within small bounds: two programs of one election never run at once, and tokens grow.
+"""Checks all histories within small bounds: a singleton never runs twice at the same time, and fencing tokens increase.
 
-Two agents with the real desk, two containers, one log. From each state all next steps are tried: agents decide, what
-they have proposed is committed, lost, or committed late; another agent is elected while the old one does not know it;
-requests come late and again; a container crashes; all volumes are lost, and the agents reinstalled. Time passes in
-halves of a lease, so clocks and margins are left to `test_election_histories.py`.
+The model has two agents with the real election coordinator, two containers and one log. Every possible next step is
+tried from each state: an agent decides; its proposal is committed, lost, or committed late; another agent is elected
+without the old leader knowing; a request arrives late or twice; a container crashes; all volumes are lost and the
+agents are reinstalled. Time passes in steps of half a lease, so clock rates and margins are left to
+`test_election_histories.py`.
 """
 
 from typing import NamedTuple
@@ -39,7 +40,7 @@ LEASE = 10_000
 TICK = LEASE / 2
 REFUSAL = 1000.0
 EARLIEST = -1.0 * LEASE
-"""When something was before that makes no difference any more."""
+"""All times before this one are equivalent, which keeps the number of states small."""
 
 
 class TwoAtOnce(Exception):
@@ -47,7 +48,7 @@ class TwoAtOnce(Exception):
 
 
 class Bounds(NamedTuple):
-    """How often each of these may happen in one history."""
+    """The maximum number of times that each kind of event may happen in one history."""
 
     starts: int = 0
     elections: int = 0
@@ -59,22 +60,22 @@ class Bounds(NamedTuple):
 class Agent(NamedTuple):
     term: int = 0
     leads: bool = False
-    """Whether it believes to lead. One that was deposed does until the next tick."""
+    """Whether the agent believes that it is the leader. A replaced leader believes so until the next tick."""
     table: ElectionsSnapshot = ElectionsSnapshot()
-    """What it has applied."""
+    """The state of the log that the agent has applied."""
     leadership: Leadership = Leadership()
     election: Election = Election()
     pending: Proposal | None = None
-    """Decided, and not in the log yet."""
+    """A proposal that is not in the log yet."""
 
 
 class Container(NamedTuple):
     instance: int = 0
-    """Has a key of its own. A new one follows each end of the program, too."""
+    """Number of the container's instance, which determines its key. It also increases each time the program exits."""
     token: int = 0
-    """Of the start to which it was invited."""
+    """Fencing token of the start to which the container was invited."""
     left: float = 0.0
-    """Time for which its program may run."""
+    """Remaining time for which the container's program may run."""
 
 
 class State(NamedTuple):
@@ -82,11 +83,11 @@ class State(NamedTuple):
     agents: tuple[Agent, Agent] = (Agent(), Agent())
     containers: tuple[Container, Container] = (Container(), Container())
     reports: frozenset = frozenset()
-    """Ends that were reported: token, and the container and its instance that ran the program."""
+    """Reported exits, each as the fencing token, container and instance of the program."""
     leader: int = 0
     term: int = 0
     latest: tuple[int, int, int] = (0, 0, 0)
-    """Token of the program that has started last, its container and instance."""
+    """Fencing token, container and instance of the program that started last."""
     done: Bounds = Bounds(ticks=0)
 
 
@@ -99,13 +100,13 @@ def key(container, instance):
 
 
 class World:
-    """The steps from one state to the next."""
+    """The transitions between the states of the model."""
 
     def __init__(self, bounds):
         self.bounds = bounds
 
     def begin(self):
-        """One agent leads for long, and programs have run before."""
+        """Return the initial state, in which one agent has long been the leader and programs have run before."""
         known = ElectionsSnapshot(2 * TOKENS_PER_TERM, 1)
         state = self.elected(State(known, (Agent(table=known), Agent(table=known))), 0, 1)
         return self.later(self.later(state))._replace(done=Bounds(ticks=0))
@@ -143,7 +144,7 @@ class World:
 
     def agent_later(self, state, position):
         agent = state.agents[position]
-        if position != state.leader:  # it has heard of its successor, or of nobody
+        if position != state.leader:  # the agent has heard from its successor, or from nobody
             pending = agent.pending if self.accepts(state, position, agent.pending) else None
             return Agent(table=agent.table, pending=pending)
         return agent._replace(
@@ -156,11 +157,11 @@ class World:
         return self.decide(state, position, lambda desk, raft, table: None)[0]
 
     def applied(self, state, position):
-        """Log that an agent has applied at its election."""
+        """Return the log that an agent has applied when it is elected."""
         return state.log
 
     def accepts(self, state, position, proposal):
-        """Whether a proposal of this agent, if it has one, can still get into the log."""
+        """Return whether this agent's pending proposal, if it has one, can still be committed."""
         return proposal is not None and position == state.leader and proposal.term == state.term
 
     def commit(self, state, position):
@@ -184,14 +185,14 @@ class World:
     # ---------------------------------------------------------------------------------------------------------- agents
 
     def decide(self, state, position, decision):
-        """The state after a decision of that agent, and what was decided."""
+        """Let an agent make a decision, and return the resulting state and the decision."""
         agent = state.agents[position]
         desk, table = Desk(REFUSAL), ElectionTable(agent.table)
         desk.leadership, desk.elections = agent.leadership, {NAME: agent.election}
         raft = RaftView(0.0, Term(agent.term), agent.leads, REFUSAL, latest_start=Term(table.latest_term))
         desk.look(raft)
         decided = decision(desk, raft, table)
-        # Who waits is known again when it asks again, and decides only which of several starts is tried.
+        # The waiting list is rebuilt by the next request, and only determines which start is tried.
         election = msgspec.structs.replace(desk.elections.get(NAME, Election()), waiting=(), last_pod=None, in_vain=0)
         pending = decided if isinstance(decided, Proposal) else agent.pending
         agent = agent._replace(leadership=desk.leadership, election=election, pending=pending)
@@ -211,11 +212,12 @@ class World:
         for position, container in enumerate(state.containers):
             if container.token:
                 continue
-            if not container.left and (state.done.starts or position == 0):  # before that both are the same
+            # Until then the two containers are symmetric.
+            if not container.left and (state.done.starts or position == 0):
                 yield self.join(state, agent, position)
 
     def join(self, state, agent, position):
-        """A candidate is told to start, or to report an earlier start, or its start is proposed."""
+        """Handle a join: invite the candidate, tell it to report an earlier start, or propose its start."""
         container, done, place = state.containers[position], state.done, self.place(position)
         candidate = Candidate(key(position, container.instance), place, "pod", LEASE)
 
@@ -255,13 +257,13 @@ class World:
     # ------------------------------------------------------------------------------------------------------- containers
 
     def place(self, position):
-        """Its next instance there proves that this one has ended."""
+        """Return the container's identity, by which its next instance proves that this one has exited."""
         return f"uid/{position}"
 
     def ends(self, state, position, container):
-        """The program ends, and that is reported, once or several times; or its container crashes."""
+        """Generate the steps in which the program exits and reports that, or its container crashes."""
         if not container.token and not self.is_known(state, key(position, container.instance)):
-            return  # the next one would be as unknown
+            return  # the agents would not know the next instance either
         containers = put(state.containers, position, Container(container.instance + 1))
         if container.token:
             reports = state.reports | {(container.token, position, container.instance)}
@@ -271,13 +273,13 @@ class World:
             yield state._replace(containers=containers, done=done)
 
     def is_known(self, state, key_digest):
-        """Whether a start of this instance is in the log, or may get there."""
+        """Return whether a start of this instance is in the log or may still be committed."""
         starts = [*state.log.holders, *(each.pending.command for each in state.agents if each.pending is not None)]
         return any(getattr(start, "key_digest", None) == key_digest for start in starts)
 
 
 def aged(value, *times):
-    """The same value one tick later, as times are relative to now."""
+    """Return the value as it is one tick later. All times are relative to the present."""
     earlier = {name: getattr(value, name) for name in times}
     return msgspec.structs.replace(
         value, **{name: time if time == NEVER else max(time - TICK, EARLIEST) for name, time in earlier.items()}
@@ -292,7 +294,7 @@ def reported(token, key_digest, container):
 
 
 def search(bounds, world=World):
-    """Number of states. Raises `TwoAtOnce` if one step leads to two programs."""
+    """Search all histories and return the number of states. Raise `TwoAtOnce` if two programs can run together."""
     world = world(bounds)
     begin = world.begin()
     seen, level = {begin}, [begin]
@@ -309,7 +311,7 @@ def search(bounds, world=World):
 
 @pytest.fixture(autouse=True)
 def longest_lease(monkeypatch):
-    """That of the model."""
+    """Shorten the longest lease to the model's lease."""
     monkeypatch.setattr(rule, "LONGEST_LEASE", LEASE)
 
 
@@ -325,7 +327,7 @@ def test_no_history_has_two_programs(bounds, states):
     assert search(bounds) > states
 
 
-# --------------------------------------------------------------------------------------------- without a part of a rule
+# ------------------------------------------------------------------------------------------ with part of a rule removed
 
 _change, _next_start = Desk._change, Desk.next_start
 
@@ -350,7 +352,8 @@ def counts_tokens_from_the_first(desk, raft, table, name, time_of_day):
         (Desk, "end", believes_every_report, Bounds(starts=3)),
         (World, "accepts", lambda world, state, position, proposal: proposal is not None, Bounds(2, elections=1)),
         (World, "applied", lambda world, state, position: state.agents[position].table, Bounds(3, elections=1)),
-        (World, "place", lambda world, position: "uid/0", Bounds(starts=2)),  # a second instance beside the first
+        # A second instance runs alongside the first.
+        (World, "place", lambda world, position: "uid/0", Bounds(starts=2)),
     ],
 )
 def test_search_finds_a_missing_part(monkeypatch, owner, part, without, bounds):

@@ -50,7 +50,7 @@ async def test_cancelled_command_is_killed_with_its_group(tmp_path):
     with pytest.raises(asyncio.CancelledError):
         await task
     child, command = pids.read_text().split()
-    assert not alive(command)  # another one may be run at once
+    assert not alive(command)  # so the next command can run immediately
     await until(lambda: not alive(child))
 
 

@@ -53,7 +53,7 @@ async def test_lease_of_a_previous_process_is_waited_for(tmp_path):
     await file_hook(path).start(NOTICE, promised := lease(200))
     await file_hook(path).wait_stopped()
     assert boottime() >= promised.kill_at
-    await file_hook(path).start(NOTICE, lease(1e9))  # of a clock before the machine was started
+    await file_hook(path).start(NOTICE, lease(1e9))  # a time from before the machine was rebooted
     async with asyncio.timeout(30):
         await file_hook(path, 100.0).wait_stopped()
 

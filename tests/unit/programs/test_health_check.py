@@ -15,7 +15,7 @@ GENEROUS_S = 20.0
 
 @pytest.fixture
 async def port() -> AsyncIterator[int]:
-    """Of a web server that responds to `/STATUS` with that status."""
+    """Provide the port of a web server that responds to `/STATUS` with that status."""
 
     async def respond(request: web.BaseRequest) -> web.Response:
         return web.Response(status=int(request.path[1:]), headers={"Location": "/500"})
@@ -50,7 +50,7 @@ async def test_dead_application_is_unhealthy(target: str) -> None:
 
 
 async def test_frozen_application_is_unhealthy() -> None:
-    """The kernel accepts connections for a process that does not run."""
+    """The kernel accepts connections even for a frozen process."""
     with socket.create_server(("127.0.0.1", 0)) as frozen:
         url = f"http://127.0.0.1:{frozen.getsockname()[1]}/"
         problem = await HealthCheck(url, 0.05).find_problem()

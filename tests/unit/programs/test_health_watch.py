@@ -1,4 +1,4 @@
-"""What follows from the health checks of an application."""
+"""Tests of how the agent reacts to the results of the application's health checks."""
 
 from types import SimpleNamespace
 from typing import Any, cast
@@ -77,7 +77,7 @@ class EndOfTest(Exception):
 
 
 async def reports(application: StartedApplication, *problems: str | None) -> list[bool]:
-    """What the watch reports when the checks find these problems."""
+    """Return what the watch reports when successive checks find these problems."""
     found = iter(problems)
 
     class Check:

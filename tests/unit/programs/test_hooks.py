@@ -1,4 +1,4 @@
-"""Hooks with real commands, files and a web server."""
+"""Tests of the webhook, against a real web server, and of the hook that waits for HTTP reports."""
 
 import asyncio
 
@@ -80,7 +80,7 @@ async def test_report_of_the_current_term_promotes():
 async def test_application_has_stopped_by_report_or_expired_lease():
     reports = HttpHook(lambda term: None)
     reports.stopped()
-    await asyncio.wait_for(reports.wait_stopped(), 0.5)  # of a previous process
+    await asyncio.wait_for(reports.wait_stopped(), 0.5)  # the application of a previous agent process
     starting = asyncio.create_task(reports.start(NOTICE, promised := lease(200)))
     await asyncio.sleep(0)
     starting.cancel()

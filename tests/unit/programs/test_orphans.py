@@ -1,4 +1,4 @@
-"""Orphans of a process that adopts them, as process 1 of a container does."""
+"""Tests of reaping in a process that adopts orphans, as PID 1 of a container does."""
 
 import sys
 
@@ -37,5 +37,5 @@ uvloop.run(main())
 
 @pytest.mark.parametrize("tasks", ["/proc/self/task", "/nowhere"])
 def test_orphans_are_reaped(tasks: str) -> None:
-    """Also by kernels that keep no list of children."""
+    """Orphans are reaped even on kernels that provide no list of children."""
     processes.run([sys.executable, "-c", ADOPTER, tasks], check=True)

@@ -1,4 +1,4 @@
-"""Which program may run, one request after another."""
+"""Tests of which program `ProgramClaim` allows to run, one request at a time."""
 
 import pytest
 
@@ -11,7 +11,7 @@ ANYONE = Program()
 
 
 def asks(claim, program, now, lease=LEASE):
-    """Whether it is told to run."""
+    """Send a request from the program, and return whether it is told to run."""
     if claim.admits(program, now):
         claim.told(lease)
         return True
@@ -20,7 +20,7 @@ def asks(claim, program, now, lease=LEASE):
 
 @pytest.fixture
 def claim():
-    """Claimed by FIRST at 0."""
+    """Return a claim that admitted FIRST at time 0."""
     claim = ProgramClaim()
     assert asks(claim, FIRST, 0.0)
     return claim

@@ -1,4 +1,4 @@
-"""Each history here has a program that lives, or may live, unless its name says otherwise."""
+"""Tests of which pod statuses prove a singleton's exit. In each counterexample, the program may still be running."""
 
 from hashlib import sha256
 
@@ -13,7 +13,7 @@ from tests.support.kube.recorded_pod import POD, UID, WAITING, ended, recorded_p
 
 @pytest.fixture
 def message(tmp_path):
-    """Termination message of a container in which the start with this key was under way."""
+    """Return the termination message of a container that was running the start with this key."""
 
     def write(key="first-0", before="", after=""):
         file = tmp_path / "0"
@@ -53,7 +53,7 @@ def test_program_that_was_killed_for_its_memory_is_proven_dead(message):
     assert prove_end(start(), recorded_pod({"main": stopped(10, 28, reason="OOMKilled", message=message())}))
 
 
-def test_wrappers_up_to_d7d610c_name_their_container_without_its_network(message):
+def test_container_identity_of_older_wrappers_has_no_network_namespace(message):
     assert prove_end(start(container=f"{UID}/main"), recorded_pod({"main": stopped(10, 28, message=message())}))
 
 
@@ -74,17 +74,17 @@ def test_running_container_beside_the_record_of_an_earlier_start(message):
 
 
 def test_record_of_another_start_of_the_same_wrapper(message):
-    """It has waited in between, and its program runs again."""
+    """The wrapper was a standby in between, and is running its program again."""
     assert doubt(start("first-1"), recorded_pod({"main": stopped(10, 28, message=message())})) is Doubt.RUNS
 
 
 def test_second_instance_beside_one_that_lives():
-    """It does not know a key that the log names, and the kubelet has lost the one that does."""
+    """The second instance does not know the key in the log, and the kubelet has lost track of the first."""
     assert doubt(start(), recorded_pod({"main": restarted(ended(20, 28, message=""), WAITING)})) is Doubt.RUNS
 
 
 def test_wrapper_below_another_process():
-    """Started by `kubectl exec`, or killed alone: it names neither its container nor itself."""
+    """A wrapper that is not PID 1, as under `kubectl exec`, records neither its container nor its start."""
     pod = recorded_pod({"main": running(10)})
     assert doubt(start(container=""), pod) is Doubt.RUNS
 
@@ -101,7 +101,7 @@ def test_message_of_the_program_that_was_there_before(message):
 
 
 def test_next_pod_of_the_same_name(message):
-    """As in a StatefulSet: the last one may live on after a forced deletion."""
+    """A StatefulSet reuses pod names, and the previous pod may keep running after a forced deletion."""
     pod = recorded_pod({"main": stopped(10, 28, message=message())}, metadata={"uid": "another"})
     assert doubt(start(), pod) is Doubt.RUNS
 

@@ -1,9 +1,9 @@
-"""Random histories: programs that ask one agent never run at the same time, and none runs when another member starts
-its application.
+"""Checks on random histories that programs which poll one agent never run at the same time.
 
-Requests arrive late and in any order, also after the one who sent them has given up or has been killed. Containers are
-killed and started again, that of the agent too. Clocks differ in rate by up to a tenth. Reads and commits take their
-time, and may fail; a commit may have an effect although it seemed to fail. Followers see an old state of the log.
+It also checks that none of them is running when another member starts its application. Requests arrive late and in any
+order, even after their sender has given up or has been killed. Containers, including the agent's, are killed and
+restarted. Clock rates differ by up to 10%. Reads and commits take time and may fail, and a commit may take effect
+although it seemed to fail. Followers see a stale state of the log.
 """
 
 import random
@@ -37,7 +37,7 @@ def pause():
 
 
 class Node:
-    """That of an agent. Only a leader knows all of the log."""
+    """The Raft node of an agent. Only a leader knows the whole log."""
 
     def __init__(self, world):
         self.world = world
@@ -50,7 +50,10 @@ class Node:
         self.read_upto = max(self.read_upto, upto)
 
     def status(self):
-        """No request is held until the program may run: that would only delay the response."""
+        """Report a status with which no request is delayed until the program may run.
+
+        The delay does not affect safety.
+        """
         return SimpleNamespace(term=self.world.term, established=False, quorum_left_ms=0.0)
 
     async def read(self, timeout_s):
@@ -75,7 +78,7 @@ class Node:
 
 
 class Agent:
-    """Stands for the controller, its lease and its hook. The requests of programs meet the real rules."""
+    """A model of the controller, its lease and its hook. Requests from programs are handled by the real code."""
 
     healthy, suspended = True, False
 
@@ -91,7 +94,7 @@ class Agent:
         self.is_stopping = self.has_ended = False
 
     def start(self):
-        """As a leader that has acquired the lease, or has not released it yet."""
+        """Start the application, as a leader does that has acquired the lease or has not yet released it."""
         if self.node.state.application is None or self.node.state.application.term != self.world.term:
             self.world.log.append(ApplicationStarting(self.world.term, self.place, STOPS_WITHIN))
         self.node.follow_log(len(self.world.log))
@@ -139,11 +142,11 @@ class Agent:
         self.has_ended = True
 
     async def ask(self, program):
-        """Time for which the program may run; 0 if it must stop."""
+        """Poll the agent, and return the time for which the program may run, or 0 if it must stop."""
         return (await self.requests.answer(program)).lease_left_ms
 
     async def report_end(self, program):
-        """Whether it need not be repeated."""
+        """Report the program's exit, and return `False` if the report must be repeated."""
         try:
             await self.requests.report(ApplicationReport(state="stopped"), program)
         except ReportRejected:
@@ -154,13 +157,13 @@ class Agent:
 
 
 class Wrapper:
-    """`raftq run --server`. `container` is empty where the next instance proves nothing."""
+    """A model of `raftq run --server`. `container` is empty if a restart of the container proves nothing."""
 
     def __init__(self, world, container):
         self.world, self.container = world, container
         self.rate = world.rng.uniform(0.955, 1.045)
         self.kill_at = None
-        """On its own clock, while the program runs."""
+        """Kill deadline on the wrapper's own clock, or `None` while the program is not running."""
         self.start_instance()
 
     def start_instance(self):
@@ -199,7 +202,7 @@ class Wrapper:
         self.asks_until = self.clock() + 250.0
         if left:
             self.kill_at = asked_at + left
-        elif self.kill_at is not None and self.world.rng.random() < 0.5:  # otherwise it takes its time
+        elif self.kill_at is not None and self.world.rng.random() < 0.5:  # otherwise the program is slow to stop
             self.end()
 
     def end(self):
@@ -214,17 +217,17 @@ class Wrapper:
 
 
 class World:
-    """One pod, whose agent and wrappers are modelled, and other members that lead in between."""
+    """One pod with a modelled agent and wrappers, and other members that sometimes take the leadership."""
 
     def __init__(self, seed):
         self.rng = random.Random(seed)
         self.now = 0.0
         self.ran = self.released_early = 0
         self.wire = []
-        """Requests and responses: when they arrive, and what happens then."""
+        """Messages in flight, each with its arrival time and the function that handles it."""
         self.log, self.late = [], []
         self.other = Node(self)
-        """Of the member that leads when this one does not."""
+        """Raft node of the member that is the leader whenever this pod's agent is not."""
         self.term, self.elected_at = 1, 0.0
         self.agent = Agent(self)
         self.wrappers = [Wrapper(self, container) for container in ("uid/a", "uid/b", "")]
@@ -275,7 +278,7 @@ class World:
         self.term, self.elected_at, self.agent.leads = self.term + 1, self.now, leads
 
     def start_application(self):
-        """By rule 2. That of another member is short, and this one leads afterwards."""
+        """Start the leader's application by rule 2. Another member's runs briefly, and then this pod's agent leads."""
         if self.agent.runs:
             return
         self.other.follow_log(len(self.log))
@@ -306,7 +309,7 @@ def lived(seed, steps=2000):
 
 def test_programs_that_ask_one_agent_take_turns():
     worlds = [lived(seed) for seed in range(15)]
-    assert min(world.ran / 2000 for world in worlds) > 0.15  # of the time one runs
+    assert min(world.ran / 2000 for world in worlds) > 0.15  # share of the time in which a program runs
     assert sum(world.released_early for world in worlds) > 50
 
 

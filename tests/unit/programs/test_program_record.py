@@ -1,4 +1,4 @@
-"""What the log says of the program that runs, with a fake node. Whole histories: `test_program_histories.py`."""
+"""Tests of `ProgramRecord` with a fake node. `test_program_histories.py` tests whole histories."""
 
 from types import SimpleNamespace
 
@@ -22,7 +22,7 @@ class FakeNode:
         self.term = self.leader_term = 8
         self.submitted = []
         self.meanwhile = []
-        """Committed by others before the next read has ended."""
+        """Commands that other members commit while the next read is in progress."""
         self.error = None
 
     def status(self):
@@ -47,7 +47,7 @@ class FakeNode:
 
 @pytest.fixture
 def node():
-    """Its log names FIRST, which an earlier agent has let run in term 7."""
+    """Return a node whose log records that an earlier agent allowed FIRST to run in term 7."""
     node = FakeNode()
     node.term = node.leader_term = 7
     node.earlier = ProgramRecord(node, "raftq-0@there", 9000)
@@ -113,7 +113,7 @@ async def test_lease_is_released_when_the_request_proves_the_end(node, record, a
 
 
 async def test_lease_of_the_present_term_is_not_released(node, record):
-    """The agent that let the program run may let another one run at this moment."""
+    """The agent that admitted the program may be admitting another one at this moment."""
     node.term = node.leader_term = 7
     assert not await record.release(FIRST, has_stopped=True)
 
@@ -124,7 +124,7 @@ async def test_restarted_agent_learns_the_present_term_first(node, record):
 
 
 async def test_log_that_was_read_in_the_term_of_the_program_proves_nothing(node, record):
-    """The agent that let it run may have let another one run before that term ended."""
+    """The agent that admitted the program may have admitted another one later in the same term."""
     node.term = 7
     first_read = node.read
 

@@ -1,4 +1,4 @@
-"""Programs that ask whether they may run, and report what they do."""
+"""Tests of how the agent responds to programs that poll it and report their state."""
 
 import asyncio
 
@@ -58,7 +58,7 @@ STRANGER = Program("stranger")
 
 
 async def may_start(scene):
-    """A program that asks is told to run in term 3."""
+    """Bring the agent to the point where a polling program is told to run in term 3."""
     scene.node.lead(3)
     await until(lambda: scene.controller.state().wanted == "running")
 
@@ -69,7 +69,7 @@ async def told_to_run(scene):
 
 
 async def started(scene):
-    """FIRST was told to run in term 3, and serves."""
+    """Have FIRST run in term 3 and report that it serves as the leader."""
     await told_to_run(scene)
     await scene.report(ApplicationReport(state="promoted", term=3), FIRST)
     await scene.promoted(3)
@@ -150,7 +150,7 @@ async def test_new_leader_answers_when_the_program_may_run(monkeypatch):
 
 
 async def report_end_to_the_next_agent(scene):
-    """FIRST has outlived the agent that let it run. Then the next program may start."""
+    """Report the exit of FIRST, which has outlived the agent that admitted it, so that the next program may start."""
     scene.node.hold(ApplicationStarting(2, 'raftq-0@before#{"key":"first"}', 1_000_000))
     scene.node.lead(3)
     await scene.report(ApplicationReport(state="stopped", term=2), FIRST)
@@ -172,7 +172,7 @@ async def test_next_instance_of_the_container_proves_the_end_to_the_next_agent(m
 
 
 async def test_report_that_is_repeated_after_the_next_start_claims_nothing():
-    """Its first response was lost."""
+    """The program repeats its report because the first response was lost."""
     async with Scene(reports=True, stop_timeout=1e6) as scene:
         await report_end_to_the_next_agent(scene)
         with pytest.raises(ReportRejected):
@@ -181,7 +181,7 @@ async def test_report_that_is_repeated_after_the_next_start_claims_nothing():
 
 
 async def test_end_of_a_program_that_was_started_in_an_earlier_term_is_accepted():
-    """Its agent was killed, and the next one lets it run in a new term, for which it has to start again."""
+    """The program's agent was killed. The next agent admits it in a new term, for which it has to restart."""
     async with Scene(reports=True, stop_timeout=1e6) as scene:
         await started(scene)
         await scene.report(ApplicationReport(state="stopped", term=2), FIRST)

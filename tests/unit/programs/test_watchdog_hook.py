@@ -17,7 +17,7 @@ async def test_orders_after_a_restart_have_higher_numbers():
     notice, lease = RoleNotice("leader", 7, "raftq-0", None, None), Lease(7, boottime() + 1e4, boottime() + 2e4)
 
     async def next_value(name):
-        """Value of the field `name` in the next order in which it is not 0."""
+        """Return the field `name` of the next order in which that field is not 0."""
         while not (order := json.loads(await asyncio.to_thread(theirs.recv, PACKET_BYTES))).get(name):
             pass
         return order[name]

@@ -1,4 +1,4 @@
-"""Addresses of agents, as people write them."""
+"""Tests of parsing the agent addresses that users pass to `raftq run`."""
 
 import re
 

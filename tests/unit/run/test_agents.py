@@ -1,4 +1,4 @@
-"""Which agent `raftq run --election` asks next, and what it makes of answers that are none."""
+"""Tests of which agent `raftq run --election` tries next, and how it handles invalid responses."""
 
 import socket
 import threading
@@ -28,7 +28,7 @@ def fakes():
 
 @pytest.fixture
 def resolver(monkeypatch):
-    """Names that were looked up. All of them lead to this machine."""
+    """Resolve every host name to this machine, and record the names that were looked up."""
     names, real = [], socket.getaddrinfo
 
     def look_up(host, *arguments, **options):
@@ -45,7 +45,7 @@ def agents_at(fake, host="127.0.0.1"):
 
 
 def asked(agents, request=RENEW, *, urgent=False):
-    """Address of the agent that answers, or `None`."""
+    """Send a request, and return the address of the agent that responds, or `None`."""
     try:
         agents.send(request, urgent=urgent)
         return agents.receive()["asked"]
@@ -66,7 +66,7 @@ def test_leader_is_asked_next(fakes):
 
 
 def test_each_agent_has_its_turn_although_all_name_a_wrong_leader(fakes):
-    """As followers behind a service mesh do. The given Service comes last."""
+    """Followers behind a service mesh can report a wrong leader address. The Service from `--server` is tried last."""
     for each in fakes:
         each.status, each.body = 503, {**each.body, "leader": fakes[0].address}
     agents = agents_at(fakes[3])
@@ -101,7 +101,7 @@ def test_answer_of_another_server_is_none(fakes, body):
 
 
 def test_each_given_agent_has_its_turn(fakes):
-    """Without Kubernetes there is no Service: a machine may start while the first agent is away."""
+    """Without Kubernetes there is no Service, and a wrapper may start while the first agent is down."""
     fakes[0].leave()
     fakes[1].status = 503
     del fakes[1].body["members"]
@@ -117,7 +117,7 @@ def test_each_given_agent_has_its_turn(fakes):
         b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.",
         b'HTTP/1.1 404 Not Found\r\nContent-Length: 22\r\n\r\n{"detail":"Not Found"}',
         b"HTTP/1.1 426 Upgrade Required\r\n\r\nThis port is for members.\n",
-        b"\x15\x03\x01\x00\x02\x02\x46",  # an alert of TLS
+        b"\x15\x03\x01\x00\x02\x02\x46",  # a TLS alert
         b"-ERR unknown command 'POST'\r\n",  # Redis
         b"",
     ],

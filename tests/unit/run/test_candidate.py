@@ -1,4 +1,4 @@
-"""When `raftq run --election` asks the agents again, and what it says about that. Time passes only while it waits."""
+"""Tests of when `raftq run --election` sends requests, and what it logs. Time passes only while it waits."""
 
 import json
 import math
@@ -24,11 +24,11 @@ class FakeWatchdog:
         self.report = {"start": 1, "running": False, "exit": 0, "asked": True}
         self.order = None
         self.due_at = math.inf
-        """When the program ends."""
+        """Time at which the program exits."""
 
 
 class FakeAgents:
-    """`Agents` that all give the same `answers`, by action; an exception is raised."""
+    """A stand-in for `Agents` that responds with `answers`, by action. An answer that is an exception is raised."""
 
     def __init__(self, lease_ms):
         self.answers = {
@@ -37,7 +37,7 @@ class FakeAgents:
             "stopped": {},
         }
         self.due_at = math.inf
-        """When the answer comes."""
+        """Time at which the response arrives."""
         self.searches = 0
         self.size, self.failures = 1, 0
 
@@ -56,28 +56,28 @@ class Scene:
     def __init__(self, lease_ms, stop_ms, health_check=None):
         self.now = 0.0
         self.requests = []
-        """When they were sent, and their actions."""
+        """Time and action of each request."""
         self.urgent = []
-        """Whether they were."""
+        """Whether each request was urgent."""
         self.events = []
-        """What else happens, and when."""
+        """Other scheduled events, with their times."""
         self.agents, self.watchdog = FakeAgents(lease_ms), FakeWatchdog(stop_ms)
         self.agents.send, self.agents.receive = self._ask, self._answer
         self.watchdog.send, self.watchdog.recv = self._order, self._report
         wrapper = Wrapper(PLACE, "key", lease_ms, stop_timeout_ms=30_000.0, began_at=0.0)
         self.named = [None]
-        """Keys that the termination log has named, one after the other."""
+        """The keys that were written to the termination log, in order."""
         self.candidate = RunCandidate(wrapper, self.agents, self.watchdog, health_check, termination_log=self)
 
     def at(self, time, event):
         self.events.append((time, event))
 
     def sent(self, action):
-        """When requests with this action were sent."""
+        """Return the times at which requests with this action were sent."""
         return [at for at, sent in self.requests if sent == action]
 
     def run(self, until=math.inf):
-        """Run the candidate to its end, or until then. Returns its exit code."""
+        """Run the candidate until it exits or the time `until` is reached, and return its exit code."""
         self.at(until, self._interrupt)
         try:
             return self.candidate.run()
@@ -130,7 +130,7 @@ class Scene:
 
 @pytest.fixture
 def scene(monkeypatch):
-    """Creates a scene."""
+    """Provide a function that creates a scene."""
 
     def create(lease_ms=LEASE, stop_ms=0.0, health_check=None):
         made = Scene(lease_ms, stop_ms, health_check)
@@ -202,7 +202,7 @@ def test_termination_log_names_the_start_before_the_program_runs(scene):
 
 
 def test_termination_log_names_the_start_for_ever_if_nobody_hears_of_its_end(scene):
-    """The kubelet's record proves it then."""
+    """The kubelet's termination record then proves the exit."""
     made = scene()
     made.at(4500.0, lambda: lose_agents(made))
     made.at(9500.0, lambda: terminate(made))
@@ -211,7 +211,7 @@ def test_termination_log_names_the_start_for_ever_if_nobody_hears_of_its_end(sce
 
 
 def test_renewals_of_a_program_and_the_report_of_its_end_are_urgent(scene):
-    """No name is looked up for them."""
+    """Urgent requests do not wait for a DNS lookup."""
     made = scene()
     made.at(1500.0, lambda: terminate(made))
     made.run(until=10_000.0)
@@ -233,7 +233,7 @@ def test_program_that_keeps_running_is_not_stopped_by_an_outage(scene):
     made.run(until=3_600_000.0)
     assert made.watchdog.order["terminate_at"] > 10**11
     assert made.sent("renew")[-1] >= made.now - 1000.0
-    assert made.agents.searches  # the given name may lead elsewhere by now
+    assert made.agents.searches  # the `--server` name may resolve to a new address by now
 
 
 def test_only_a_program_that_keeps_running_has_names_looked_up(scene):
@@ -244,7 +244,7 @@ def test_only_a_program_that_keeps_running_has_names_looked_up(scene):
 
 
 def test_candidate_waits_again_when_its_token_belongs_to_another_start(scene):
-    """After the loss of all volumes tokens may be used again."""
+    """After the loss of all volumes, a fencing token may be issued again."""
     made = scene()
     made.agents.answers["renew"] = {"lease_ms": None, "stop": False}
     made.agents.answers["stopped"] = RequestRefused("this is not the key of that start", 409)
@@ -253,7 +253,7 @@ def test_candidate_waits_again_when_its_token_belongs_to_another_start(scene):
 
 
 class FakeHealth:
-    """Watch of one start, which fails when a test says so."""
+    """The health watch of one start, which fails when the test tells it to."""
 
     def __init__(self, find_problem, on_failure):
         self.problem, self.has_ended, self.on_failure = None, False, on_failure
@@ -268,7 +268,7 @@ class FakeHealth:
 
 @pytest.fixture
 def watches(monkeypatch):
-    """Health watches of all starts."""
+    """Provide the health watches of all starts."""
     made = []
     monkeypatch.setattr(candidate, "HealthWatch", lambda *found: made.append(FakeHealth(*found)) or made[-1])
     return made
@@ -277,14 +277,14 @@ def watches(monkeypatch):
 def test_program_that_hangs_is_stopped_and_its_end_reported(scene, watches, capsys):
     made = scene(stop_ms=20_000.0, health_check=SimpleNamespace(find_problem=None))
     made.at(4500.0, lambda: watches[0].fail())
-    assert made.run(until=60_000.0) == 1  # although the program says 0: who started this should start it again
+    assert made.run(until=60_000.0) == 1  # although the program exits with 0, so that a supervisor restarts the wrapper
     assert made.watchdog.order["start"] == 0
     assert made.sent("stopped") == [24_500.0]  # renewed until then
     assert "it hangs" in capsys.readouterr().err
 
 
 def test_program_that_hangs_is_not_stopped_while_no_agent_answers(scene, watches):
-    """No other pod could run it."""
+    """No other pod could take over during the outage."""
     made = scene(KEEPS_MS, health_check=SimpleNamespace(find_problem=None))
     answers = made.agents.answers
     made.at(4500.0, lambda: lose_agents(made))

@@ -1,4 +1,4 @@
-"""How `raftq run` becomes the watchdog, and which process gives the watchdog its orders."""
+"""Tests of how `raftq run` becomes the watchdog, and which controller process it chooses."""
 
 import json
 import os
@@ -15,7 +15,7 @@ from tests.support import processes
 
 @pytest.fixture
 def executed(monkeypatch):
-    """Configuration of the watchdog that this process would become."""
+    """Record the watchdog's configuration instead of executing the watchdog."""
     found = []
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, ())
 
@@ -36,7 +36,7 @@ def test_signals_wait_for_the_watchdog(executed):
 
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "2>&-", "<&- >&- 2>&-"])
 def test_closed_streams_become_null_devices(tmp_path, closed):
-    """Otherwise a socket could get their numbers."""
+    """Otherwise a socket could get the file descriptor of a standard stream."""
     code = """
 import os, sys
 from raftq_k8s.run import command
@@ -95,7 +95,7 @@ def test_missing_command_is_a_usage_error(capsys):
 
 @pytest.fixture
 def first_process(monkeypatch):
-    """As in a container."""
+    """Make this process appear to be PID 1, as in a container."""
     monkeypatch.setattr(run.os, "getpid", lambda: 1)
     monkeypatch.delenv("RAFTQ_SERVER", raising=False)
     monkeypatch.delenv("RAFTQ_TOKEN_FILE", raising=False)

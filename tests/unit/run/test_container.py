@@ -1,4 +1,4 @@
-"""Which processes prove the end of an earlier one, by the container that they run in."""
+"""Tests of when a process gets a container identity, which proves that the previous instance has exited."""
 
 import json
 import subprocess
@@ -38,7 +38,7 @@ names = [line for line in open("/proc/net/unix") if "@raftq " in line]
 held = [line.split("@")[1].strip() for line in names if f"socket:[{line.split()[6]}]" in sockets]
 print(json.dumps([os.environ.get("_RAFTQ_CONTAINER"), held]), flush=True)
 """
-"""Prints the identity that this process was told, and the names that it holds."""
+"""Script that prints the container identity that its process was given, and the socket names that it holds."""
 CONTROLLER = f"""{LOOK}
 import socket, time
 watchdog = socket.socket(fileno=int(sys.argv[-1]))
@@ -57,7 +57,7 @@ command._become_watchdog([*python, sys.argv[2] + "sys.stdin.read()"], [*python, 
 
 
 class Instance:
-    """One of the container that `folder` stands for. Its program runs until `end`."""
+    """An instance of the container that `folder` simulates. Its program runs until `end` is called."""
 
     def __init__(self, folder, first=("setsid",)):
         command = [*prefix(folder, first), sys.executable, "-c", WATCHDOG, CONTROLLER, LOOK]
@@ -67,7 +67,7 @@ class Instance:
         self.seen_by_program, self.held_by_program = json.loads(self._process.stdout.readline())
 
     def end(self):
-        """Returns what it has written to standard error."""
+        """Stop the instance, and return what it wrote to standard error."""
         return self._process.communicate(timeout=60)[1]
 
 
@@ -102,7 +102,10 @@ def test_instance_beside_another_one_proves_nothing(tmp_path, snapshot):
 
 @USER_NAMESPACES.mark
 def test_nobody_inherits_what_an_instance_holds(tmp_path):
-    """Otherwise its name would be held after its end. The program is not told its identity, either."""
+    """Otherwise the socket name would outlive the instance.
+
+    The program does not get the container's identity either.
+    """
     instance = Instance(tmp_path)
     assert instance.held_by_controller == instance.held_by_program == []
     assert instance.seen_by_program is None

@@ -1,4 +1,4 @@
-"""What `raftq run --server` lets the watchdog do, by what the agent says."""
+"""Tests of the orders that `raftq run --server` sends to the watchdog for each response from the agent."""
 
 import fcntl
 import json
@@ -21,7 +21,7 @@ from tests.support.programs.fake_agent import FakeAgent
 
 SLOW_S = 0.05
 REPORTED_S = 60.0
-"""How long a follower waits for a report of the watchdog. It goes on as soon as it has one."""
+"""Longest time for which a follower waits for a report from the watchdog. It continues as soon as one arrives."""
 
 
 class SlowAgent:
@@ -38,10 +38,10 @@ class SlowAgent:
         }
         self.reports = []
         self.keys = []
-        """Of all requests."""
+        """The key of each request."""
         self.error = None
         self.asked_at = 0.0
-        """When the latest request for the state came."""
+        """Time at which the latest request for the state arrived."""
 
     def state(self, key):
         self.asked_at = boottime()
@@ -75,7 +75,7 @@ def test_lease_counts_from_before_the_request(sockets):
     assert before + 400.0 <= order["terminate_at"] <= agent.asked_at + 400.0
 
 
-def test_deadline_of_an_agent_of_8fbebe1_has_its_earlier_name(sockets):
+def test_deadline_from_an_agent_of_the_first_release_has_its_deprecated_name(sockets):
     ours, watchdog = sockets
     agent = SlowAgent()
     agent.response["ask_left_ms"] = agent.response.pop("renew_deadline_ms")
@@ -167,8 +167,8 @@ def test_end_is_reported_until_the_agent_responds(sockets):
 
 
 def test_program_stops_when_its_agent_has_ended(sockets, monkeypatch):
-    """The next agent must hear that, because no other program starts before."""
-    monkeypatch.setattr(signal, "signal", lambda *_: None)  # that of this process
+    """The next agent process must learn of the exit, because no other program can start until it does."""
+    monkeypatch.setattr(signal, "signal", lambda *_: None)  # keep the test process's own handler
     ours, watchdog = sockets
     agent = SlowAgent()
     following = RunFollower(agent, ours)
@@ -267,7 +267,7 @@ def test_follower_goes_on_while_nobody_reads_its_errors():
 
 
 def test_follower_loads_no_consensus():
-    """It starts within a tenth of a second, and its memory is needed in every pod."""
+    """The follower must start within 0.1 seconds, and uses memory in every pod."""
     code = "import sys, raftq_k8s.run.follower; print([name for name in sys.modules if 'raftq_k8s.raft' in name])"
     ended = processes.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert ended.stdout.strip() == "[]"

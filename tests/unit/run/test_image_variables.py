@@ -1,4 +1,4 @@
-"""Variables that the launcher of `/raftq` hides: COMMAND gets them, and no interpreter of `raftq run` does."""
+"""Tests that the variables which the `/raftq` launcher hides reach COMMAND, but no interpreter of `raftq run`."""
 
 import json
 import os
@@ -10,7 +10,7 @@ from raftq_k8s.run.image_variables import VARIABLE, take_hidden, variables_for_c
 
 @pytest.fixture
 def environment(monkeypatch):
-    """Sets hidden variables, as the launcher does."""
+    """Provide a way to set hidden variables, as the launcher does."""
 
     def create(**variables):
         for name, value in variables.items():
@@ -32,7 +32,7 @@ def test_disturbing_variable_is_kept_from_this_process(environment, monkeypatch,
 
 @pytest.mark.parametrize("name", ["LDAP_PASSWORD", "LD_SDK_KEY", "MALL", "GLIB_LOCALE"])
 def test_other_variable_is_given_back(environment, monkeypatch, name):
-    """It may be a secret, and what is returned gets into a command line."""
+    """The variable may be a secret, and the variables that `take_hidden` returns appear on a command line."""
     monkeypatch.setenv(name, "")
     environment(**{name: "secret"})
     assert take_hidden() == {}

@@ -1,4 +1,4 @@
-"""Processes are found on all kernels."""
+"""Tests of finding and killing the processes of COMMAND, with and without the kernel's list of children."""
 
 import os
 import subprocess
@@ -44,7 +44,7 @@ ProcessTree(["true"]).kill()
 
 @pytest.mark.parametrize(("process", "exit_code"), [(1, 137), (2, 0)])
 def test_process_of_another_user_ends_with_the_container(process, exit_code):
-    """Only process 1 can end a process that it may not kill, by exiting."""
+    """Only PID 1 can stop a process that it has no permission to kill. It does so by exiting."""
     done = processes.run([sys.executable, "-c", KILL_WITHOUT_PERMISSION, str(process)], timeout=timeouts.CONDITION_S)
     assert done.returncode == exit_code
 

@@ -1,4 +1,4 @@
-"""When the program counts as hanging, and which answers are good ones."""
+"""Tests of which responses pass a singleton's health check, and when the program counts as hung."""
 
 import re
 import socket
@@ -72,7 +72,7 @@ def test_target_that_cannot_be_asked_is_refused(target, snapshot):
     ],
 )
 def test_program_is_replaced_after_failures_in_a_row(answers, checks):
-    """After these `answers` it hangs."""
+    """The program gives these `answers` and then hangs."""
     asked, asked_until_failure, failed = [], [], threading.Event()
 
     def find_problem(timeout_s):

@@ -1,4 +1,4 @@
-"""What `raftq run` writes into the termination log of its container, beside the program that owns it."""
+"""Tests of what `raftq run` writes to the container's termination log, which it shares with the program."""
 
 from hashlib import sha256
 
@@ -11,7 +11,7 @@ DIGEST = sha256(b"key-0").digest()
 
 @pytest.fixture
 def file(tmp_path):
-    """As the kubelet makes it."""
+    """Create an empty termination log, as the kubelet does."""
     made = tmp_path / "0"
     made.touch()
     return made
@@ -64,7 +64,7 @@ def test_log_that_cannot_be_written_changes_nothing(tmp_path):
 
 
 def test_message_of_the_first_release_names_its_start():
-    """Wrappers are copied into images, and agents of later releases must know what they write."""
+    """Wrappers are copied into users' images, so newer agents must still parse what older wrappers write."""
     message = (
         "raftq run could not report the end of the program: see the log of this container "
         f"[start {DIGEST.hex()}]\nout of disk"

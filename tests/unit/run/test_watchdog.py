@@ -1,4 +1,4 @@
-"""The process of the watchdog."""
+"""Tests of the watchdog as a real process."""
 
 import contextlib
 import fcntl
@@ -54,7 +54,7 @@ def watchdog_command(command, controller, **environment):
 
 @pytest.fixture
 def family(tmp_path):
-    """A watchdog, what it watches over, and its child, which has left the group."""
+    """Provide a watchdog, its COMMAND, and a child of COMMAND that has left the process group."""
     pids = tmp_path / "pids"
     command = ["sh", "-c", COMMAND.format(pids=pids)]
     process = processes.Popen(
@@ -137,7 +137,10 @@ while True:
 
 
 class Run:
-    """A watchdog whose controller is the test. Lines are what COMMAND prints, and reports."""
+    """A watchdog whose controller is the test.
+
+    Its output has the lines that COMMAND prints and the watchdog's reports.
+    """
 
     def __init__(self, *command, **options):
         self.process = processes.Popen(
@@ -157,20 +160,20 @@ class Run:
         self.order(start=0, stop=1, kill_at=boottime() + within_ms)
 
     def line(self, beginning):
-        """The next line that begins so."""
+        """Return the next line of output that starts with `beginning`."""
         for line in self.process.stdout:
             if line.startswith(beginning):
                 return line.strip()
         raise AssertionError(f"no line {beginning!r}")
 
     def end(self):
-        """The report of the end."""
+        """Return the watchdog's exit report."""
         return json.loads(self.line('{"start": 1, "running": false'))
 
 
 @pytest.fixture
 def run():
-    """Starts a `Run`."""
+    """Provide a function that starts a `Run`."""
     started = []
 
     def start(*command, **options):
@@ -193,7 +196,7 @@ os.write(1, b"COMMAND: ready\\n")
 while True:
     os.write(1, f"COMMAND: {signal.sigwait(numbers):d}\\n".encode())
 """
-"""Each line in one write: the controller writes to the same pipe."""
+"""Script that prints each line with a single write, because the controller writes to the same pipe."""
 
 
 def test_command_gets_signals_as_they_come(run):

@@ -1,4 +1,4 @@
-"""Decisions of the watchdog from orders and a clock."""
+"""Tests of the decisions that the watchdog derives from its orders and the time."""
 
 import pytest
 
@@ -103,7 +103,7 @@ def test_lost_controller_terminates_the_command():
 
 
 def test_command_has_its_usual_time_to_stop_without_a_controller():
-    """Its lease may last for years."""
+    """With `--on-outage keep` the lease lasts for years, so it cannot serve as the deadline."""
     watch = WatchdogState()
     watch.apply_order(Order(1, 1e12, 1e12, {}, stop_timeout_ms=50.0))
     assert watch.next_action(0.0) == "start"
@@ -130,7 +130,7 @@ def test_processes_left_by_a_command_that_ended_by_itself_have_three_seconds():
     watch = running(order(terminate_at=1e6, kill_at=1e6))
     watch.command_exited(0.0)
     watch.apply_order(order(terminate_at=1e7, kill_at=1e7))
-    assert watch.next_action(99.0) is None  # helpers end together with it
+    assert watch.next_action(99.0) is None  # helper processes get a moment to exit on their own
     assert watch.next_action(100.0) == "terminate"
     watch.mark_terminated()
     watch.apply_order(Order(0, 0.0, 1e7, {}, extends=True))

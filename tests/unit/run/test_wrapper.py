@@ -1,4 +1,4 @@
-"""What a wrapper asks, and what it orders its watchdog."""
+"""Tests of the requests that a wrapper sends to the agents, and the orders that it sends to its watchdog."""
 
 import pytest
 
@@ -17,7 +17,7 @@ def joined(token=None, previous=None):
 
 
 def ask(made, answer, now=0.0):
-    """Its next request gets this answer at once."""
+    """Answer the wrapper's next request immediately with `answer`, and return the request."""
     request = made.next_request(now)
     made.answered(request, answer, now)
     return request
@@ -82,7 +82,7 @@ def test_earlier_start_is_reported_before_the_next_one():
 
 
 def test_each_start_has_a_key_of_its_own():
-    """A report that comes late, after the program was invited again by the same token, would end it."""
+    """Otherwise a late report would stop a later start that was invited with the same fencing token."""
     made = running()
     made.ended()
     reported = ask(made, {}).body["key"]
@@ -121,7 +121,7 @@ def test_program_that_stops_is_renewed_for_a_while():
     assert made.order()["kill_at"] == 11_000.0
     assert made.next_request(27_999.0).action == "renew"
     ask(made, {"lease_ms": 9000.0, "stop": False}, now=27_000.0)
-    assert made.order()["kill_at"] == 28_000.0  # the kubelet kills all at 31,000, and the end is to be reported before
+    assert made.order()["kill_at"] == 28_000.0  # the kubelet kills at 31,000, and the exit must be reported before then
     assert made.next_request(28_000.0) is None
 
 
@@ -141,7 +141,7 @@ def test_lost_program_that_stops_already_has_one_second_left():
 
 @pytest.mark.parametrize("has_run", [True, False])
 def test_end_of_a_lost_start_is_reported(has_run):
-    """The log may name it again, if the next start is not committed."""
+    """The lost start may become the current one again if the next start is not committed."""
     made = running() if has_run else wrapper()
     if not has_run:
         ask(made, joined(token=7))
