@@ -1,10 +1,12 @@
-# Limits what a compromised agent can do with its rights. RBAC can only allow to patch a whole pod:
-# these policies look at what is changed, and at the pod to which the token of the request is bound.
+# These policies limit what a compromised agent can do with its RBAC permissions. RBAC can only allow or deny patching a
+# whole pod, whereas the policies check which fields change, and to which pod the request's service account token is
+# bound.
 #
 #     kubectl apply --filename deploy/manifests/admission.yaml
 #
-# Once for all releases in a Kubernetes cluster, by an administrator; needs Kubernetes 1.30. Other clients are not
-# affected: the policies match only requests by the account of the agents, or by pods of the same StatefulSet.
+# A cluster administrator applies this file once, and it covers all raftq installations in the Kubernetes cluster. It
+# needs Kubernetes 1.30 or later. Other clients are not affected, because the policies match only requests from the
+# agents' ServiceAccount or from pods of the agents' StatefulSet.
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -53,28 +55,28 @@ spec:
         variables.oldAnnotations['raftq.io/term'].matches('^[0-9]{1,18}$')
         ? int(variables.oldAnnotations['raftq.io/term']) : 0
   validations:
-    - message: an agent changes nothing of a pod but its role label and two annotations
+    - message: a raftq agent must not change the spec, finalizers or owner references of a pod
       expression: >-
         object.spec == oldObject.spec &&
         has(object.metadata.finalizers) == has(oldObject.metadata.finalizers) &&
         (!has(object.metadata.finalizers) || object.metadata.finalizers == oldObject.metadata.finalizers) &&
         has(object.metadata.ownerReferences) == has(oldObject.metadata.ownerReferences) &&
         (!has(object.metadata.ownerReferences) || object.metadata.ownerReferences == oldObject.metadata.ownerReferences)
-    - message: an agent changes no label of a pod but its role
+    - message: a raftq agent must not change any pod label except the role label
       expression: >-
         variables.labels.all(k, k == variables.role ||
           k in variables.oldLabels && variables.labels[k] == variables.oldLabels[k]) &&
         variables.oldLabels.all(k, k == variables.role || k in variables.labels)
-    - message: an agent changes no annotations of a pod but raftq.io/term and raftq.io/cluster
+    - message: a raftq agent must not change any pod annotation except raftq.io/term and raftq.io/cluster
       expression: >-
         variables.annotations.all(k, k in ['raftq.io/term', 'raftq.io/cluster'] ||
           k in variables.oldAnnotations && variables.annotations[k] == variables.oldAnnotations[k]) &&
         variables.oldAnnotations.all(k, k in ['raftq.io/term', 'raftq.io/cluster'] || k in variables.annotations)
-    - message: an agent labels no pod as leader but its own
+    - message: a raftq agent may set the leader label only on its own pod
       expression: >-
         variables.own || !(variables.role in variables.labels) || variables.labels[variables.role] != 'leader'
-    # A term that is 2^32 above the new one was written by no agent, and is corrected.
-    - message: the term of a pod never decreases
+    # An old term that exceeds the new one by more than 2^32 cannot have come from an agent, so an agent may correct it.
+    - message: a raftq agent must not decrease the annotation raftq.io/term of a pod
       expression: variables.term >= variables.oldTerm || variables.oldTerm - variables.term > 4294967296
 ---
 apiVersion: admissionregistration.k8s.io/v1
@@ -104,7 +106,7 @@ spec:
         request.userInfo.extra['authentication.kubernetes.io/pod-name'].exists(pod, pod.contains('-') &&
           request.name == pod.substring(0, pod.lastIndexOf('-')) + '-auth')
   validations:
-    - message: an agent only adds what the Secret lacks
+    - message: a raftq agent may only add missing values to its Secret, not change existing ones or make it immutable
       expression: >-
         has(object.immutable) == has(oldObject.immutable) && (!has(oldObject.data) || has(object.data) &&
         oldObject.data.all(k, size(oldObject.data[k]) == 0 || k in object.data && object.data[k] == oldObject.data[k]))
@@ -141,7 +143,7 @@ spec:
         has(oldObject.data) && 'term' in oldObject.data && oldObject.data['term'].matches('^[0-9]{1,10}$')
         ? int(oldObject.data['term']) : 0
   validations:
-    - message: an agent does not remove the record of the cluster, and its term never decreases
+    - message: a raftq agent must keep the keys cluster and term in the bootstrap ConfigMap, and not decrease the term
       expression: >-
         has(object.data) && 'cluster' in object.data && size(object.data['cluster']) > 0 &&
         'term' in object.data && object.data['term'].matches('^[0-9]{1,10}$') &&
@@ -191,13 +193,13 @@ spec:
         variables.oldAnnotations['raftq.io/term'].matches('^[0-9]{1,18}$')
         ? int(variables.oldAnnotations['raftq.io/term']) : 0
   validations:
-    - message: an agent routes the Service of the leader to no pod but its own
+    - message: a raftq agent may route the Service NAME-leader-direct only to its own pod
       expression: >-
         !has(object.endpoints) || dyn(object.endpoints) == null || size(object.endpoints) == 0 ||
         size(object.endpoints) == 1 && size(object.endpoints[0].addresses) == 1 &&
         has(object.endpoints[0].targetRef) &&
         object.endpoints[0].targetRef.uid == request.userInfo.extra['authentication.kubernetes.io/pod-uid'][0]
-    - message: the term of the route never decreases
+    - message: a raftq agent must not decrease the annotation raftq.io/term of an EndpointSlice
       expression: variables.term >= variables.oldTerm || variables.oldTerm - variables.term > 4294967296
 ---
 apiVersion: admissionregistration.k8s.io/v1
@@ -221,8 +223,9 @@ spec:
         operations: [CREATE, UPDATE, DELETE]
         resources: [endpointslices]
   matchConditions:
-    # Their Role allows `route`. An account that may also `administer` has all rights, and is no agent. For Kubernetes'
-    # own controllers, accounts of kube-system without a pod, no rights are looked up: they write many EndpointSlices.
+    # Agents are recognized by the verb `route`, which their Role grants. An account that also has the verb `administer`
+    # has wildcard permissions, and is not an agent. The permission check is skipped for Kubernetes' own controllers
+    # (accounts in kube-system whose token is not bound to a pod), because they write many EndpointSlices.
     - name: by-an-agent
       expression: >-
         request.userInfo.username.startsWith('system:serviceaccount:') &&
@@ -242,15 +245,16 @@ spec:
         has(variables.after.metadata.labels) && 'kubernetes.io/service-name' in variables.after.metadata.labels
         ? variables.after.metadata.labels['kubernetes.io/service-name'] : ''
   validations:
-    - message: an agent writes only EndpointSlices of Services whose names end in -leader or -leader-direct
+    - message: a raftq agent may write EndpointSlices only for Services whose names end in -leader or -leader-direct
       expression: variables.service.matches('-leader(-direct)?$')
-    - message: an agent changes no EndpointSlice of another controller
+    - message: a raftq agent must not write an EndpointSlice that another controller manages
       expression: >-
         has(variables.before.metadata.labels) &&
         'endpointslice.kubernetes.io/managed-by' in variables.before.metadata.labels &&
         variables.before.metadata.labels['endpointslice.kubernetes.io/managed-by'] == 'raftq'
-    # Else it could route them to any pod by a further EndpointSlice, which raftq-endpointslices does not see.
-    - message: an agent routes the Services of its own release by NAME-leader-direct-ipv4 and -ipv6 alone
+    # Without this rule, an agent could route the chart's own Services to any pod through an additional EndpointSlice,
+    # which the policy raftq-endpointslices does not check.
+    - message: for the chart's own Services, a raftq agent may write only the EndpointSlices NAME-leader-direct-ipv4 and -ipv6
       expression: >-
         !request.userInfo.username.startsWith('system:serviceaccount:' + request.namespace + ':') ||
         !has(request.userInfo.extra) || !('authentication.kubernetes.io/pod-name' in request.userInfo.extra) ||

@@ -1,6 +1,8 @@
-# Where else names occur, so that `namePrefix` of an overlay changes them too. kustomize knows most places by itself.
+# Additional fields that refer to objects by name, so that the `namePrefix` of an overlay changes them too. Kustomize
+# already knows most such fields.
 nameReference:
-  # The pods' label app.kubernetes.io/instance is the StatefulSet's name: each copy selects its own pods.
+  # The pod label app.kubernetes.io/instance contains the StatefulSet's name, so that each installation selects only its
+  # own pods.
   - kind: StatefulSet
     group: apps
     fieldSpecs:
@@ -20,7 +22,7 @@ nameReference:
         kind: StatefulSet
       - path: rules/resourceNames
         kind: Role
-  # RAFTQ_SERVICE, by which the members discover each other.
+  # RAFTQ_SERVICE contains the name of the Service through which the members discover each other.
   - kind: Service
     version: v1
     fieldSpecs:

@@ -1,21 +1,24 @@
-# All objects are named after the release: `helm install NAME …` creates the StatefulSet NAME with the pods NAME-0,
-# NAME-1, … and the Services NAME (any ready pod), NAME-leader, NAME-followers and NAME-headless. As a part of another
-# chart, NAME is RELEASE-raftq, or RELEASE-ALIAS.
+# In this file, NAME stands for the name of the Helm release. `helm install NAME …` creates the StatefulSet NAME with
+# the pods NAME-0, NAME-1, … and the Services NAME (any ready pod), NAME-leader, NAME-leader-direct, NAME-followers and
+# NAME-headless. If this chart is a dependency of another chart, NAME is RELEASE-raftq, or RELEASE-ALIAS if the
+# dependency has an alias.
 #
 # No value is required. If you pushed the image to your own registry, set image.repository (docs/install.md).
 #
-# The comment above a value is also its description in values.schema.json and README.md (`make docs`).
+# `make docs` copies the comment above each value into values.schema.json and into a table in README.md.
 
-# false: render nothing. A parent chart can also use this value as the `condition` of its dependency. Setting it to false
-# for a running cluster removes that cluster, as `helm uninstall` does.
+# If false, the chart renders no objects. A parent chart can also use this value as the `condition` of its dependency.
+# Setting it to false for a running raftq cluster removes that cluster, as `helm uninstall` does.
 enabled: true
 
-# Values that a parent chart shares with its subcharts. They are accepted, but unused: `global.imageRegistry` and
-# `global.imagePullSecrets` have no effect. Set `image.repository` and `imagePullSecrets` instead.
+# Values that a parent chart shares with its subcharts. This chart accepts them but does not use them, so
+# `global.imageRegistry` and `global.imagePullSecrets` have no effect. Set `image.repository` and `imagePullSecrets`
+# instead.
 global: {}
 
-# Name to use instead of the release's; at most 49 characters, or 52 with `directRoute.enabled=false`. It cannot be
-# changed after the install: the pods of another name would have other volumes.
+# Name to use for the chart's objects instead of the Helm release's name. It can have at most 49 characters, or 52 with
+# `directRoute.enabled=false`. You cannot change it after installation, because renamed pods would not use the existing
+# volumes.
 fullnameOverride: ""
 
 image:
@@ -23,205 +26,234 @@ image:
   repository: localhost/raftq
   # Tag of the image. Default: the chart's appVersion. `make deploy` sets a tag that identifies the build.
   tag: ""
-  # Digest of the image (`sha256:…`); overrides the tag.
+  # Digest of the image (`sha256:…`). If set, it overrides the tag.
   digest: ""
-  # Always, IfNotPresent or Never. Default: that of Kubernetes (IfNotPresent, or Always for the tag `latest`).
+  # Image pull policy: Always, IfNotPresent or Never. If empty, Kubernetes uses IfNotPresent, or Always for the tag
+  # `latest`.
   pullPolicy: ""
-# Pull secrets of a private registry: `[{name: my-registry}]`
+# Secrets for pulling the image from a private registry, for example `[{name: my-registry}]`.
 imagePullSecrets: []
 
-# Number of members, 0 to 64. Three tolerate the failure of one, five of two; an even number tolerates no more than the
-# odd number below it. It can be changed at any time: new pods join the cluster, and members whose pods are removed
-# leave it. 0 stops the cluster, which keeps its members and volumes.
+# Number of members, from 0 to 64. Three members tolerate one failure, and five tolerate two. An even number tolerates
+# no more failures than the odd number below it. You can change this value at any time: new pods join the raftq cluster,
+# and members whose pods are removed leave it. With 0, the raftq cluster stops but keeps its membership and volumes.
 replicaCount: 3
-# true: an autoscaler or `kubectl scale` sets the number of members. Upgrades keep the current one, and `replicaCount`
-# counts only for the install.
+# Set this to true if an autoscaler or `kubectl scale` controls the number of members. Helm upgrades then keep the
+# current number of pods, and `replicaCount` applies only to the installation.
 externalScaling: false
-# Ordinal of the first pod. Change it in a running cluster by one at a time: each step replaces a member.
+# Ordinal of the first pod of the StatefulSet. In a running raftq cluster, change it by only 1 per upgrade, because each
+# step replaces one member.
 ordinalsStart: 0
 
-# Raft timeouts. fast: heartbeat 100 ms, election timeout 400-800 ms, for an agent alone in its pod. steady: 250 ms and
-# 1000-2000 ms, beside an application whose pod may be throttled. Default: fast, or steady with extraContainers or
-# a native sidecar.
+# Profile of Raft timeouts. `fast` (heartbeat 100 ms, election timeout 400-800 ms) suits an agent that is alone in its
+# pod. `steady` (heartbeat 250 ms, election timeout 1000-2000 ms) suits a pod that also runs an application and may be
+# throttled. Default: `steady` if the pods have `extraContainers` or a native sidecar, and `fast` otherwise.
 profile: ""
 
-# Ordinals of pods that vote and store data, but never lead, for example `[2]` for NAME-2 on a slow or distant node.
-# Less than half of the members.
+# Ordinals of pods that vote and store data but never become the leader, for example `[2]` if NAME-2 runs on a slow or
+# distant node. The list must contain fewer than half of the members.
 nofailover: []
 
-# Priorities of the pods as leader, by ordinal: `{0: 10, 1: 5}`; 0 for all others. Leadership moves to a healthy pod with
-# a higher priority after a minute, except while the cluster is paused.
+# Leadership priority of each pod, by ordinal, for example `{0: 10, 1: 5}`. Pods that are not listed have priority 0.
+# Leadership moves to a healthy pod with a higher priority after one minute, unless the raftq cluster is paused.
 leaderPriority: {}
 
-# Zone in which the leader should run, as in the node label topology.kubernetes.io/zone. It decides between pods with
-# equal priorities.
+# Preferred zone for the leader, as given in the node label `topology.kubernetes.io/zone`. The zone breaks ties between
+# pods with equal `leaderPriority`.
 leaderZone: ""
 
-# true: reads with `consistency=lease` need no round trip, but a crashed leader is replaced after an election timeout
-# instead of milliseconds.
+# If true, the leader serves reads with `consistency=lease` without a round trip to the followers. In exchange,
+# replacing a crashed leader takes an election timeout instead of milliseconds.
 leaseReads: false
 
 log:
-  # json (one object per line) or plain (text).
+  # Log format: `json` (one object per line) or `plain` (text).
   format: json
-  # debug, info, warning or error.
+  # Log level: `debug`, `info`, `warning` or `error`.
   level: info
 
-# Pod label with the value `leader` or `follower`, selected by the Services NAME-leader and NAME-followers. Choose
-# another key if your pods or selectors already use `role`. Do not change it while the cluster runs.
+# Key of the pod label that the agents set to `leader` or `follower`. The Services NAME-leader and NAME-followers select
+# this label. Choose another key if your pods or selectors already use `role`. Do not change the key while the agents
+# are running.
 roleLabel: role
 
-# DNS domain of the cluster. Default: what /etc/resolv.conf in the pods says, else cluster.local.
+# DNS domain of the Kubernetes cluster. By default, the agents read it from /etc/resolv.conf, and fall back to
+# `cluster.local`.
 clusterDomain: ""
 
-# Service NAME-leader-direct, whose endpoints the leader writes itself: after a crash of the leader, requests reach the
-# next one in a fraction of a second instead of one to two seconds (docs/routing.md).
+# The direct route is the Service NAME-leader-direct, whose EndpointSlices the leader writes itself. After the leader
+# crashes, this Service reaches the new leader in a fraction of a second, whereas NAME-leader takes one to two seconds
+# (docs/direct-route.md).
 directRoute:
-  # Only a cluster administrator can grant the right to write endpoints. false: install without it; the Service
-  # NAME-leader remains.
+  # Create the Service NAME-leader-direct. The agents then need the RBAC permission to write EndpointSlices, which by
+  # default only a cluster administrator can grant. Set this to false to install without that permission. The Service
+  # NAME-leader works either way.
   enabled: true
 
-# Leader Services: a Service with the label raftq.io/leader-of always leads to one working pod of any workload
-# (docs/leader-services.md).
+# A leader Service is a Service with the label `raftq.io/leader-of`. The agents route it to one healthy pod of any
+# workload (docs/leader-services.md).
 leaderServices:
-  # Only a cluster administrator can grant the right to write endpoints.
+  # Enable leader Services. The agents then need the RBAC permission to write EndpointSlices, which by default only a
+  # cluster administrator can grant.
   enabled: false
-  # Existing namespaces with leader Services. Default: that of the release. A change restarts the pods.
+  # Namespaces in which the agents manage leader Services. The namespaces must already exist. Default: the namespace of
+  # the Helm release. Changing the list restarts the agents' pods.
   namespaces: []
 
-# Leases by which other programs elect their leader, as NAMESPACE/LEASE. When the holder has crashed, the agents release
-# its Lease, and the next one need not wait until it has run out (docs/leases.md). A change restarts the pods. Where the
-# pods are in another namespace, or only one of their containers can hold it: `[{lease: kube-system/jobs, pods: jobs,
-# container: manager}]`
+# Kubernetes Leases that other programs use for leader election, each as NAMESPACE/LEASE. When the holder of a listed
+# Lease crashes, the agents release the Lease, so that the next holder does not have to wait for it to expire
+# (docs/leases.md). Changing the list restarts the agents' pods. If the program's pods are not in the Lease's namespace,
+# or only one of their containers can hold the Lease, use the long form: `[{lease: kube-system/jobs, pods: jobs,
+# container: manager}]`.
 releaseLeases: []
 
 service:
   # Port of the Services NAME, NAME-leader, NAME-leader-direct and NAME-followers. The pods listen on 7480 (HTTP) and
   # 7400 (Raft).
   port: 7480
-  # Additional ports of these Services, for example of an application in extraContainers: `[{name: postgres,
-  # port: 5432, targetPort: 5432}]`
+  # Additional ports of the Services NAME, NAME-leader, NAME-leader-direct and NAME-followers, usually for an
+  # application in `extraContainers`. Example: `[{name: postgres, port: 5432, targetPort: 5432}]`.
   extraPorts: []
-  # SingleStack, PreferDualStack or RequireDualStack, for all Services. Default: that of Kubernetes (SingleStack).
+  # IP family policy of all Services: SingleStack, PreferDualStack or RequireDualStack. If empty, Kubernetes uses
+  # SingleStack.
   ipFamilyPolicy: ""
-  # IPv4, IPv6 or both, the preferred one first, for all Services. Default: those of the cluster.
+  # IP families of all Services: IPv4, IPv6 or both, with the preferred family first. If empty, the default of the
+  # Kubernetes cluster applies.
   ipFamilies: []
   # Type of the Service NAME: ClusterIP, NodePort or LoadBalancer.
   type: ClusterIP
-  # Annotations of the Service NAME alone.
+  # Annotations for the Service NAME only.
   annotations: {}
-  # Labels of the Service NAME alone.
+  # Labels for the Service NAME only.
   labels: {}
   # Type of the Service NAME-leader: ClusterIP, NodePort or LoadBalancer.
   leaderType: ClusterIP
-  # Annotations of the Service NAME-leader alone, for example the name that external-dns gives to the leader.
+  # Annotations for the Service NAME-leader only, for example a host name for external-dns.
   leaderAnnotations: {}
-  # Labels of the Service NAME-leader alone.
+  # Labels for the Service NAME-leader only.
   leaderLabels: {}
   # Type of the Service NAME-leader-direct: ClusterIP, NodePort or LoadBalancer.
   directType: ClusterIP
-  # Annotations of the Service NAME-leader-direct alone.
+  # Annotations for the Service NAME-leader-direct only.
   directAnnotations: {}
-  # Labels of the Service NAME-leader-direct alone.
+  # Labels for the Service NAME-leader-direct only.
   directLabels: {}
-  # Annotations of the Service NAME-followers alone.
+  # Annotations for the Service NAME-followers only.
   followersAnnotations: {}
-  # Labels of the Service NAME-followers alone.
+  # Labels for the Service NAME-followers only.
   followersLabels: {}
-  # Annotations of the Service NAME-headless alone.
+  # Annotations for the Service NAME-headless only.
   headlessAnnotations: {}
-  # Labels of the Service NAME-headless alone.
+  # Labels for the Service NAME-headless only.
   headlessLabels: {}
 
-# Clients: a bearer token for everything that changes state. Probes and metrics never need it.
+# Authentication of HTTP clients. By default, every request that changes state needs the API token as a bearer token.
+# Probes and metrics never need it.
 auth:
-  # false: anyone who reaches port 7480 may change the document. Administration still needs the token. Default: true,
-  # except after an upgrade from a release without a token (docs/upgrade.md).
+  # Require the API token for writes. If false, anyone who can reach port 7480 can change the replicated data, but
+  # administrative requests still need the token. Default: true, except after an upgrade from the first 0.1.0 release if
+  # no token was configured there (docs/upgrade.md).
   enabled: null
-  # true: reads need the token too.
+  # Require the API token for reads too. This needs `auth.enabled`.
   reads: false
-  # Existing Secret with the key `token`; each of its lines is a valid token. Default: the Secret NAME-auth, in which
-  # the agents write a random token once: `kubectl get secret NAME-auth -o jsonpath='{.data.token}' | base64 -d`
+  # Name of an existing Secret with the key `token`, in which each line is a valid API token. By default, the agents
+  # generate a random token once and store it in the Secret NAME-auth. To print that token, run `kubectl get secret
+  # NAME-auth -o go-template='{{base64decode .data.token}}'`.
   secretName: ""
 
-# Members: authentication to each other on port 7400.
+# Authentication between the members, on the Raft port 7400.
 peers:
-  # secret: a shared secret. tls: mutual TLS, which also encrypts the traffic. none: any client that reaches the port
-  # can act as a member. It must be the same on all pods, so change it only while the StatefulSet is scaled to 0.
-  # Secrets and certificates can be replaced without a restart (docs/security.md).
+  # How the members authenticate each other: `secret` uses a shared secret, and `tls` uses mutual TLS, which also
+  # encrypts the traffic. With `none`, any client that can reach port 7400 can act as a member. All pods must use the
+  # same method, so change it only while the StatefulSet is scaled to 0. You can rotate secrets and certificates without
+  # a restart (docs/security.md).
   authentication: secret
-  # Existing Secret. For `secret`: key `secret`, a long random text; by default the agents write one in the Secret
-  # NAME-auth. For `tls`: keys tls.crt, tls.key and ca.crt, with a certificate for `*.NAME-headless.NAMESPACE.svc`.
+  # Name of an existing Secret with the members' credentials. For the method `secret`, it needs the key `secret` with a
+  # long random string. If you specify no Secret, the agents generate a shared secret and store it in the Secret
+  # NAME-auth. For the method `tls`, the Secret needs the keys `tls.crt`, `tls.key` and `ca.crt`, and the certificate
+  # must be valid for `*.NAME-headless.NAMESPACE.svc`.
   secretName: ""
-  # For `tls`: issuer of cert-manager, for example `{name: my-issuer, kind: Issuer}`. The chart then creates a
-  # Certificate, and the pods start when cert-manager has written its Secret (NAME-tls).
+  # The cert-manager issuer for `peers.authentication=tls`, for example `{name: my-issuer, kind: Issuer}`. The chart
+  # then creates a Certificate, and the pods start once cert-manager has written the certificate's Secret (by default
+  # NAME-tls).
   issuerRef: {}
 
 networkPolicy:
-  # Only pods of this cluster reach port 7400. This opens all other ports, also if policies of your own do not: then set
-  # it to false, and restrict port 7400 there, too. Default: true, except after some upgrades (docs/upgrade.md).
+  # Create a NetworkPolicy that lets only the agents' own pods connect to the Raft port 7400. Warning: This policy
+  # allows traffic from anywhere to every other port of these pods. NetworkPolicies are additive, so it defeats stricter
+  # policies of your own. If you have any, set this value to false and restrict port 7400 in your own policy
+  # (docs/security.md). Default: true, except after an upgrade from the first 0.1.0 release (docs/upgrade.md).
   enabled: null
 
-# Prometheus and Grafana (docs/monitoring.md). Everything is off by default.
+# Integration with Prometheus and Grafana (docs/monitoring.md). All of it is disabled by default.
 monitoring:
-  # PodMonitor, by which the Prometheus Operator finds the pods and scrapes each once.
+  # Settings of the PodMonitor, which tells the Prometheus Operator to scrape each agent.
   podMonitor:
+    # Create the PodMonitor. This needs the CRDs of the Prometheus Operator.
     enabled: false
-    # Time between two scrapes, for example `15s`; at most a minute, for the alerts. Default: that of Prometheus.
+    # Scrape interval, for example `15s`. The alerts need an interval of at most one minute. Default: the global scrape
+    # interval of Prometheus.
     interval: ""
-    # Time until a scrape has failed. Default: that of Prometheus.
+    # Scrape timeout. Default: the global scrape timeout of Prometheus.
     scrapeTimeout: ""
-    # Labels by which your Prometheus selects PodMonitors, for example `{release: kube-prometheus-stack}`
+    # Labels of the PodMonitor. Set the labels by which your Prometheus selects PodMonitors, for example `{release:
+    # kube-prometheus-stack}`.
     labels: {}
-    # Relabelings of the pods, after the one that writes NAME into the label `cluster`.
+    # Additional target relabelings. They run after the chart's own relabeling, which sets the label `cluster` to NAME.
     relabelings: []
-    # Relabelings of the metrics.
+    # Metric relabelings, which Prometheus applies to the scraped samples.
     metricRelabelings: []
-    # http, or https if a proxy in the pods adds TLS.
+    # Scheme for scraping: `http`, or `https` if a proxy in the pods adds TLS.
     scheme: http
-    # For https: `{ca: {secret: {name: my-ca, key: ca.crt}}, serverName: raftq}`
+    # TLS configuration for scraping with `https`, for example `{ca: {secret: {name: my-ca, key: ca.crt}}, serverName:
+    # raftq}`.
     tlsConfig: {}
-  # PrometheusRule with the alerts of this release.
+  # Settings of the PrometheusRule, which contains the alerts for this Helm release.
   prometheusRule:
+    # Create the PrometheusRule. This needs the CRDs of the Prometheus Operator.
     enabled: false
-    # Labels by which your Prometheus selects PrometheusRules.
+    # Labels of the PrometheusRule. Set the labels by which your Prometheus selects PrometheusRules.
     labels: {}
-    # Names of alerts to leave out: `[RaftqVersionSkew]`
+    # Names of alerts to omit, for example `[RaftqVersionSkew]`.
     excludeRules: []
-    # Labels that all alerts get, for example to route them: `{team: storage}`
+    # Labels to add to every alert, for example `{team: storage}` for routing in Alertmanager.
     additionalLabels: {}
-    # Where your team reads the runbooks, with ALERT for the name of the alert:
-    # `https://git.example/raftq/blob/main/docs/runbooks/ALERT.md`. Default: the path in this repository.
+    # URL of the runbooks, in which the chart replaces ALERT with the name of each alert. Example:
+    # `https://git.example/raftq/blob/main/docs/runbooks/ALERT.md`. By default, the annotation `runbook_url` is only the
+    # relative path of the runbook in the raftq repository, not a working link.
     runbookUrl: ""
-  # Dashboards as ConfigMaps, which the sidecar of Grafana loads. They show all releases, so one release is enough.
+  # Settings of the Grafana dashboards, which the chart provides as ConfigMaps for Grafana's dashboard sidecar.
   grafanaDashboard:
+    # Create the dashboard ConfigMaps. The dashboards show all raftq clusters, so enable this in only one Helm release.
     create: false
-    # Namespace of the ConfigMaps, if the sidecar reads only that one. Default: that of the release.
+    # Namespace of the dashboard ConfigMaps. Set it if Grafana's sidecar watches only one namespace. Default: the
+    # namespace of the Helm release.
     namespace: ""
-    # Labels of the ConfigMaps. The sidecar selects them by one.
+    # Labels of the dashboard ConfigMaps. They must include the label that Grafana's sidecar selects.
     labels:
       grafana_dashboard: "1"
-    # Annotations of the ConfigMaps, for example the folder in Grafana: `{grafana_folder: Raftq}`
+    # Annotations of the dashboard ConfigMaps, for example `{grafana_folder: Raftq}` to choose the folder in Grafana.
     annotations: {}
 
-# Volume of each member for its votes, log and snapshots. Volumes are kept when pods or the release are deleted. To
-# delete them, but not those of extraVolumeClaimTemplates:
-# `kubectl delete pvc -l app.kubernetes.io/instance=NAME,raftq.io/volume!=application`. The chart rejects upgrades that
-# change these values, and says what to do instead.
+# The PersistentVolumeClaim (PVC) in which each member stores its votes, Raft log and snapshots. The PVCs are kept when
+# you delete pods or uninstall the Helm release. To delete the agents' PVCs, but not those from
+# `extraVolumeClaimTemplates`, run `kubectl delete pvc -l app.kubernetes.io/instance=NAME,raftq.io/volume!=application`.
+# The chart rejects an upgrade that changes the `persistence` values, and explains what to do instead.
 persistence:
-  # Size of a volume, at least 64Mi: three times the size of the document plus 64 MiB (docs/storage.md). It can only
-  # grow.
+  # Size of each volume, at least 64Mi. Allow three times the size of the replicated data plus 64 MiB (docs/storage.md).
+  # You can enlarge the volumes later, but not shrink them.
   size: 1Gi
-  # StorageClass. Default: that of the cluster. `-`: none, for volumes that you create yourself.
+  # StorageClass of the volumes. If empty, the default StorageClass is used. Set it to `-` to use no StorageClass, for
+  # PersistentVolumes that you create yourself.
   storageClass: ""
-  # ReadWriteOnce, or ReadWriteOncePod where the storage supports it: no second pod can then mount the volume of a
-  # lost node.
+  # Access mode of the volumes: ReadWriteOnce, or ReadWriteOncePod if your storage supports it. ReadWriteOncePod
+  # prevents a second pod from mounting the volume of a pod on a lost node.
   accessMode: ReadWriteOnce
-  # Annotations of the claims.
+  # Annotations of the agents' PVCs.
   annotations: {}
 
-# Requests and limits of the agent. There is no CPU limit on purpose: a throttled leader misses heartbeats and is
-# replaced.
+# Resource requests and limits of the agent's container. There is deliberately no CPU limit, because a throttled leader
+# misses heartbeats and is replaced.
 resources:
   requests:
     cpu: 50m
@@ -230,46 +262,50 @@ resources:
     memory: 512Mi
 
 serviceAccount:
-  # false: use the existing account `name`.
+  # Create a ServiceAccount for the agents. If false, the pods use the existing ServiceAccount `serviceAccount.name`.
   create: true
-  # Name of the account. Default: NAME if created here, else `default`.
+  # Name of the ServiceAccount. Default: NAME if the chart creates the ServiceAccount, and `default` otherwise.
   name: ""
-  # Annotations of the account.
+  # Annotations of the ServiceAccount.
   annotations: {}
 rbac:
-  # Create a Role that allows the pods to get, list and watch pods, to patch NAME-0 … NAME-63, to get the StatefulSet
-  # NAME, and to get and patch the ConfigMap NAME-bootstrap and the Secret NAME-auth. false: grant these rights yourself.
-  # Without them a new cluster is not bootstrapped, and a running one elects leaders and accepts writes, but does not
-  # update the pod labels that the Services select.
+  # Create the Roles and RoleBindings that the agents need (docs/rbac.md). The main Role allows them to get, list and
+  # watch pods, patch the pods NAME-0 to NAME-63, get the StatefulSet NAME, get and patch the ConfigMap NAME-bootstrap
+  # and the Secret NAME-auth, list EndpointSlices, and create Events. If you set this to false, grant the permissions
+  # yourself. Without them, a new raftq cluster cannot bootstrap. A running one still elects leaders and accepts writes,
+  # but does not update the pod labels that the Services select.
   create: true
 
 podDisruptionBudget:
-  # Limit how many pods a drain evicts at the same time.
+  # Create a PodDisruptionBudget, which limits how many of the agents' pods a node drain can evict at the same time.
   enabled: true
-  # Of all pods. More than one at a time may cost the quorum.
+  # Maximum number or percentage of the agents' pods that may be unavailable after an eviction. With more than one, the
+  # raftq cluster may lose its quorum.
   maxUnavailable: 1
-  # AlwaysAllow: a pod that is not ready never blocks the drain of its node. IfHealthyBudget: it does, unless enough
-  # others are ready.
+  # Eviction policy for pods that are not Ready. With AlwaysAllow, such a pod never blocks the drain of its node. With
+  # IfHealthyBudget, it blocks the drain unless enough other pods are Ready.
   unhealthyPodEvictionPolicy: AlwaysAllow
 
-# Type RollingUpdate replaces one pod after the other, each when the previous one is ready. OnDelete replaces a pod
-# when you delete it.
+# Update strategy of the StatefulSet. RollingUpdate replaces the pods one at a time, and waits for each new pod to
+# become Ready. OnDelete replaces a pod only when you delete it.
 updateStrategy:
   type: RollingUpdate
 
-# Seconds until a stopping pod is killed. Default: the longest time that an orderly stop can take with the timeouts in
-# use, for example 56 s; usually it takes 4 s. A lower value is raised to that. If the chart adds a preStop hook, it also
-# adds `drainSeconds` to this time, so that the application has as long as before to exit after SIGTERM.
+# Seconds that a terminating pod has before it is killed. The default is the longest time that a graceful shutdown can
+# take with the configured timeouts, which is 56 s with the default values. A shutdown usually takes 4 s. The chart
+# raises a lower value to the default. If the chart adds a `preStop` hook, it also adds `drainSeconds` to the grace
+# period, so that the hook does not shorten the application's time to exit after SIGTERM.
 terminationGracePeriodSeconds: null
 
-# Seconds for which a stopping pod keeps serving, until traffic has left it. Set it to at least 2 s more than
-# kube-proxy's `minSyncPeriod`, which is 1 s by default. It applies to the agent and, from Kubernetes 1.30 on, to
-# extraContainers and native sidecars: the chart adds a `preStop` sleep to those that have no `preStop` hook, unless the
-# agent starts the application. 0 adds no hook, and the agent drains for its default of 3 s.
+# Seconds for which a terminating pod keeps serving, so that traffic can move to another pod. Set it to at least 2 s
+# more than kube-proxy's `minSyncPeriod`, which is 1 s by default. The drain time applies to the agent. On Kubernetes
+# 1.30 or later, it also applies to `extraContainers` and native sidecars: the chart adds a `preStop` sleep to those
+# that have no `preStop` hook, unless the agent starts the application. With 0, the chart adds no hook, and the agent
+# drains for its default of 3 s.
 drainSeconds: 3
 
-# Security context of the pods, which satisfies the `restricted` Pod Security Standard. OpenShift assigns users itself:
-# there, these three are left out.
+# Security context of the pods. The default satisfies the `restricted` Pod Security Standard. OpenShift assigns user and
+# group IDs itself, so there the chart omits `runAsUser`, `runAsGroup` and `fsGroup` unless you have changed them.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532
@@ -285,24 +321,26 @@ securityContext:
   capabilities:
     drop: [ALL]
 
-# Startup probe: the volume is open. Path and port of the probes are set by the chart, and null disables a probe.
+# Timing of the agent's startup probe, which succeeds once the agent has opened its volume. The chart sets the path and
+# port of all three probes. Set a probe to null to disable it.
 startupProbe:
   periodSeconds: 1
   timeoutSeconds: 2
   failureThreshold: 300
-# Liveness probe: the event loop runs.
+# Timing of the agent's liveness probe, which checks that the agent's event loop is running.
 livenessProbe:
   periodSeconds: 10
   timeoutSeconds: 5
   failureThreshold: 3
-# Readiness probe: the pod is a member and has caught up once since its start.
+# Timing of the agent's readiness probe. It succeeds if the agent is a member and has caught up with the leader at least
+# once since it started.
 readinessProbe:
   periodSeconds: 2
   timeoutSeconds: 2
   failureThreshold: 3
 
-# Spreads the pods over zones and nodes where possible. A constraint without labelSelector counts the pods of this
-# cluster.
+# Topology spread constraints of the pods. The default spreads them across zones and nodes where possible. If a
+# constraint has no `labelSelector`, the chart adds one that selects the agents' pods.
 topologySpreadConstraints:
   - topologyKey: topology.kubernetes.io/zone
     maxSkew: 1
@@ -312,47 +350,51 @@ topologySpreadConstraints:
     whenUnsatisfiable: ScheduleAnyway
 # Affinity of the pods.
 affinity: {}
-# Labels of the nodes on which the pods may run.
+# Node selector of the pods.
 nodeSelector: {}
 # Tolerations of the pods.
 tolerations: []
 # PriorityClass of the pods.
 priorityClassName: ""
 
-# Additional labels of the pods. Keys that the chart, Kubernetes or the agents use are rejected.
+# Additional labels of the pods. The chart rejects keys that are set by the chart itself, by Kubernetes or by the
+# agents.
 podLabels: {}
-# Additional annotations of the pods. Keys that the chart or the agents use are rejected.
+# Additional annotations of the pods. The chart rejects keys with the prefix `raftq.io/`, which is reserved for raftq.
 podAnnotations: {}
 
-# Additional options of the agent: `["--body-limit-bytes=65536"]`; `raftq agent --help` lists all.
+# Additional command-line options of the agent, for example `["--body-limit-bytes=65536"]`. `raftq agent --help` lists
+# all options.
 extraArgs: []
-# Additional environment variables of the agent: `[{name: RAFTQ_HEARTBEAT_MS, value: "100"}]`. Quotes are
-# needed only where YAML would change the text: "1.10", "007", "yes".
+# Additional environment variables of the agent, for example `[{name: RAFTQ_HEARTBEAT_MS, value: "100"}]`. A value needs
+# quotes only if YAML would otherwise change it, as with "1.10", "007" and "yes".
 extraEnv: []
-# Containers of an application beside the agent, which it reaches on localhost:7480. They have no token for the
-# Kubernetes API, unless they mount the volume `kubernetes-api`.
+# Containers of your application, which run in the same pod as the agent and can reach it at localhost:7480. They get no
+# service account token for the Kubernetes API unless they mount the volume `kubernetes-api`.
 extraContainers: []
-# URL or HOST:PORT of an application in extraContainers that every agent checks, for example
-# `http://localhost:8080/healthz`. Leadership moves to a pod with a healthy application when the leader's has failed for
-# `applicationHealthCheckToleranceSeconds`.
+# Health check for the application in `extraContainers`, as a URL or HOST:PORT, for example
+# `http://localhost:8080/healthz`. Each agent checks the application in its own pod. If the check fails in the leader's
+# pod for `applicationHealthCheckToleranceSeconds`, leadership moves to a pod whose application is healthy.
 applicationHealthCheck: ""
 # Seconds for which the leader's application may be unhealthy before leadership moves, from 0.1 to 3600. Default: 30.
 applicationHealthCheckToleranceSeconds: null
-# true: a leader whose pod is not Ready transfers leadership to a Ready pod. false: pod readiness does not affect
+# If true, a leader whose pod is not Ready transfers leadership to a Ready pod. If false, pod readiness does not affect
 # leadership. Default: true, unless the agent starts the application.
 followPodReadiness: null
-# Containers that run before the agent starts. With `restartPolicy: Always` (from Kubernetes 1.29 on), a container is a
-# native sidecar: it runs beside the agent, and counts as an application for `profile` and `drainSeconds`.
+# Init containers, which run before the agent starts. On Kubernetes 1.29 or later, an init container with
+# `restartPolicy: Always` is a native sidecar. It keeps running alongside the agent, and counts as an application for
+# `profile` and `drainSeconds`.
 extraInitContainers: []
 # Additional volumes of the pod.
 extraVolumes: []
-# Mounts of these volumes in the agent's container.
+# Additional volume mounts of the agent's container, for volumes in `extraVolumes`.
 extraVolumeMounts: []
-# Additional volume claims of each pod, which the application mounts by name: `[{metadata: {name: files}, spec:
-# {accessModes: [ReadWriteOnce], resources: {requests: {storage: 5Gi}}}}]`. The claims get the label
-# `raftq.io/volume=application`. The chart rejects upgrades that change these templates, and says what to do instead.
+# Additional PVC templates for the StatefulSet, whose volumes your application mounts by name. Example: `[{metadata:
+# {name: files}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 5Gi}}}}]`. The PVCs get the label
+# `raftq.io/volume=application`. The chart rejects an upgrade that changes these templates, and explains what to do
+# instead.
 extraVolumeClaimTemplates: []
 
-# Additional Kubernetes objects of the release, each as an object or as a string of YAML. They are rendered as Helm
-# templates with this chart's values, so `{{ include "raftq.name" . }}` gives NAME (docs/install.md).
+# Additional Kubernetes objects to include in the Helm release, each as an object or as a YAML string. They are rendered
+# as Helm templates with this chart's values, so `{{ include "raftq.name" . }}` expands to NAME (docs/subchart.md).
 extraObjects: []

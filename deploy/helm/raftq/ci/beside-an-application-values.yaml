@@ -1,4 +1,5 @@
-# An application in the same pod: the leader's Service carries its port too, and a file tells it whether it leads.
+# An application in the agents' pods. The Service NAME-leader also exposes the application's port, and the application
+# reads its role from a file.
 image:
   repository: localhost/raftq
   tag: e2e

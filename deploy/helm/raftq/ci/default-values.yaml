@@ -1,4 +1,4 @@
-# Nothing but the image, as most will install it.
+# A typical installation, which sets only the image.
 image:
   repository: localhost/raftq
   tag: e2e

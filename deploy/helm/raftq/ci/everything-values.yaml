@@ -1,4 +1,4 @@
-# Every value set to something else than its default.
+# Sets every value to something other than its default.
 fullnameOverride: election
 image:
   repository: registry.example/raftq

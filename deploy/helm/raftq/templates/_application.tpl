@@ -13,8 +13,9 @@ extraInitContainers with `restartPolicy: Always`.
 {{- end -}}
 
 {{/*
-Not empty if the agent starts and stops the application, as `SidecarOptions.is_enabled` in programs/factory.py decides.
-A hook whose value the chart cannot know (`valueFrom` or `$(VARIABLE)`) counts as set, and such a mode counts as auto.
+Return "true" if the agent starts and stops the application, or else nothing. This mirrors `SidecarOptions.is_enabled`
+in programs/factory.py. If the chart cannot know the value of a setting (`valueFrom` or `$(VARIABLE)`), a hook counts as
+set, and the mode counts as `auto`.
 */}}
 {{- define "raftq.agentStartsApplication" -}}
 {{- $settings := include "raftq.givenSettings" . | fromJson -}}
@@ -44,12 +45,15 @@ before it transfers leadership.
 {{- toJson $names -}}
 {{- end -}}
 
-{{/* Not empty if the chart adds a preStop hook. The action `sleep` is enabled by default from Kubernetes 1.30 on. */}}
+{{/*
+Return "true" if the chart adds a preStop hook, or else nothing. Kubernetes enables the hook action `sleep` by default
+from version 1.30.
+*/}}
 {{- define "raftq.addsDrainHook" -}}
 {{- if and (include "raftq.containersToDrain" . | fromJsonArray) (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) }}true{{ end -}}
 {{- end -}}
 
-{{/* Render containers of the user, with the preStop hook where it is needed. Arguments: context, containers. */}}
+{{/* Render the user's containers, and add the preStop hook where it is needed. Arguments: context, containers. */}}
 {{- define "raftq.containersWithDrainHook" -}}
 {{- $root := index . 0 -}}
 {{- $containers := deepCopy (index . 1) -}}
@@ -63,7 +67,10 @@ before it transfers leadership.
 {{- include "raftq.containers" $containers -}}
 {{- end -}}
 
-{{/* Render the agent's variables for the values that concern the application. Defaults are left to the agent. */}}
+{{/*
+Render the agent's environment variables for the chart values that concern the application. A variable is omitted if its
+chart value has the default, so that the agent's own default applies.
+*/}}
 {{- define "raftq.applicationEnvironment" -}}
 {{- if kindIs "bool" .Values.followPodReadiness -}}
 {{- include "raftq.variableUnlessGiven" (list . "follow_pod_readiness" (ternary "on" "off" .Values.followPodReadiness)) -}}
@@ -81,13 +88,14 @@ before it transfers leadership.
 {{- end -}}
 {{- end -}}
 
-{{/* What NOTES.txt says if containers need a preStop hook and the chart cannot add it. */}}
+{{/* Render the warning in NOTES.txt for containers that need a preStop hook which the chart cannot add. */}}
 {{- define "raftq.drainNotes" -}}
 {{- $names := include "raftq.containersToDrain" . | fromJsonArray -}}
 {{- if and $names (not (include "raftq.addsDrainHook" .)) }}
 
-WARNING: Kubernetes {{ .Capabilities.KubeVersion.Version }} has no preStop action `sleep` by default, so these containers stop before traffic has left
-their pod, and requests fail during rollouts: {{ join ", " $names }}. Until you run Kubernetes 1.30, add this hook to each of them:
+WARNING: Kubernetes {{ .Capabilities.KubeVersion.Version }} does not support the preStop action `sleep` by default. Requests will fail during
+rollouts, because these containers stop before traffic has left their pod: {{ join ", " $names }}.
+Until you upgrade to Kubernetes 1.30, add this hook to each of these containers:
   lifecycle: {preStop: {exec: {command: [sleep, "{{ int .Values.drainSeconds }}"]}}}
 If an image has no `sleep` command, make the application keep serving for {{ int .Values.drainSeconds }} s after SIGTERM. Either delay counts
 against terminationGracePeriodSeconds, which is {{ include "raftq.gracePeriodSeconds" . }}.

@@ -1,24 +1,25 @@
 {{/*
-Authentication: members to each other, clients to the agents. By default both values are in the Secret NAME-auth, which
-the agents fill and copy to their volumes. Each can be replaced by a Secret of one's own.
+Authentication between the members (shared secret or TLS), and of clients (API token). By default, the agents generate
+the shared secret and the API token, store them in the Secret NAME-auth, and copy them to their volumes. The user can
+provide a Secret for either one instead.
 */}}
 {{- define "raftq.authSecret" -}}
 {{- printf "%s-auth" (include "raftq.name" .) -}}
 {{- end -}}
 
-{{/* Empty if Secrets of one's own replace NAME-auth. */}}
+{{/* Return "true" if the Secret NAME-auth is needed, or nothing if the user's Secrets replace it. */}}
 {{- define "raftq.usesAuthSecret" -}}
 {{- if or (not .Values.auth.secretName) (and (eq .Values.peers.authentication "secret") (not .Values.peers.secretName)) -}}
 true
 {{- end -}}
 {{- end -}}
 
-{{/* Secret with certificate and key of the members. */}}
+{{/* Return the name of the Secret that holds the members' TLS certificate and key. */}}
 {{- define "raftq.certificateSecret" -}}
 {{- .Values.peers.secretName | default (printf "%s-tls" (include "raftq.name" .)) -}}
 {{- end -}}
 
-{{/* Secrets mounted into the agent's container at /etc/raftq/KEY. */}}
+{{/* Return a YAML map from KEY to the name of the Secret that the agent's container mounts at /etc/raftq/KEY. */}}
 {{- define "raftq.secrets" -}}
 {{- if include "raftq.usesAuthSecret" . }}
 auth: {{ include "raftq.authSecret" . | quote }}
@@ -64,21 +65,21 @@ token: {{ . | quote }}
 
 {{- define "raftq.validateAuth" -}}
 {{- if and .Values.auth.reads (not .Values.auth.enabled) -}}
-{{- fail "auth.reads without auth.enabled would let anyone change what they may not read: set both, or none" -}}
+{{- fail "auth.reads is true but auth.enabled is false, so clients without the API token could change data that they cannot read: set auth.enabled=true or auth.reads=false" -}}
 {{- end -}}
 {{- if and (eq .Values.peers.authentication "tls") (not .Values.peers.secretName) (not .Values.peers.issuerRef) -}}
-{{- fail (printf "peers.authentication tls: set peers.issuerRef to an issuer of cert-manager, or peers.secretName to a Secret with tls.crt, tls.key and ca.crt; the certificate must be valid for *.%s-headless.%s.svc" (include "raftq.name" .) .Release.Namespace) -}}
+{{- fail (printf "peers.authentication is tls, but no certificate is configured: set peers.issuerRef to a cert-manager issuer, or set peers.secretName to a Secret with tls.crt, tls.key and ca.crt. The certificate must be valid for *.%s-headless.%s.svc" (include "raftq.name" .) .Release.Namespace) -}}
 {{- end -}}
 {{- end -}}
 
 {{/*
-Members with another secret reject each other, so a rollout would cut the cluster in two. Arguments: context, running
-StatefulSet.
+Reject an upgrade that stops using the Secret NAME-peers. Members with different shared secrets reject each other, so
+the rollout would split the cluster in two. Arguments: context, running StatefulSet.
 */}}
 {{- define "raftq.validatePeersSecret" -}}
 {{- $name := (index . 1).metadata.name -}}
 {{- $old := printf "%s-peers" $name -}}
 {{- if and (include "raftq.mountsSecret" (list (index . 1) $old)) (ne (index . 0).Values.peers.secretName $old) -}}
-{{- fail (printf "peers: the running members authenticate each other by the Secret %s, and would reject new ones without it. Set peers.secretName=%[1]s. Or stop them before the upgrade, which keeps their data: kubectl delete statefulset %[2]s" $old $name) -}}
+{{- fail (printf "peers.secretName: the running members authenticate each other with the Secret %s, and would reject new pods that do not use it. Set peers.secretName=%[1]s. Alternatively, stop all members before the upgrade with `kubectl delete statefulset %[2]s`, which keeps their data" $old $name) -}}
 {{- end -}}
 {{- end -}}

@@ -1,8 +1,9 @@
-{{/* The application's volume claims: extraVolumeClaimTemplates. */}}
+{{/* Templates for extraVolumeClaimTemplates, the PersistentVolumeClaims (PVCs) of the application. */}}
 
 {{/*
-Render the claim templates as a YAML list. Kubernetes gives all claims the labels of the StatefulSet's selector, so the
-label raftq.io/volume tells them from the agents' claims. It must never change, because claim templates are immutable.
+Render the application's claim templates as a YAML list. Kubernetes gives every PVC the labels of the StatefulSet's
+selector, so the label raftq.io/volume distinguishes these PVCs from the agents' own. That label must never change,
+because claim templates are immutable.
 */}}
 {{- define "raftq.extraClaims" -}}
 {{- $claims := deepCopy (.Values.extraVolumeClaimTemplates | default list) -}}
@@ -13,7 +14,10 @@ label raftq.io/volume tells them from the agents' claims. It must never change, 
 {{- toYaml $claims -}}
 {{- end -}}
 
-{{/* Reject names that another volume of the pod has. Kubernetes would silently replace that volume with the claim. */}}
+{{/*
+Reject a claim template that has the name of another volume of the pod. Kubernetes would silently replace that volume
+with the PVC.
+*/}}
 {{- define "raftq.validateExtraClaimNames" -}}
 {{- $owners := dict -}}
 {{- range list "data" "auth" "peers" "token" "members" "kubernetes-api" -}}
@@ -36,21 +40,21 @@ Arguments: context, running StatefulSet.
 {{- define "raftq.validateExtraClaims" -}}
 {{- $root := index . 0 -}}
 {{- $name := (index . 1).metadata.name -}}
-{{- $steps := printf "run `kubectl delete statefulset %s --cascade=orphan --namespace %s`, which stops no pod, and repeat this upgrade" $name $root.Release.Namespace -}}
+{{- $steps := printf "run `kubectl delete statefulset %s --cascade=orphan --namespace %s`, which leaves the pods running, and repeat this upgrade" $name $root.Release.Namespace -}}
 {{- $wanted := include "raftq.extraClaims" $root | fromYamlArray -}}
 {{- $wantedNames := list -}}
 {{- range $wanted }}{{ $wantedNames = append $wantedNames .metadata.name }}{{ end -}}
 {{- $running := dict -}}
 {{- $runningNames := list -}}
 {{- range (index . 1).spec.volumeClaimTemplates -}}
-{{- /* A claim without the label is the agent's, or a post-renderer has added it. */ -}}
+{{- /* A claim template without this label belongs to the agent, or was added by a post-renderer. */ -}}
 {{- if hasKey (.metadata.labels | default dict) "raftq.io/volume" -}}
 {{- $_ := set $running .metadata.name . -}}
 {{- $runningNames = append $runningNames .metadata.name -}}
 {{- end -}}
 {{- end -}}
 {{- if ne (toJson $wantedNames) (toJson $runningNames) -}}
-{{- fail (printf "extraVolumeClaimTemplates: the StatefulSet has the claim templates %v, and an upgrade cannot change them to %v. To replace the StatefulSet, %s. If you add a claim, Kubernetes cannot add it to the running pods, so the rollout will stall: upgrade without --wait, then delete the pods one at a time, beginning with the lowest ordinal, and wait until each is ready again. If you remove a claim, its volumes are kept" $runningNames $wantedNames $steps) -}}
+{{- fail (printf "extraVolumeClaimTemplates: the StatefulSet has the claim templates %v, and an upgrade cannot change them to %v. To replace the StatefulSet, %s. If you add a claim template, the rollout will stall, because Kubernetes cannot add a volume to a running pod. In that case, upgrade without --wait, then delete the pods one at a time, beginning with the lowest ordinal, and wait until each is ready again. If you remove a claim template, its PVCs are kept" $runningNames $wantedNames $steps) -}}
 {{- end -}}
 {{- range $new := $wanted -}}
 {{- $claim := $new.metadata.name -}}
@@ -62,12 +66,12 @@ Arguments: context, running StatefulSet.
 {{- fail (printf "extraVolumeClaimTemplates: the volumes of %q were created with %s, and cannot shrink to %s. Set the size back to %[2]s" $claim $oldSize $size) -}}
 {{- else if $growth -}}
 {{- $patch := printf `{"spec": {"resources": {"requests": {"storage": %q}}}}` $size -}}
-{{- fail (printf "extraVolumeClaimTemplates: the volumes of %q were created with %s, and an upgrade does not resize them. Resize the claim of each pod, as in `kubectl patch pvc %[1]s-%[3]s-0 --namespace %[4]s --patch '%[5]s'`. Then %[6]s" $claim $oldSize $name $root.Release.Namespace $patch $steps) -}}
+{{- fail (printf "extraVolumeClaimTemplates: the volumes of %q were created with %s, and an upgrade does not resize them. Resize the PVC of each pod, for example with `kubectl patch pvc %[1]s-%[3]s-0 --namespace %[4]s --patch '%[5]s'`. Then %[6]s" $claim $oldSize $name $root.Release.Namespace $patch $steps) -}}
 {{- end -}}
 {{- $oldFields := include "raftq.claimFields" (list $old $new) | fromJson -}}
 {{- range $field, $value := include "raftq.claimFields" (list $new $new) | fromJson -}}
 {{- if ne (toJson $value) (index $oldFields $field | toJson) -}}
-{{- $pending := printf "Existing claims keep the previous value. If some are Pending because of it, upgrade without --wait, then delete only those with `kubectl delete pvc NAME --namespace %s`, and their pods will start. Never delete a Bound claim, because it holds data" $root.Release.Namespace -}}
+{{- $pending := printf "Existing PVCs keep the previous value. If some PVCs are Pending because of that value, upgrade without --wait, then delete only the Pending PVCs with `kubectl delete pvc NAME --namespace %s`, and their pods will start. Never delete a Bound PVC, because it holds data" $root.Release.Namespace -}}
 {{- fail (printf "extraVolumeClaimTemplates: an upgrade cannot change %s of the claim template %q. Restore the previous value. To change it for new volumes only, %s. %s" $field $claim $steps $pending) -}}
 {{- end -}}
 {{- end -}}
@@ -75,8 +79,9 @@ Arguments: context, running StatefulSet.
 {{- end -}}
 
 {{/*
-Return the fields of a claim template as JSON, in a form that the API server's defaults do not affect. Arguments: the
-template, and the one from the values. Only the labels and annotations of the latter count, because tools add others.
+Return the fields of a claim template as JSON, normalized so that the API server's defaults do not affect a comparison.
+Arguments: the claim template, and the corresponding template from the values. Only the label and annotation keys of the
+second argument are included, because other tools add their own.
 */}}
 {{- define "raftq.claimFields" -}}
 {{- $claim := index . 0 -}}

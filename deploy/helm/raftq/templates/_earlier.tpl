@@ -1,12 +1,13 @@
 {{/*
-Upgrades from earlier releases of this chart: 8fbebe1 and 530d61d, both called 0.1.0. Their values keep their meaning.
+Support for upgrades from earlier versions of this chart, whose values keep their meaning. Most of this file concerns
+the first 0.1.0 release, whose chart has the ConfigMap NAME-birth.
 
-Each template checks `raftq.isEnabled` and then includes `raftq.earlierValues`. After it, `.Values` has what the other
-templates expect, also with the values file of an earlier release, or with `helm upgrade --reuse-values`, which leaves out
-all values that are new.
+Every template checks `raftq.isEnabled` and then includes `raftq.earlierValues`. Afterwards, `.Values` contains
+everything that the other templates expect. That holds even with the values file of an earlier version, and with `helm
+upgrade --reuse-values`, which omits all values that were added since.
 
-All templates share `.Values`, so this is done once, and what was looked up in the cluster is kept there as `running`:
-Helm takes about half a second for each look-up.
+All templates share `.Values`, so this runs only once. The results of the lookups are cached in `.Values.running`,
+because each lookup takes Helm about half a second.
 */}}
 {{- define "raftq.earlierValues" -}}
 {{- if not (hasKey .Values "running") -}}
@@ -34,7 +35,7 @@ Helm takes about half a second for each look-up.
 {{- if kindIs "invalid" $policy.enabled }}{{ $_ := set $policy "enabled" (include "raftq.isEarlier" . | empty) }}{{ end -}}
 {{- if include "raftq.isEarlier" . -}}
 {{- if gt (include "raftq.name" . | len) 49 -}}
-{{- $_ := set .Values.directRoute "enabled" false -}}{{/* the name of its Service would be too long */}}
+{{- $_ := set .Values.directRoute "enabled" false -}}{{/* NAME-leader-direct would be too long */}}
 {{- end -}}
 {{- range $own := list "leaderAnnotations" "followersAnnotations" -}}
 {{- $all := deepCopy ($.Values.service.annotations | default dict) -}}
@@ -43,7 +44,7 @@ Helm takes about half a second for each look-up.
 {{- end -}}
 {{- end -}}
 
-{{/* Add what a map lacks: map, defaults. Labels are complete if there are any. */}}
+{{/* Recursively add missing keys to a map. An existing `labels` map is left as it is. Arguments: map, defaults. */}}
 {{- define "raftq.addMissing" -}}
 {{- $values := index . 0 -}}
 {{- range $key, $default := index . 1 -}}
@@ -56,7 +57,7 @@ Helm takes about half a second for each look-up.
 {{- end -}}
 {{- end -}}
 
-{{/* Defaults of the values that an earlier release did not have, as far as templates need them. */}}
+{{/* Return the defaults of the values that the templates need but that an earlier version of the chart lacked. */}}
 {{- define "raftq.laterValues" -}}
 externalScaling: false
 ordinalsStart: 0
@@ -75,7 +76,9 @@ podDisruptionBudget: {unhealthyPodEvictionPolicy: AlwaysAllow}
 drainSeconds: 3
 {{- end -}}
 
-{{/* Current names of the agent's settings by their earlier names, as in agent/earlier_settings.py. */}}
+{{/*
+Return a map from the deprecated names of the agent's settings to their current names, as in agent/earlier_settings.py.
+*/}}
 {{- define "raftq.renamedSettings" -}}
 application_signal: application_status_source
 birth_replicas: initial_cluster_size
@@ -83,14 +86,18 @@ maximum_election_ms: maximum_election_timeout_ms
 minimum_election_ms: minimum_election_timeout_ms
 {{- end -}}
 
-{{/* Not empty if 8fbebe1 installed this release, or if it uses values of 8fbebe1. */}}
+{{/*
+Return "true" if this Helm release still has the ConfigMap NAME-birth of the first 0.1.0 release, or uses that version's
+values `birth` or `token`. Otherwise return nothing.
+*/}}
 {{- define "raftq.isEarlier" -}}
 {{- if .Values.running.isEarlier }}true{{ end -}}
 {{- end -}}
 
 {{/*
-8fbebe1 had `token` instead of `auth`. Without a token there, or a setting of the agent that names one, clients could write
-without it, and still can.
+Convert the value `token` of the first 0.1.0 release to `auth`, and set the default of auth.enabled. In that version,
+clients could write without an API token unless `token` or a setting of the agent configured one. An upgrade keeps that
+behaviour.
 */}}
 {{- define "raftq.earlierToken" -}}
 {{- $auth := .Values.auth -}}
@@ -107,8 +114,8 @@ without it, and still can.
 {{- end -}}
 
 {{/*
-8fbebe1 made the Secret NAME-peers. Members with another one would reject each other, so it is used as long as it exists,
-unless the running pods do without it.
+Keep using the Secret NAME-peers, which the first 0.1.0 release created, because members with different shared secrets
+reject each other. The Secret is used as long as it exists, unless the running pods do not mount it.
 */}}
 {{- define "raftq.earlierPeersSecret" -}}
 {{- $name := include "raftq.name" . -}}
@@ -121,7 +128,7 @@ unless the running pods do without it.
 {{- end -}}
 {{- end -}}
 
-{{/* Not empty if the pods of a StatefulSet mount a Secret. */}}
+{{/* Return a non-empty string if the pods of a StatefulSet mount a Secret. Arguments: StatefulSet, Secret name. */}}
 {{- define "raftq.mountsSecret" -}}
 {{- range (index . 0).spec.template.spec.volumes -}}
 {{- if eq (index $ 1) (dig "secret" "secretName" "" .) }}true{{ end -}}
@@ -129,19 +136,26 @@ unless the running pods do without it.
 {{- end -}}
 
 {{/*
-Value of the pods' label app.kubernetes.io/instance: NAME. 8fbebe1 used the release's name, and a StatefulSet keeps its
-selector. The Service has it too, and stays when the StatefulSet is replaced.
+Return the value of the pod label app.kubernetes.io/instance, which is normally NAME. The first 0.1.0 release used the
+Helm release's name even with fullnameOverride, and the selector of a StatefulSet is immutable. The value is therefore
+read from the selector of the headless Service, which remains when the StatefulSet is replaced.
 */}}
 {{- define "raftq.instance" -}}
 {{- .Values.running.instance -}}
 {{- end -}}
 
-{{/* Not empty if extraEnv has a variable: context, name. 8fbebe1 left some to it that the chart sets today. */}}
+{{/*
+Return a non-empty string if extraEnv sets a variable. The first 0.1.0 release allowed extraEnv to set some variables
+that this chart sets by default. Arguments: context, variable name.
+*/}}
 {{- define "raftq.isGiven" -}}
 {{- range (index . 0).Values.extraEnv }}{{ if eq .name (index $ 1) }}true{{ end }}{{ end -}}
 {{- end -}}
 
-{{/* Name of a volume of the chart: context, name. 8fbebe1 left some names to extraVolumes. */}}
+{{/*
+Return the name of one of the chart's volumes, with the prefix `raftq-` if extraVolumes uses the same name. The first
+0.1.0 release did not reserve these names. Arguments: context, volume name.
+*/}}
 {{- define "raftq.volume" -}}
 {{- $name := index . 1 -}}
 {{- range (index . 0).Values.extraVolumes -}}
@@ -150,35 +164,42 @@ selector. The Service has it too, and stays when the StatefulSet is replaced.
 {{- $name -}}
 {{- end -}}
 
-{{/* What NOTES.txt says about values that have another name or meaning today. */}}
+{{/* Render the part of NOTES.txt about values whose name or meaning has changed. */}}
 {{- define "raftq.earlierNotes" -}}
 {{- $name := include "raftq.name" . -}}
 {{- $shutdown := include "raftq.minimumGracePeriodSeconds" . | int -}}
 {{- if lt (int .Values.terminationGracePeriodSeconds | default $shutdown) $shutdown }}
 
-WARNING: terminationGracePeriodSeconds {{ .Values.terminationGracePeriodSeconds }} is too short for an orderly stop, so the pods have {{ include "raftq.gracePeriodSeconds" . }}. Set it to null.
+WARNING: terminationGracePeriodSeconds {{ .Values.terminationGracePeriodSeconds }} is too short for a graceful shutdown, so the chart uses {{ include "raftq.gracePeriodSeconds" . }} instead.
+Set the value to null to remove this warning.
 {{- end }}
 {{- if include "raftq.isEarlier" . }}
 
-This release uses values of an earlier chart, which keep their meaning. Replace them by these:
+This Helm release still uses values or defaults from version 0.1.0 of the chart. They keep working, but you should
+migrate as follows (docs/upgrade.md):
 {{- if .Values.auth.secretName }}
-  auth.secretName={{ .Values.auth.secretName }}, auth.reads={{ .Values.auth.reads }} (before: token)
+  - Set auth.secretName={{ .Values.auth.secretName }} and auth.reads={{ .Values.auth.reads }}. They replace the value `token`.
 {{- else if not .Values.auth.enabled }}
-  auth.enabled=true to require a token for writes. With false, as now, anyone who reaches port 7480 may change the document
+  - Set auth.enabled=true to require the API token for writes. Until then, anyone who can reach port 7480 can change
+    the data.
 {{- end }}
 {{- if not .Values.networkPolicy.enabled }}
-  networkPolicy.enabled=true to let only members reach port 7400. It opens all other ports, whatever your own policies say
+  - Set networkPolicy.enabled=true to let only members connect to port 7400. If you have your own NetworkPolicies for
+    these pods, set it to false instead: the chart's policy allows traffic to all other ports, which would defeat yours.
 {{- end }}
 {{- if .Values.extraContainers }}
-  extraContainers: mount the volume kubernetes-api where they need the Kubernetes API. They have a token until then
+  - Mount the volume kubernetes-api in all extraContainers that use the Kubernetes API. After the migration, they no
+    longer get a service account token automatically.
 {{- end }}
 {{- with .Values.service.annotations }}
-  service.leaderAnnotations, service.followersAnnotations (before: service.annotations for all three Services)
+  - Copy service.annotations to service.leaderAnnotations and service.followersAnnotations. After the migration,
+    service.annotations applies only to the Service {{ $name }}.
 {{- end }}
 {{- if eq .Values.peers.secretName (printf "%s-peers" $name) }}
-  peers.secretName={{ .Values.peers.secretName }}
+  - Set peers.secretName={{ .Values.peers.secretName }} to keep the members' shared secret.
 {{- end }}
-  token=null, birth=null: without effect, ConfigMap {{ $name }}-bootstrap decides how a cluster is created
-When all pods are replaced and these values are set: kubectl --namespace {{ .Release.Namespace }} delete configmap {{ $name }}-birth
+  - Set token=null and birth=null to remove these deprecated values. The ConfigMap {{ $name }}-bootstrap replaces `birth`.
+When you have set these values and all pods have been replaced, finish the migration with this command:
+  kubectl --namespace {{ .Release.Namespace }} delete configmap {{ $name }}-birth
 {{- end }}
 {{- end -}}

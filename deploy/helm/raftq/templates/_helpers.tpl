@@ -1,16 +1,23 @@
-{{/* Empty if `enabled` is false. The value is absent after `helm upgrade --reuse-values` from an earlier chart. */}}
+{{/*
+Return "true" unless `enabled` is false. The value is absent after `helm upgrade --reuse-values` from an earlier version
+of the chart.
+*/}}
 {{- define "raftq.isEnabled" -}}
 {{- if or .Values.enabled (kindIs "invalid" .Values.enabled) }}true{{ end -}}
 {{- end -}}
 
-{{/* NAME, the prefix of all object names. As a part of another chart: with the alias, so that two copies differ. */}}
+{{/*
+Return NAME, the prefix of all object names. In a subchart, NAME includes the chart's name or alias, so that two copies
+of the chart get different names.
+*/}}
 {{- define "raftq.name" -}}
 {{- .Values.fullnameOverride | default (.Chart.IsRoot | ternary .Release.Name (printf "%s-%s" .Release.Name .Chart.Name)) -}}
 {{- end -}}
 
 {{/*
-Selector of the cluster's pods. By NAME, which is unique in a namespace: one release may contain this chart twice.
-It must never change: Kubernetes rejects an upgrade that changes a selector.
+Render the labels that select the agents' pods. They use NAME, which is unique in a namespace, because one Helm release
+may contain this chart twice. These labels must never change, because Kubernetes rejects an upgrade that changes a
+selector.
 */}}
 {{- define "raftq.selector" -}}
 app.kubernetes.io/name: raftq
@@ -25,8 +32,9 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | 
 {{- end -}}
 
 {{/*
-OpenShift assigns users itself, and rejects pods that name others. `null` in the values of a parent chart takes no
-default away, so it is left out here.
+Render the pod security context. OpenShift assigns user and group IDs itself and rejects pods that specify others, so
+the default IDs are omitted there. The template has to do this, because `null` in the values of a parent chart does not
+remove a default.
 */}}
 {{- define "raftq.podSecurityContext" -}}
 {{- $context := .Values.podSecurityContext -}}
@@ -41,8 +49,8 @@ default away, so it is left out here.
 {{- end -}}
 
 {{/*
-A released chart names its image by digest, in an annotation: `helm upgrade --reuse-values` keeps values, and with one of
-them the old image.
+Return the image reference. A packaged chart from `make release` pins its image by digest in a chart annotation. If the
+digest were a value, `helm upgrade --reuse-values` would keep the old image.
 */}}
 {{- define "raftq.image" -}}
 {{- $repository := .Values.image.repository -}}
@@ -61,13 +69,16 @@ them the old image.
 {{- .Values.serviceAccount.name | default (ternary (include "raftq.name" .) "default" .Values.serviceAccount.create) -}}
 {{- end -}}
 
-{{/* Number of pods. A StatefulSet without it has one. */}}
+{{/*
+Return the number of pods. With externalScaling, this is the number in the running StatefulSet. The field cannot be
+omitted, because Kubernetes would default it to 1.
+*/}}
 {{- define "raftq.replicas" -}}
 {{- $running := .Values.running.statefulSet -}}
 {{- dig "spec" "replicas" .Values.replicaCount (.Values.externalScaling | ternary $running dict) -}}
 {{- end -}}
 
-{{/* Environment variables of the agent that the chart sets. */}}
+{{/* Render the environment variables that the chart sets for the agent. */}}
 {{- define "raftq.environment" -}}
 - name: RAFTQ_NAME
   valueFrom:
@@ -97,7 +108,7 @@ them the old image.
     configMapKeyRef:
       name: {{ printf "%s-initial-cluster" (include "raftq.name" .) | quote }}
       key: first-ordinal
-# From the pod's own label, which kustomize may change.
+# Read from the pod's own label, because Kustomize may change that label.
 - name: INSTANCE
   valueFrom:
     fieldRef:
@@ -166,7 +177,10 @@ them the old image.
 {{- .Values.profile | default (include "raftq.applicationContainers" . | fromJsonArray | empty | ternary "fast" "steady") -}}
 {{- end -}}
 
-{{/* Namespace, labels and annotations of one Service: context, component, and the labels and annotations of its own. */}}
+{{/*
+Render the namespace, labels and annotations of a Service. Arguments: context, component, additional labels,
+annotations.
+*/}}
 {{- define "raftq.serviceMetadata" -}}
 {{- $component := dict "app.kubernetes.io/component" (index . 1) -}}
 namespace: {{ (index . 0).Release.Namespace | quote }}
@@ -178,7 +192,7 @@ annotations:
 {{- end }}
 {{- end -}}
 
-{{/* IP families in the spec of a Service, if set. */}}
+{{/* Render the IP family fields of a Service's spec, if they are set. */}}
 {{- define "raftq.ipFamilies" -}}
 {{- with .Values.service.ipFamilyPolicy }}
   ipFamilyPolicy: {{ . }}
@@ -189,7 +203,7 @@ annotations:
 {{- end }}
 {{- end -}}
 
-{{/* Ports of the Services for clients. */}}
+{{/* Render the ports of the Services that clients use. */}}
 {{- define "raftq.ports" -}}
 - name: http
   port: {{ .Values.service.port }}
@@ -200,7 +214,10 @@ annotations:
 {{- end }}
 {{- end -}}
 
-{{/* Ports of the Services for clients, as the leader writes them into its EndpointSlice: NAME=PORT/PROTOCOL in the pod. */}}
+{{/*
+Return the ports that the leader writes into the EndpointSlices of the direct route, as a comma-separated list of
+NAME=PORT/PROTOCOL. PORT is the container port.
+*/}}
 {{- define "raftq.directPorts" -}}
 {{- $named := dict "http" 7480 "raft" 7400 -}}
 {{- range concat (.Values.extraContainers | default list) (.Values.extraInitContainers | default list) -}}
@@ -213,7 +230,7 @@ annotations:
 {{- $target := .targetPort | default .port -}}
 {{- if kindIs "string" $target -}}
 {{- if not (hasKey $named $target) -}}
-{{- fail (printf "service.extraPorts: no container has the port %q, to which %q leads; name a port of extraContainers, or give its number" $target .name) -}}
+{{- fail (printf "service.extraPorts: no container has a port named %q, which is the targetPort of %q; use the name of a port in extraContainers, or a port number" $target .name) -}}
 {{- end -}}
 {{- $target = get $named $target -}}
 {{- end -}}
@@ -222,33 +239,33 @@ annotations:
 {{- join "," $ports -}}
 {{- end -}}
 
-{{/* Checks that values.schema.json cannot express. Each fails with a message that says what to do. */}}
+{{/* Run the checks that values.schema.json cannot express. Each failure message gives the remedy. */}}
 {{- define "raftq.validate" -}}
 {{- $name := include "raftq.name" . -}}
 {{- if not (regexMatch "^[a-z]([-a-z0-9]{0,50}[a-z0-9])?$" $name) -}}
-{{- fail (printf "invalid name %q: Services and pods are named after it, so it must have at most 49 lower-case letters, digits and hyphens (52 with directRoute.enabled=false) and begin with a letter (set fullnameOverride)" $name) -}}
+{{- fail (printf "invalid name %q: Services and pods are named after it, so it must begin with a letter and consist of at most 49 lower-case letters, digits and hyphens (52 with directRoute.enabled=false). Set fullnameOverride to a valid name" $name) -}}
 {{- end -}}
 {{- if and .Values.directRoute.enabled (gt (len $name) 49) -}}
-{{- fail (printf "name %q has %d characters, and the Service %[1]s-leader-direct allows only 49: set directRoute.enabled=false, which allows 52, or for a new release a shorter fullnameOverride" $name (len $name)) -}}
+{{- fail (printf "the name %q has %d characters, but the limit is 49, because the Service name %[1]s-leader-direct would be too long. Set directRoute.enabled=false, which allows 52 characters, or choose a shorter fullnameOverride if this is a new Helm release" $name (len $name)) -}}
 {{- end -}}
-{{- /* All copies of this chart in a release share the object .Release. */ -}}
+{{- /* All copies of this chart in a Helm release share the object .Release. */ -}}
 {{- $copies := get .Release "raftqCopies" | default dict -}}
 {{- if ne .Template.BasePath (get $copies $name | default .Template.BasePath) -}}
-{{- fail (printf "name %q: two copies of this chart in this release have the same name; set another fullnameOverride for one of them" $name) -}}
+{{- fail (printf "two copies of this chart in this Helm release have the same name %q; set a different fullnameOverride for one of them" $name) -}}
 {{- end -}}
 {{- $_ := set .Release "raftqCopies" (merge (dict $name .Template.BasePath) $copies) -}}
 {{- if and .Values.nofailover .Values.replicaCount (ge (mul 2 (len .Values.nofailover)) (int .Values.replicaCount)) -}}
-{{- fail (printf "nofailover: %d of %d members never lead; it must be less than half, so that each quorum contains a member that can" (len .Values.nofailover) (int .Values.replicaCount)) -}}
+{{- fail (printf "nofailover lists %d of %d members, but must list fewer than half, so that every quorum contains a member that can become the leader" (len .Values.nofailover) (int .Values.replicaCount)) -}}
 {{- end -}}
 {{- range $ordinal := .Values.nofailover -}}
 {{- if hasKey ($.Values.leaderPriority | default dict) (toString $ordinal) -}}
-{{- fail (printf "leaderPriority names pod %v, which never leads (nofailover)" $ordinal) -}}
+{{- fail (printf "leaderPriority contains the ordinal %v, but nofailover prevents that pod from becoming the leader; remove the ordinal from one of the two values" $ordinal) -}}
 {{- end -}}
 {{- end -}}
 {{- include "raftq.validateAuth" . -}}
 {{- range concat (.Values.extraVolumes | default list) (.Values.extraVolumeMounts | default list) -}}
 {{- if has .name (list "data" "peers" "token") -}}
-{{- fail (printf "extraVolumes and extraVolumeMounts: the volume name %q is used by the chart" .name) -}}
+{{- fail (printf "extraVolumes or extraVolumeMounts uses the volume name %q, which is reserved for the chart; choose another name" .name) -}}
 {{- end -}}
 {{- end -}}
 {{- include "raftq.validateExtraClaimNames" . -}}
@@ -256,7 +273,7 @@ annotations:
 {{- $taken := list "statefulset.kubernetes.io/pod-name" "apps.kubernetes.io/pod-index" "controller-revision-hash" -}}
 {{- $taken = concat $taken (keys (include "raftq.labels" . | fromYaml)) -}}
 {{- if has .Values.roleLabel $taken -}}
-{{- fail (printf "roleLabel %q: this label already selects or identifies the pods; choose another key" .Values.roleLabel) -}}
+{{- fail (printf "roleLabel %q is a label that the chart or Kubernetes already uses; choose another key" .Values.roleLabel) -}}
 {{- end -}}
 {{- range $key := keys (.Values.podLabels | default dict) | sortAlpha -}}
 {{- if eq $key $.Values.roleLabel -}}
@@ -268,7 +285,7 @@ annotations:
 {{- end -}}
 {{- range $key := keys (.Values.podAnnotations | default dict) | sortAlpha -}}
 {{- if hasPrefix "raftq.io/" $key -}}
-{{- fail (printf "podAnnotations sets %q: annotations with the prefix raftq.io/ are written by the agents" $key) -}}
+{{- fail (printf "podAnnotations sets %q, but the prefix raftq.io/ is reserved for raftq's own annotations: use another key" $key) -}}
 {{- end -}}
 {{- end -}}
 {{- $environment := list -}}
@@ -278,26 +295,26 @@ annotations:
 {{- $fixed := dict "RAFTQ_HTTP_PORT" "--http-port" "RAFTQ_RAFT_PORT" "--raft-port" "RAFTQ_DATA" "--data" -}}
 {{- range .Values.extraEnv -}}
 {{- if hasKey $fixed .name -}}
-{{- fail (printf "extraEnv sets %s, but the ports, probes and volume of this chart rely on its default" .name) -}}
+{{- fail (printf "extraEnv sets %s, but the chart's ports, probes and volume rely on the default of this setting: remove the variable" .name) -}}
 {{- end -}}
 {{- if has .name $environment -}}
-{{- fail (printf "extraEnv sets %s, which the chart sets: use the corresponding value, or extraArgs" .name) -}}
+{{- fail (printf "extraEnv sets %s, which the chart already sets: use the corresponding chart value, or override the setting in extraArgs" .name) -}}
 {{- end -}}
 {{- end -}}
 {{- range .Values.extraArgs -}}
 {{- if has (splitList "=" . | first) (values $fixed) -}}
-{{- fail (printf "extraArgs sets %s, but the ports, probes and volume of this chart rely on its default" .) -}}
+{{- fail (printf "extraArgs sets %s, but the chart's ports, probes and volume rely on the default of this setting: remove the option" .) -}}
 {{- end -}}
 {{- end -}}
 {{- range concat (.Values.extraContainers | default list) (.Values.extraInitContainers | default list) -}}
 {{- $container := .name -}}
 {{- range .ports -}}
 {{- if has .name (list "http" "raft") -}}
-{{- fail (printf "extraContainers, extraInitContainers: rename the port %[2]q of %[1]s: Services and probes use this name for the agent's port" $container .name) -}}
+{{- fail (printf "extraContainers or extraInitContainers: the container %[1]s has a port named %[2]q, but the Services and probes use that name for the agent's port; rename your port" $container .name) -}}
 {{- end -}}
 {{- end -}}
 {{- if eq .name "agent" -}}
-{{- fail "extraContainers, extraInitContainers: rename the container \"agent\": this is the name of the agent's container" -}}
+{{- fail "extraContainers or extraInitContainers: the container name \"agent\" is reserved for the raftq agent; rename your container" -}}
 {{- end -}}
 {{- end -}}
 {{- range .Values.extraInitContainers -}}
@@ -308,8 +325,9 @@ annotations:
 {{- end -}}
 
 {{/*
-Namespaces with leader Services, as JSON. `--set 'leaderServices.namespaces={shop, pay}'` leaves the space in the second
-one, and `{}` makes an empty name. Sorted, so that another order does not restart the pods.
+Return the namespaces with leader Services as a JSON list. Names are trimmed and empty names are dropped, because `--set
+'leaderServices.namespaces={shop, pay}'` keeps the space, and `{}` produces an empty name. The list is sorted, so that
+reordering it does not restart the pods.
 */}}
 {{- define "raftq.servedNamespaces" -}}
 {{- $names := list -}}

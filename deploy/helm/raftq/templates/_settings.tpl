@@ -1,11 +1,11 @@
 {{/*
-Settings of the agent that the user gives by extraEnv and extraArgs. They are read by the rules of
-agent/config_loader.py: an option overrides a variable, an empty variable is not set, and earlier names still work.
+Templates that read the agent settings in extraEnv and extraArgs. They follow the rules of agent/config_loader.py: an
+option overrides an environment variable, an empty variable counts as unset, and deprecated names still work.
 */}}
 
 {{/*
-Return these settings as a JSON object, by their current names. The value of a variable with `valueFrom` is null,
-because the chart cannot know it.
+Return the settings from extraEnv and extraArgs as a JSON object, keyed by their current names. The value of a variable
+with `valueFrom` is null, because the chart cannot know it.
 */}}
 {{- define "raftq.givenSettings" -}}
 {{- $variables := dict -}}
@@ -39,13 +39,19 @@ because the chart cannot know it.
 {{- toJson $settings -}}
 {{- end -}}
 
-{{/* Return the value of one setting, or the default if it is not given or not known. Arguments: context, name, default. */}}
+{{/*
+Return the value of one agent setting, or the default if the user does not set it or the chart cannot know its value.
+Arguments: context, name, default.
+*/}}
 {{- define "raftq.setting" -}}
 {{- $value := index (include "raftq.givenSettings" (index . 0) | fromJson) (index . 1) -}}
 {{- kindIs "string" $value | ternary $value (index . 2) -}}
 {{- end -}}
 
-{{/* Render a setting as an environment variable, unless the user gives that setting. Arguments: context, name, value. */}}
+{{/*
+Render an agent setting as an environment variable, unless extraEnv or extraArgs already sets it. Arguments: context,
+name, value.
+*/}}
 {{- define "raftq.variableUnlessGiven" -}}
 {{- $root := index . 0 -}}
 {{- $variable := index . 1 | upper | printf "RAFTQ_%s" -}}

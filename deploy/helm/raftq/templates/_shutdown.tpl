@@ -1,18 +1,18 @@
-{{/* How long a pod may take to stop. */}}
+{{/* Templates that calculate the drain time and the termination grace period of the pods. */}}
 
-{{/* The agent's default for endpoint_settle_ms in a pod. */}}
+{{/* Return the agent's default for endpoint_settle_ms when it runs in a pod. */}}
 {{- define "raftq.defaultDrainMilliseconds" -}}
 3000
 {{- end -}}
 
-{{/* The agent's drain time according to drainSeconds, where 0 leaves the agent's default. */}}
+{{/* Return the agent's drain time in milliseconds. If drainSeconds is 0, the agent's default applies. */}}
 {{- define "raftq.drainMilliseconds" -}}
 {{- mul .Values.drainSeconds 1000 | default (include "raftq.defaultDrainMilliseconds" .) -}}
 {{- end -}}
 
 {{/*
-Longest time that an orderly stop of the agent can take: the steps of shutdown.py, and those that close the agent.
-Arguments: context, and the drain time in ms that applies unless the user sets endpoint_settle_ms.
+Return the longest time in seconds that a graceful shutdown of the agent can take: the steps in agent/shutdown.py, plus
+closing the agent. Arguments: context, and the drain time in ms that applies unless the user sets endpoint_settle_ms.
 */}}
 {{- define "raftq.shutdownSeconds" -}}
 {{- $root := index . 0 -}}
@@ -21,20 +21,27 @@ Arguments: context, and the drain time in ms that applies unless the user sets e
 {{- $quorum := include "raftq.setting" (list $root "quorum_wait_ms" 10000) | float64 -}}
 {{- $application := include "raftq.setting" (list $root "application_stop_timeout_ms" 10000) | float64 -}}
 {{- $settle := include "raftq.setting" (list $root "endpoint_settle_ms" (index . 1)) | float64 -}}
-{{- /* 29 s: label 1, routes 5, open requests 3, leaving the cluster after scaling down 15, volume 5. */ -}}
+{{- /*
+The fixed timeouts add up to 29 s: 1 s to remove the leader label, 5 s to wait for the routes, 3 s for requests in
+progress, 15 s to leave the cluster after a scale-down, and 5 s to close the agent and its volume.
+*/ -}}
 {{- divf (addf (mulf 4 $election) $quorum $application $settle 29000) 1000 | ceil | int -}}
 {{- end -}}
 
 {{/*
-Shortest terminationGracePeriodSeconds that the chart accepts as a value. If the chart adds the preStop hook, it adds
-drainSeconds to the result, which also covers a longer drain of the agent.
+Return the minimum for the value terminationGracePeriodSeconds. If the chart adds the preStop hook, the minimum assumes
+the agent's default drain time, because `raftq.gracePeriodSeconds` then adds drainSeconds, which also covers a longer
+drain of the agent.
 */}}
 {{- define "raftq.minimumGracePeriodSeconds" -}}
 {{- $drain := include "raftq.addsDrainHook" . | empty | ternary "raftq.drainMilliseconds" "raftq.defaultDrainMilliseconds" -}}
 {{- include "raftq.shutdownSeconds" (list . (include $drain .)) -}}
 {{- end -}}
 
-{{/* Grace period of the pods. The preStop hook counts against it, and must not shorten the time after SIGTERM. */}}
+{{/*
+Return the grace period of the pods in seconds. The preStop hook counts against the grace period, so its duration is
+added to preserve the time after SIGTERM.
+*/}}
 {{- define "raftq.gracePeriodSeconds" -}}
 {{- $hook := include "raftq.addsDrainHook" . | empty | ternary 0 .Values.drainSeconds -}}
 {{- max (int64 .Values.terminationGracePeriodSeconds) (include "raftq.minimumGracePeriodSeconds" . | int64) | add $hook -}}

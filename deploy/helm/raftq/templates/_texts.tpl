@@ -1,12 +1,15 @@
 {{/*
-Values that Kubernetes takes as text only. YAML makes a number of 100 and a boolean of off, and people and tools save
-files without the quotes.
+Convert a value to a string, for fields in which Kubernetes accepts only strings. YAML parses an unquoted 100 as a
+number and an unquoted off as a boolean, and both users and tools often omit the quotes.
 */}}
 {{- define "raftq.text" -}}
 {{- kindIs "string" . | ternary . (toJson .) -}}
 {{- end -}}
 
-{{/* Environment variables. A boolean becomes `on` or `off` in a setting of the agent, elsewhere `true` or `false`. */}}
+{{/*
+Render a list of environment variables with string values. A boolean becomes `on` or `off` in a RAFTQ_ variable, and
+`true` or `false` in any other.
+*/}}
 {{- define "raftq.variables" -}}
 {{- $variables := list -}}
 {{- range . -}}
@@ -16,7 +19,7 @@ files without the quotes.
 {{- else if not (kindIs "invalid" .value) -}}
 {{- $text := include "raftq.text" .value -}}
 {{- if and (gt (len $text) 15) (not (kindIs "string" .value)) -}}
-{{- fail (printf "environment variable %s: put the value in quotes, because only 15 digits of a number are exact" .name) -}}
+{{- fail (printf "the value of the environment variable %s is a number that may have been rounded, because only 15 digits are exact; put the value in quotes" .name) -}}
 {{- end -}}
 {{- $variable = set (omit . "value") "value" $text -}}
 {{- end -}}
@@ -25,7 +28,7 @@ files without the quotes.
 {{- toYaml $variables -}}
 {{- end -}}
 
-{{/* Containers of an application. */}}
+{{/* Render a list of the user's containers, with the values of their environment variables as strings. */}}
 {{- define "raftq.containers" -}}
 {{- $containers := list -}}
 {{- range . -}}

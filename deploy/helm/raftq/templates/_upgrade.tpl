@@ -1,6 +1,6 @@
 {{/*
-Checks against the running cluster, before an upgrade changes anything. Each fails with a message that says what to do.
-Where the chart is rendered without access to the cluster, `lookup` finds nothing, and they pass.
+Check the values against the running StatefulSet before an upgrade changes anything. Each failure message gives the
+remedy. If the chart is rendered without access to Kubernetes, `lookup` finds nothing, and these checks pass.
 */}}
 {{- define "raftq.validateUpgrade" -}}
 {{- $name := include "raftq.name" . -}}
@@ -13,19 +13,20 @@ Where the chart is rendered without access to the cluster, `lookup` finds nothin
 {{- else -}}
 {{- include "raftq.validateSize" . -}}
 {{- end -}}
-{{- /* Another name would replace the running cluster by an empty one. */ -}}
+{{- /* Changing NAME would replace the running raftq cluster with an empty one. */ -}}
 {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items -}}
 {{- $release := dig "annotations" "meta.helm.sh/release-name" "" .metadata -}}
 {{- $chart := regexReplaceAll "-[0-9]+[.][0-9]+[.].*$" (dig "labels" "helm.sh/chart" "" .metadata) "" -}}
 {{- if and (eq $release $.Release.Name) (eq $chart $.Chart.Name) (ne .metadata.name $name) -}}
-{{- fail (printf "name %q: this release already has the StatefulSet %q, whose volumes a new name would not use (restore fullnameOverride, or install another release)" $name .metadata.name) -}}
+{{- fail (printf "cannot change the name to %q: this Helm release already has the StatefulSet %q, and renamed pods would not use its volumes. Restore the previous fullnameOverride, or install a separate Helm release" $name .metadata.name) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
 
 {{/*
-Helm 4 applies on the server, which rejects another number than `kubectl scale` or an autoscaler has set, but only after
-other objects have changed.
+Reject a replicaCount that differs from the number that `kubectl scale` or an autoscaler has set. Helm 4 uses
+server-side apply, so the API server would report a conflict, but only after Helm has changed other objects. Arguments:
+context, running StatefulSet.
 */}}
 {{- define "raftq.validateReplicas" -}}
 {{- $wanted := include "raftq.replicas" (index . 0) | int -}}
@@ -33,47 +34,51 @@ other objects have changed.
 {{- $running := int (index . 1).spec.replicas -}}
 {{- range (index . 1).metadata.managedFields -}}
 {{- if and (ne $wanted $running) (eq "scale" (dig "subresource" "" .)) (hasKey (dig "fieldsV1" "f:spec" dict .) "f:replicas") -}}
-{{- fail (printf "replicaCount %d: `kubectl scale` or an autoscaler has set the number to %d. To keep it, set externalScaling=true. To change it: kubectl scale statefulset %s --replicas=%[1]d, and repeat this upgrade" $wanted $running $name) -}}
+{{- fail (printf "replicaCount is %d, but `kubectl scale` or an autoscaler has scaled the StatefulSet to %d. To keep the current number of pods, set externalScaling=true. To change it, run `kubectl scale statefulset %s --replicas=%[1]d` and repeat this upgrade" $wanted $running $name) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
 
 {{/*
-A smaller volume is soon full for good: the agent reserves 16 MiB, and the log grows by as much between two snapshots.
-Running members keep what they have, because the storage may have given them more than they asked for.
+Reject new volumes smaller than 64Mi, which would soon be permanently full: the agent reserves 16 MiB, and the Raft log
+grows by another 16 MiB between two snapshots. Existing volumes are not checked, because the storage provider may have
+made them larger than requested.
 */}}
 {{- define "raftq.validateSize" -}}
 {{- $size := include "raftq.text" .Values.persistence.size -}}
 {{- if lt (include "raftq.bytes" $size | int64) (include "raftq.bytes" "64Mi" | int64) -}}
-{{- fail (printf "persistence.size %s: a member needs at least 64Mi, and three times the size of the document beside that" $size) -}}
+{{- fail (printf "persistence.size %s is too small: each member needs at least 64Mi, plus three times the size of the replicated data" $size) -}}
 {{- end -}}
 {{- end -}}
 
-{{/* Kubernetes rejects a change of the claim template, but after Helm has changed other objects. */}}
+{{/*
+Reject a change of the agents' claim template. Kubernetes would reject it too, but only after Helm has changed other
+objects. Arguments: context, running StatefulSet.
+*/}}
 {{- define "raftq.validateClaims" -}}
 {{- $values := (index . 0).Values.persistence -}}
 {{- $name := (index . 1).metadata.name -}}
 {{- $claim := first (index . 1).spec.volumeClaimTemplates -}}
 {{- $size := $claim.spec.resources.requests.storage -}}
 {{- $class := hasKey $claim.spec "storageClassName" | ternary ($claim.spec.storageClassName | default "-") "" -}}
-{{- $steps := printf "Change the existing claims by kubectl, run `kubectl delete statefulset %s --cascade=orphan --namespace %s`, which stops no pod, and repeat this upgrade" $name (index . 0).Release.Namespace -}}
+{{- $steps := printf "Change the existing PVCs with kubectl, then run `kubectl delete statefulset %s --cascade=orphan --namespace %s`, which leaves the pods running, and repeat this upgrade" $name (index . 0).Release.Namespace -}}
 {{- $wanted := include "raftq.text" $values.size -}}
 {{- $growth := sub (include "raftq.bytes" $wanted | int64) (include "raftq.bytes" $size | int64) -}}
 {{- if lt $growth 0 -}}
-{{- fail (printf "persistence.size %s: the volumes were created with %s, and volumes cannot shrink. Set persistence.size=%[2]s. For smaller volumes, install another release and restore a backup there" $wanted $size) -}}
+{{- fail (printf "persistence.size is %s, but the volumes were created with %s and cannot shrink. Set persistence.size=%[2]s. To get smaller volumes, install another Helm release and restore a backup there" $wanted $size) -}}
 {{- else if $growth -}}
 {{- $patch := printf `{"spec": {"resources": {"requests": {"storage": %q}}}}` $wanted -}}
-{{- fail (printf "persistence.size %s: the volumes were created with %s, and Kubernetes does not resize them by an upgrade. %s. For each claim: kubectl patch pvc data-%s-0 --patch '%s'" $wanted $size $steps $name $patch) -}}
+{{- fail (printf "persistence.size is %s, but the volumes were created with %s, and an upgrade does not resize them. %s. Resize each PVC as in this example: kubectl patch pvc data-%s-0 --patch '%s'" $wanted $size $steps $name $patch) -}}
 {{- end -}}
 {{- if ne $class ($values.storageClass | default "") -}}
-{{- fail (printf "persistence.storageClass %q: the volumes were created with %q, and stay there. For new volumes only: run `kubectl delete statefulset %s --cascade=orphan --namespace %s`, which stops no pod, and repeat this upgrade. If the claims are still Pending, they hold no data: delete them and their pods too" ($values.storageClass | default "") $class $name (index . 0).Release.Namespace) -}}
+{{- fail (printf "persistence.storageClass is %q, but the volumes were created with %q, and existing volumes cannot change their StorageClass. To use the new StorageClass for new volumes only, run `kubectl delete statefulset %s --cascade=orphan --namespace %s`, which leaves the pods running, and repeat this upgrade. If the PVCs are still Pending, they hold no data, so also delete those PVCs and their pods" ($values.storageClass | default "") $class $name (index . 0).Release.Namespace) -}}
 {{- end -}}
 {{- if or (ne (first $claim.spec.accessModes) $values.accessMode) (ne (toJson ($claim.metadata.annotations | default dict)) (toJson ($values.annotations | default dict))) -}}
-{{- fail (printf "persistence: accessMode or annotations differ from those of the claims, which an upgrade cannot change. %s" $steps) -}}
+{{- fail (printf "persistence.accessMode or persistence.annotations differs from the StatefulSet's claim template, which an upgrade cannot change. %s" $steps) -}}
 {{- end -}}
 {{- end -}}
 
-{{/* Number of bytes of a quantity such as 1.5Gi, 1e9, or 107374182400m, which Kubernetes makes of 0.1Gi. */}}
+{{/* Convert a quantity such as 1.5Gi, 1e9 or 107374182400m (which is how Kubernetes stores 0.1Gi) to bytes. */}}
 {{- define "raftq.bytes" -}}
 {{- $unit := regexFind "[A-Za-z]+$" . -}}
 {{- $power := regexFind "[kKMGTPE]" $unit | lower | default "-" -}}
@@ -85,9 +90,12 @@ Running members keep what they have, because the storage may have given them mor
 {{- end -}}
 
 {{/*
-A rolling update with podManagementPolicy Parallel begins at the highest ordinal and does not wait for unready pods with
-lower ones (kubernetes/kubernetes#96218). With just a quorum ready, it would stop one of these. From 1.37 on it does wait.
-Kubernetes 1.35.0 to 1.35.3 wait too, but for ever, and the next patch release goes on without waiting.
+Reject an upgrade whose rollout would break the quorum. With podManagementPolicy Parallel, a rolling update begins at
+the highest ordinal and does not wait for unready pods with lower ordinals (kubernetes/kubernetes#96218). If exactly a
+quorum of pods is ready, the rollout would stop one of them.
+
+Kubernetes 1.37 and later wait for the unready pods. Versions 1.35.0 to 1.35.3 also wait, but indefinitely, and 1.35.4
+does not wait, so the check applies to all versions before 1.37. Arguments: context, running StatefulSet.
 */}}
 {{- define "raftq.validateQuorum" -}}
 {{- $root := index . 0 -}}
@@ -109,7 +117,7 @@ Kubernetes 1.35.0 to 1.35.3 wait too, but for ever, and the next patch release g
 {{- end -}}
 {{- end -}}
 {{- if $stopped -}}
-{{- fail (printf "%s is not ready, and this upgrade would stop %s without waiting for it: no quorum. First repair %[1]s (kubectl describe pod %[1]s). If the upgrade itself repairs it: set updateStrategy.type=OnDelete, and delete %[1]s first, then the others one by one" $unready $stopped) -}}
+{{- fail (printf "the pod %s is not ready, and this upgrade would restart %s without waiting for it, so the members would lose their quorum. Repair %[1]s first (`kubectl describe pod %[1]s` shows its state). If this upgrade is the repair, set updateStrategy.type=OnDelete, upgrade, and then delete the pods one at a time, beginning with %[1]s" $unready $stopped) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -1,6 +1,7 @@
 {{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.earlierValues" . -}}
-# Bootstrap record of the cluster. Rendered without data: the agents write it, and an upgrade must not reset it.
+# The bootstrap record, in which the agents note that they have created a raftq cluster. It is rendered without data, so
+# that an upgrade does not reset what the agents have written.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -9,7 +10,8 @@ metadata:
   labels:
     {{- include "raftq.labels" . | nindent 4 }}
 ---
-# Members that bootstrap a new cluster. Not in the pods' template, because another number of pods must not restart them.
+# The members that bootstrap a new raftq cluster. This is not in the pod template, because scaling must not restart the
+# pods.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -22,7 +24,8 @@ data:
   first-ordinal: {{ .Values.ordinalsStart | quote }}
 {{- if include "raftq.isEarlier" . }}
 ---
-# Bootstrap record of release 8fbebe1, whose pods write it until they are replaced. The agents copy it.
+# The bootstrap record of the first 0.1.0 release. Pods of that version write to it until they are replaced, and current
+# agents copy it to NAME-bootstrap.
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -1,7 +1,7 @@
 {{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.earlierValues" . -}}
 {{- if and (eq .Values.peers.authentication "tls") .Values.peers.issuerRef -}}
-# One certificate for all members. The agents use a renewed one without a restart.
+# All members share one certificate. The agents load a renewed certificate without a restart.
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:

@@ -2,7 +2,8 @@
 {{- include "raftq.earlierValues" . -}}
 {{- if .Values.monitoring.grafanaDashboard.create -}}
 {{- $dashboard := .Values.monitoring.grafanaDashboard -}}
-# One ConfigMap for each dashboard, as there is a limit to their size. The sidecar of Grafana finds them by their label.
+# Each dashboard has its own ConfigMap, because the size of a ConfigMap is limited. Grafana's sidecar finds them by
+# label.
 {{- range $path, $_ := .Files.Glob "dashboards/*.json" }}
 {{- $name := base $path | trimSuffix ".json" }}
 ---
@@ -18,7 +19,7 @@ metadata:
     {{- toYaml . | nindent 4 }}
   {{- end }}
 data:
-  # The sidecar writes all dashboards of Grafana into one folder, by these names.
+  # The sidecar uses this key as a file name in a folder that all dashboards share, so the key has a prefix.
   raftq-{{ $name }}.json: |-
     {{- $.Files.Get $path | trim | nindent 4 }}
 {{- end }}

@@ -1,7 +1,10 @@
 {{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.earlierValues" . -}}
 {{- if and .Values.leaderServices.enabled .Values.rbac.create -}}
-{{- /* Releases of other namespaces may serve the same one. Neither part contains a dot, so no two have the same name. */}}
+{{- /*
+The Role's name includes the Helm release's namespace, because Helm releases in several namespaces may serve the same
+namespace. Neither part can contain a dot, so the name is unique.
+*/}}
 {{- $name := printf "%s.%s-leader-services" .Release.Namespace (include "raftq.name" .) -}}
 {{- range include "raftq.servedNamespaces" . | fromJsonArray }}
 ---
@@ -22,14 +25,17 @@ rules:
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
     verbs: [get, list, watch]
-  # `delete` and `restricted`: see rbac.yaml. New names cannot be granted in advance; admission.yaml limits them.
+  # The agents need `delete` because some clusters require it to change an object's owner, and OpenShift requires
+  # `endpointslices/restricted`. RBAC cannot list the names of future EndpointSlices, so the optional policies in
+  # deploy/manifests/admission.yaml restrict them instead.
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices, endpointslices/restricted]
     verbs: [create, patch, delete]
   - apiGroups: [""]
     resources: [events]
     verbs: [create]
-  # No such resource exists: by this right deploy/manifests/admission.yaml recognizes the agents.
+  # This resource does not exist. The policies in deploy/manifests/admission.yaml recognize the agents by this
+  # permission.
   - apiGroups: [raftq.io]
     resources: [leaderservices]
     verbs: [route]

@@ -2,7 +2,10 @@
 {{- include "raftq.earlierValues" . -}}
 {{- $leases := include "raftq.releasedLeases" . | fromJsonArray -}}
 {{- if and $leases .Values.rbac.create -}}
-{{- /* Releases of other namespaces may name the same one. Neither part contains a dot, so no two have the same name. */}}
+{{- /*
+The Role's name includes the Helm release's namespace, because Helm releases in several namespaces may need a Role in
+the same namespace. Neither part can contain a dot, so the name is unique.
+*/}}
 {{- $name := printf "%s.%s-leases" .Release.Namespace (include "raftq.name" .) -}}
 {{- $names := dict -}}
 {{- $pods := list -}}

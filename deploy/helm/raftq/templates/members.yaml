@@ -4,7 +4,8 @@
 {{- $name := include "raftq.name" . -}}
 {{- $never := list -}}
 {{- range .Values.nofailover }}{{ $never = append $never (int .) }}{{ end -}}
-# Settings of single members: all pods of a StatefulSet have the same environment.
+# One configuration file for each member. Environment variables cannot be used for settings that differ between members,
+# because all pods of a StatefulSet share one template.
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -1,7 +1,8 @@
 {{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.earlierValues" . -}}
 {{- if .Values.networkPolicy.enabled -}}
-# Only members reach the Raft port. A policy cannot forbid a port, so it lists all others.
+# Only members can connect to the Raft port 7400. A NetworkPolicy cannot deny a single port, so this one allows traffic
+# from anywhere to all other ports. NetworkPolicies are additive, so it defeats stricter policies for the same pods.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -22,7 +23,7 @@ spec:
       ports:
         - port: 7400
     - ports:
-        - port: 7480 # also named alone: some network plugins ignore endPort
+        - port: 7480 # listed separately, because some network plugins ignore endPort
         {{- range .Values.service.extraPorts }}
         - port: {{ .targetPort | default .port }}
         {{- end }}

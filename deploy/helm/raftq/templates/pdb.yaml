@@ -1,7 +1,7 @@
 {{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.earlierValues" . -}}
 {{- if .Values.podDisruptionBudget.enabled -}}
-# Selects all pods: a budget for the leader alone would block every drain of its node.
+# The budget selects all of the agents' pods. A budget for only the leader would block every drain of the leader's node.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -2,7 +2,8 @@
 {{- include "raftq.earlierValues" . -}}
 {{- with .Values.monitoring.podMonitor -}}
 {{- if .enabled -}}
-# The port `http` exists once in each pod, whatever runs beside the agent, so each pod is scraped once.
+# Only the agent's container has a port named `http`, so Prometheus scrapes each pod once, even if it has other
+# containers.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
@@ -29,7 +30,7 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
       relabelings:
-        # By the label `cluster`, alerts and dashboards tell releases apart.
+        # Alerts and dashboards use the label `cluster` to distinguish raftq clusters.
         - sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_instance]
           targetLabel: cluster
         {{- with .relabelings }}

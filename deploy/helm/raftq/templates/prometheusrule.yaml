@@ -5,7 +5,7 @@
 {{- $release := printf "namespace=%q,cluster=%q" $.Release.Namespace (include "raftq.instance" $) -}}
 {{- $excluded := .excludeRules | default list -}}
 {{- $alerts := list -}}
-# The files in the folder alerts, for this release alone: each release has its own rules.
+# The rules from the chart's folder alerts/, restricted to the metrics of this Helm release.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
@@ -30,7 +30,7 @@ spec:
         {{- end }}
 {{- range $excluded -}}
 {{- if not (has . $alerts) -}}
-{{- fail (printf "monitoring.prometheusRule.excludeRules: there is no alert %q, only %s" . (join ", " $alerts)) -}}
+{{- fail (printf "monitoring.prometheusRule.excludeRules: there is no alert named %q; the available alerts are %s" . (join ", " $alerts)) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

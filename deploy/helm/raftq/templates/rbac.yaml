@@ -13,7 +13,7 @@ rules:
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch]
-  # Role label and annotations, only on pods that can be members of this cluster.
+  # To set the role label and annotations. This is limited to the pods that can be members of this raftq cluster.
   - apiGroups: [""]
     resources: [pods]
     verbs: [patch]
@@ -21,13 +21,13 @@ rules:
       {{- range until 64 }}
       - {{ printf "%s-%d" $name (add $.Values.ordinalsStart .) | quote }}
       {{- end }}
-  # Number of members: those whose pods were scaled away are removed.
+  # To read the number of replicas, so that members are removed after a scale-down.
   - apiGroups: [apps]
     resources: [statefulsets]
     verbs: [get]
     resourceNames:
       - {{ $name | quote }}
-  # Bootstrap record.
+  # To read and write the bootstrap record.
   - apiGroups: [""]
     resources: [configmaps]
     verbs: [get, patch]
@@ -37,18 +37,18 @@ rules:
       - {{ printf "%s-birth" $name | quote }}
       {{- end }}
   {{- if include "raftq.usesAuthSecret" . }}
-  # Shared secret of the members and token of the clients.
+  # To read and write the members' shared secret and the API token.
   - apiGroups: [""]
     resources: [secrets]
     verbs: [get, patch]
     resourceNames:
       - {{ include "raftq.authSecret" . | quote }}
   {{- end }}
-  # To see whether the Services route to the next leader, before the previous one ends.
+  # To check that the Services route to the new leader before the previous leader exits.
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
     verbs: [list]
-  # Changes of leader, for `kubectl describe pod`.
+  # To report leader changes as Events, which `kubectl describe pod` shows.
   - apiGroups: [""]
     resources: [events]
     verbs: [create]
@@ -78,8 +78,8 @@ metadata:
   labels:
     {{- include "raftq.labels" . | nindent 4 }}
 rules:
-  # `delete`: some clusters allow only to those who may delete an object to change its owner. `restricted`: OpenShift
-  # asks for it.
+  # The agents need `delete` because some clusters require it to change an object's owner. OpenShift requires
+  # `endpointslices/restricted`.
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices, endpointslices/restricted]
     verbs: [create, patch, delete]

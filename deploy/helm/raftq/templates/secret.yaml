@@ -1,8 +1,8 @@
 {{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.earlierValues" . -}}
 {{- if include "raftq.usesAuthSecret" . -}}
-# Shared secret of the members and token of the clients. Rendered without data: the agents write it, and an upgrade must
-# not reset it.
+# Holds the members' shared secret and the API token. It is rendered without data, so that an upgrade does not reset
+# what the agents have written.
 apiVersion: v1
 kind: Secret
 metadata:
@@ -16,7 +16,8 @@ type: Opaque
 {{- $secret := .Values.running.peersSecret }}
 {{- if and $secret (eq .Values.peers.secretName $earlier) (eq .Release.Name (dig "annotations" "meta.helm.sh/release-name" "" $secret.metadata)) }}
 ---
-# Shared secret of the members, made by release 8fbebe1. With its data, because Helm would remove what it once rendered.
+# The members' shared secret, as created by the first 0.1.0 release. It is rendered with its data, because Helm would
+# otherwise remove the data that the earlier chart rendered.
 apiVersion: v1
 kind: Secret
 metadata:

@@ -12,7 +12,8 @@ metadata:
   annotations:
     {{- toYaml . | nindent 4 }}
   {{- end }}
-# The pods of the StatefulSet mount a token explicitly; other pods with this account get none by default.
+# The agents' pods mount a service account token explicitly. Other pods that use this ServiceAccount get no token by
+# default.
 automountServiceAccountToken: false
 {{- end }}
 {{- end }}

@@ -2,7 +2,8 @@
 {{- include "raftq.earlierValues" . -}}
 {{- $name := include "raftq.name" . -}}
 {{- $service := .Values.service -}}
-# Discovery among the members. Includes pods that are not ready, because members become ready only after they found each other.
+# The members discover each other through this Service. It includes pods that are not ready, because members become
+# ready only after they have found each other.
 apiVersion: v1
 kind: Service
 metadata:
@@ -24,7 +25,7 @@ spec:
       targetPort: http
       appProtocol: http
 ---
-# Any ready pod: it answers, or forwards to the leader.
+# Routes to any ready pod. The agent in that pod handles the request or forwards it to the leader.
 apiVersion: v1
 kind: Service
 metadata:
@@ -39,7 +40,7 @@ spec:
   ports:
     {{- include "raftq.ports" . | nindent 4 }}
 ---
-# The leader's pod: a new leader removes the label from all other pods before it labels its own.
+# Routes to the leader's pod. A new leader removes the leader label from all other pods before it labels its own.
 apiVersion: v1
 kind: Service
 metadata:
@@ -55,7 +56,7 @@ spec:
   ports:
     {{- include "raftq.ports" . | nindent 4 }}
 ---
-# The followers, for reads.
+# Routes to the followers, which can serve reads.
 apiVersion: v1
 kind: Service
 metadata:
@@ -72,7 +73,8 @@ spec:
     {{- include "raftq.ports" . | nindent 4 }}
 {{- if .Values.directRoute.enabled }}
 ---
-# The leader's pod, which writes its address into an EndpointSlice of its own: no pod has the labels of this selector.
+# The direct route to the leader's pod. The selector deliberately matches no pod, because the leader writes its own
+# address into an EndpointSlice of this Service.
 apiVersion: v1
 kind: Service
 metadata:

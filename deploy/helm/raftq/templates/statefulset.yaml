@@ -15,7 +15,7 @@ spec:
     start: {{ . }}
   {{- end }}
   serviceName: {{ printf "%s-headless" (include "raftq.name" .) | quote }}
-  # Members are ready only when a quorum runs, so no pod may wait for another one to be ready.
+  # Members become ready only when a quorum is running, so the pods must start without waiting for each other.
   podManagementPolicy: Parallel
   {{- with .Values.updateStrategy }}
   updateStrategy:
@@ -37,7 +37,7 @@ spec:
       annotations:
         kubectl.kubernetes.io/default-container: agent
         {{- with .Values.nofailover }}
-        # Restarts the pods when it changes.
+        # This annotation makes the pods restart when the value nofailover changes.
         raftq.io/nofailover: {{ join "," . | quote }}
         {{- end }}
         {{- with .Values.podAnnotations }}
@@ -45,7 +45,8 @@ spec:
         {{- end }}
     spec:
       serviceAccountName: {{ include "raftq.serviceAccount" . | quote }}
-      # The agent mounts a token of its own. Other containers get none, except in a release that 8fbebe1 installed.
+      # The agent's container mounts its service account token explicitly. Other containers get no token, except after
+      # an upgrade from the first 0.1.0 release.
       automountServiceAccountToken: {{ and .Values.extraContainers (include "raftq.isEarlier" .) | empty | not }}
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ include "raftq.gracePeriodSeconds" . }}
@@ -182,7 +183,7 @@ spec:
             secretName: {{ $secret | quote }}
             defaultMode: 292 # 0444
             {{- if eq $volume "auth" }}
-            optional: true # the agent waits for the values, or has copies of them
+            optional: true # the agent waits for the Secret's data, or uses the copies on its volume
             {{- end }}
         {{- end }}
         {{- if .Values.nofailover }}
@@ -198,7 +199,7 @@ spec:
       kind: PersistentVolumeClaim
       metadata:
         name: data
-        # Without the chart version: a claim template cannot be changed by an upgrade.
+        # These labels omit the chart version, because an upgrade cannot change a claim template.
         labels:
           {{- include "raftq.selector" . | nindent 10 }}
         {{- with .Values.persistence.annotations }}

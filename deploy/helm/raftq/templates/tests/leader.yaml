@@ -1,13 +1,13 @@
 {{- if include "raftq.isEnabled" . -}}
 {{- include "raftq.earlierValues" . -}}
-# `helm test NAME`: from inside the cluster, the leader's Service must reach a pod that says it leads.
+# `helm test` runs this pod. It checks that the Service NAME-leader routes to an agent that reports being the leader.
 apiVersion: v1
 kind: Pod
 metadata:
   name: {{ printf "%s-test-leader" (include "raftq.name" .) | quote }}
   namespace: {{ .Release.Namespace | quote }}
   labels:
-    # Not the members' labels: no Service and no budget may count this pod.
+    # This pod must not have the members' labels, or the Services and the PodDisruptionBudget would select it.
     app.kubernetes.io/name: raftq-test
   annotations:
     helm.sh/hook: test
@@ -56,14 +56,14 @@ spec:
                           leader = json.load(answer)
                       if leader["is_me"]:
                           break
-                      raise OSError(f"{url} reached a pod that does not lead: {leader}")
+                      raise OSError(f"{url} reached a pod that is not the leader: {leader}")
                   except OSError as error:
                       if time.monotonic() > deadline:
                           raise
                       print(error, flush=True)
                       time.sleep(1)
               print(leader)
-          finally:  # the proxy of a service mesh would keep this pod running: end that of Istio or Linkerd
+          finally:  # stop the Istio or Linkerd sidecar, if there is one, because it would keep this pod running
               for proxy in ("http://localhost:15020/quitquitquit", "http://localhost:4191/shutdown"):
                   try:
                       urllib.request.urlopen(urllib.request.Request(proxy, method="POST"), timeout=1).close()
