@@ -1,4 +1,4 @@
-"""What `make deploy` and `make release` share: reading the variables of make, and running other programs."""
+"""Helpers that `make deploy` and `make release` share, for reading make variables and running other programs."""
 
 import shlex
 import subprocess
@@ -43,6 +43,6 @@ def find_builder(*, needs_buildx: bool) -> str:
         if succeeds(name, "info") and (name != "docker" or not needs_buildx or succeeds(name, "buildx", "version")):
             return name
     raise Refused(
-        f"no image builder works here: install docker{' with buildx' if needs_buildx else ''}, podman or buildah, "
+        f"found no working image builder: install docker{' with buildx' if needs_buildx else ''}, podman or buildah, "
         "or start the Docker daemon if `docker info` cannot reach it"
     )

@@ -1,17 +1,19 @@
-"""Makes the folder `/raftq` of the image: `raftq run` for images that have no Python, or another C library.
+"""Builds the image's folder `/raftq`, a self-contained `raftq run` for images without Python or with another C library.
 
     python deploy/portable_folder.py FOLDER
 
-It has this interpreter, the loader and libraries that it needs, and the modules that `raftq run` imports with
-`--election` or `--server`. The programs in it name each other by absolute paths, so it works only as `/raftq`. Run this
-by the Python of an environment with raftq, on Linux with `patchelf` and `ldd`.
+The folder contains the running interpreter, its dynamic loader and shared libraries, and the modules that `raftq run`
+imports with `--election` or `--server`. These files refer to each other by absolute paths, so the folder works only at
+`/raftq`. Run this script on Linux, with `patchelf` and `ldd` on the PATH, in an environment that has raftq installed.
 
-`/raftq/raftq` is a launcher of a few instructions, because an image may preload a library (`LD_PRELOAD`) that needs the
-C library of that image. The loader of the interpreter reads this variable before any line of Python runs, and gives up.
-So the launcher changes the first letter of such variables, and executes `/raftq/bin/raftq`, a script. The function
-`take_hidden` (`run/image_variables.py`) finds them again. It also blocks all signals until `raftq run` handles them:
-the kernel drops a SIGTERM that the first process of a container neither handles nor blocks. The launcher is written
-here byte by byte, so that the image can be built without a compiler.
+`/raftq/raftq` is a tiny static launcher. It is needed because an image may preload a library (`LD_PRELOAD`) that
+depends on that image's C library. The interpreter's loader reads this variable before any Python code runs, and would
+fail. The launcher therefore hides such variables by changing their first letter, and then executes the script
+`/raftq/bin/raftq`. The function `take_hidden` (`run/image_variables.py`) recovers the variables.
+
+The launcher also blocks all signals until `raftq run` handles them, because the kernel drops a SIGTERM that a
+container's first process neither handles nor blocks. This file contains the launcher's machine code, so that the image
+can be built without a compiler.
 """
 
 import platform
@@ -24,7 +26,7 @@ import sys
 from pathlib import Path
 
 PLACE = Path("/raftq")
-"""Where the folder is used."""
+"""The path at which the folder must be copied or mounted."""
 PROGRAMS = ("raftq_k8s.cli.main", "raftq_k8s.run.command", "raftq_k8s.run.candidate", "raftq_k8s.run.follower")
 LATER = (
     "codecs",
@@ -36,9 +38,9 @@ LATER = (
     "site",
     "traceback",
 )
-"""What is imported when it is first needed, without a statement that shows it."""
+"""Modules that Python imports on demand, and that importing `PROGRAMS` therefore does not reveal."""
 OMITTED = ("ssl", "_hashlib", "bz2", "lzma", "zlib")
-"""Modules that others do without. OpenSSL is larger than all the rest, and the agents speak plain HTTP."""
+"""Optional modules that are left out. OpenSSL is larger than all the rest together, and the agents use plain HTTP."""
 _FIND_MODULES = f"""
 import sys
 sys.modules |= dict.fromkeys({OMITTED})
@@ -86,25 +88,25 @@ _INSTRUCTIONS = {
     4883c308                add rbx, 0x8
     4885c0                  test rax, rax
     741e                    je run
-    8b08                    mov ecx, [rax]          ; how it begins
+    8b08                    mov ecx, [rax]          ; its first four bytes
     81f94d414c4c            cmp ecx, 0x4c4c414d     ; "MALL"
     740f                    je hide
     81f9474c4942            cmp ecx, 0x42494c47     ; "GLIB"
     7407                    je hide
     6681f94c44              cmp cx, 0x444c          ; "LD"
     75db                    jne next
-    800880            hide: or byte [rax], 0x80     ; no letter of ASCII any more
+    800880            hide: or byte [rax], 0x80     ; set the high bit of the first letter
     ebd6                    jmp next
     bfb0004000        run:  mov edi, 0x4000b0       ; interpreter
     48c70424d0004000        mov [rsp], 0x4000d0     ; "-I", before the arguments
-    48c7442408e0004000      mov [rsp+0x8], 0x4000e0 ; script, for the first one
+    48c7442408e0004000      mov [rsp+0x8], 0x4000e0 ; the script replaces argv[0]
     57                      push rdi                ; and the interpreter before both
     4889e6                  mov rsi, rsp
     b83b000000              mov eax, 0x3b           ; execve returns only if it fails
     0f05                    syscall
     bf02000000              mov edi, 0x2
     be00014000              mov esi, 0x400100
-    ba60000000              mov edx, 0x60           ; then write the complaint
+    ba60000000              mov edx, 0x60           ; then write the error message
     b801000000              mov eax, 0x1
     0f05                    syscall
     bf7f000000              mov edi, 0x7f           ; and exit with 127
@@ -132,7 +134,7 @@ _INSTRUCTIONS = {
     88898852                mov w8, #0x444c         ; "LD"
     648440f8          next: ldr x4, [x3], #8        ; next variable, or 0
     840100b4                cbz x4, run
-    850040b9                ldr w5, [x4]            ; how it begins
+    850040b9                ldr w5, [x4]            ; its first four bytes
     bf00066b                cmp w5, w6
     c0000054                b.eq hide
     bf00076b                cmp w5, w7
@@ -140,7 +142,7 @@ _INSTRUCTIONS = {
     a93c0012                and w9, w5, #0xffff
     3f01086b                cmp w9, w8
     e1feff54                b.ne next
-    a5001932          hide: orr w5, w5, #0x80       ; no letter of ASCII any more
+    a5001932          hide: orr w5, w5, #0x80       ; set the high bit of the first letter
     85000039                strb w5, [x4]
     f4ffff17                b next
     001680d2          run:  mov x0, #0xb0           ; interpreter
@@ -149,12 +151,12 @@ _INSTRUCTIONS = {
     06c00091                add x6, x0, #0x30       ; script
     e12300d1                sub x1, sp, #0x8
     201400a9                stp x0, x5, [x1]
-    260800f9                str x6, [x1, #16]       ; for the first argument
+    260800f9                str x6, [x1, #16]       ; the script replaces argv[0]
     a81b80d2                mov x8, #0xdd           ; execve returns only if it fails
     010000d4                svc #0x0
     400080d2                mov x0, #0x2
     c1800091                add x1, x6, #0x20
-    020c80d2                mov x2, #0x60           ; then write the complaint
+    020c80d2                mov x2, #0x60           ; then write the error message
     080880d2                mov x8, #0x40
     010000d4                svc #0x0
     e00f80d2                mov x0, #0x7f           ; and exit with 127
@@ -162,13 +164,15 @@ _INSTRUCTIONS = {
     010000d4                svc #0x0
 """,
 }
-"""The launcher in machine code and assembly language. `MALL`, `GLIB` and `LD` are how the names begin that it hides."""
+"""The launcher in machine code and assembly language. It hides variables that begin with `MALL`, `GLIB` or `LD`."""
 _ELF_MACHINES = {"x86_64": 62, "aarch64": 183}
 
 
 def launcher(machine: str) -> bytes | None:
-    """Static program for this kind of processor (`uname -m`). `None`: use the script, which does without it where no
-    library is preloaded."""
+    """Return the launcher as a static executable for this architecture (`uname -m`), or `None` if it is unsupported.
+
+    The caller then uses the script directly, which works as long as the image preloads no library.
+    """
     if machine not in _INSTRUCTIONS:
         return None
     code = b"".join(bytes.fromhex(line.split()[0]) for line in _INSTRUCTIONS[machine].splitlines() if line.strip())
@@ -200,10 +204,10 @@ def main(folder: Path) -> None:
 
 
 def _add_module(name: str, file: Path, library: Path) -> list[Path]:
-    """Returns the copy if it is a binary."""
+    """Add a module to `library`. Return a list with the copy of an extension module, or an empty list for bytecode."""
     if file.suffix == ".so":
         return [_copy(file, library / "lib-dynload" / file.name)]
-    target = library / name.replace(".", "/")  # also raftq: where other packages belong, distributions do not agree
+    target = library / name.replace(".", "/")  # raftq too, because the site-packages path varies by distribution
     target = target / "__init__.pyc" if file.name == "__init__.py" else target.with_name(target.name + ".pyc")
     target.parent.mkdir(parents=True, exist_ok=True)
     source = f"{PLACE / target.relative_to(library.parents[1])}".removesuffix("c")  # as it is shown in a traceback
@@ -215,7 +219,7 @@ _UNCHECKED = py_compile.PycInvalidationMode.UNCHECKED_HASH
 
 
 def _add_libraries(binaries: list[Path], folder: Path) -> None:
-    """Copy the loader and all shared libraries, and have the binaries use them."""
+    """Copy the loader and all shared libraries, and patch the binaries to use the copies."""
     needed = "\n".join(
         subprocess.run(["ldd", each], stdout=subprocess.PIPE, text=True, check=True).stdout for each in binaries
     )

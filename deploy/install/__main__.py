@@ -19,7 +19,7 @@ _INSTRUCTIONS = {"kubectl": "https://kubernetes.io/docs/tasks/tools/", "helm": "
 
 
 def deploy(options: Options) -> None:
-    """Lead from the working tree to a running Helm release. Raises `Refused`."""
+    """Build the image from the working tree, and install or upgrade the Helm release with it. Raises `Refused`."""
     for program, instructions in _INSTRUCTIONS.items():
         if shutil.which(program) is None:
             raise Refused(f"{program} is not on the PATH: install it ({instructions})")
@@ -48,7 +48,7 @@ def deploy(options: Options) -> None:
 
 
 def _deliver(builder: str, options: Options, unique: ImageName, load_into: LocalCluster | None) -> None:
-    """Load or push the image under both names: the Helm release uses the unique one, and the examples the other."""
+    """Load or push the image under both names. The Helm release uses the unique name, and the examples the other."""
     _step(
         2, f"Loading the image into the {load_into.tool} cluster {load_into.name}" if load_into else "Pushing the image"
     )
@@ -65,15 +65,18 @@ def _local_cluster(context: Context) -> LocalCluster:
     if context.looks_like is None:
         raise Refused(f"the context {context.name} is not a kind, minikube or k3d cluster, so {use_registry}")
     if problem := context.looks_like.check(context.server):
-        raise Refused(f"{problem}, and the image cannot be loaded: install or repair that, or {use_registry}")
+        raise Refused(f"{problem}, so the image cannot be loaded: fix that problem, or {use_registry}")
     return context.looks_like
 
 
 def _ask_for_confirmation(context: Context, options: Options) -> None:
-    """Ask even for a local cluster: a variable IMAGE that was left in the shell must not overwrite another image."""
+    """Ask the user to confirm the push and the installation. Raises `Refused` if the user does not confirm.
+
+    This applies even to a local cluster, because an IMAGE variable left in the shell could overwrite another image.
+    """
     plan = f"{options.image}, and deploy it to the namespace {options.namespace} of the context {context.name}"
     if not sys.stdin.isatty():
-        raise Refused(f"there is no terminal to ask on: add YES=1 to push {plan}")
+        raise Refused(f"cannot ask for confirmation without a terminal: add YES=1 to push {plan}")
     try:
         answer = input(f"\nPush {plan}? [y/N] ")
     except EOFError:

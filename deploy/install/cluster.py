@@ -1,4 +1,4 @@
-"""The cluster of the current kubectl context, and whether kind, minikube or k3d runs it on this machine."""
+"""Finds the cluster of the current kubectl context, and detects whether it is a local kind, minikube or k3d cluster."""
 
 import json
 import shutil
@@ -17,7 +17,10 @@ class LocalCluster(NamedTuple):
     name: str
 
     def check(self, server: str) -> str | None:
-        """Return why this cluster is not the one at `server`, or `None` if it is. Any context can have its name."""
+        """Check that this local cluster is the one at `server`. Return the problem, or `None` if there is none.
+
+        The name of a context does not prove this, because any context can be given such a name.
+        """
         if shutil.which(self.tool) is None:
             return f"{self.tool} is not on the PATH"
         commands = {
@@ -27,7 +30,7 @@ class LocalCluster(NamedTuple):
         }
         answer = _capture(self.tool, *commands[self.tool], self.name)
         if answer.returncode:
-            return f"{self.tool} does not find the cluster {self.name} ({_last_line(answer.stderr or answer.stdout)})"
+            return f"{self.tool} cannot find the cluster {self.name} ({_last_line(answer.stderr or answer.stdout)})"
         if self.tool != "minikube" and server not in answer.stdout.split():
             return f"the {self.tool} cluster {self.name} is not the one at {server}"
         return None
@@ -50,7 +53,7 @@ class Context(NamedTuple):
 
     @property
     def kubectl(self) -> tuple[str, ...]:
-        """The start of every kubectl command. Switching the context in another terminal must not redirect a run."""
+        """The prefix of every kubectl command. It pins the context, in case the user switches contexts during a run."""
         return ("kubectl", "--context", self.name)
 
 
@@ -90,7 +93,7 @@ def check_reachable(context: Context) -> None:
 
 
 def node_architectures(context: Context) -> set[str]:
-    """Return the CPU architectures of the nodes, such as `amd64`, or nothing if the user may not list the nodes."""
+    """Return the CPU architectures of the nodes, such as `amd64`, or an empty set if listing nodes fails."""
     output = "jsonpath={.items[*].status.nodeInfo.architecture}"
     return set(_capture(*context.kubectl, _REQUEST_TIMEOUT, "get", "nodes", "--output", output).stdout.split())
 

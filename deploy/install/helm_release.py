@@ -17,7 +17,7 @@ from deploy.install.options import ImageName
 NAME = "raftq"
 CHART = Path(__file__).parents[1] / "helm" / "raftq"
 OLDEST_HELM = (3, 14)
-"""The first version with `--reset-then-reuse-values`."""
+"""The first Helm version that has `--reset-then-reuse-values`."""
 DIAGNOSE_AFTER_S, ROLLOUT_TIMEOUT_S, POLL_TIMEOUT_S = 90, 300, 30
 
 
@@ -51,7 +51,9 @@ class HelmRelease(NamedTuple):
             if revision and pod["metadata"]["labels"]["controller-revision-hash"] != revision and not _runs_agent(pod)
         ]
         if stuck:
-            print(f"Replacing {', '.join(stuck)}, where the earlier revision does not run.", flush=True)
+            print(
+                f"Replacing {', '.join(stuck)}, in which the agent of an earlier revision is not running.", flush=True
+            )
             _output(*self._kubectl, "delete", "pod", *stuck, "--ignore-not-found", "--wait=false")
 
     def _updated_revision(self) -> str | None:
@@ -93,7 +95,7 @@ class HelmRelease(NamedTuple):
         return subprocess.run([*self._kubectl, *status], check=False).returncode == 0
 
     def pods_with_roles(self) -> str:
-        """Return kubectl's table of the pods, after waiting for their labels, which follow an election."""
+        """Wait until the agents have labelled their pods with their roles, and return kubectl's table of the pods."""
         label = self.values["roleLabel"]
         for _ in _polls():
             roles = [pod["metadata"]["labels"].get(label) for pod in self._pods()]
@@ -102,7 +104,7 @@ class HelmRelease(NamedTuple):
         return self._get_pods("--label-columns", label)
 
     def _pods(self) -> list[dict[str, Any]]:
-        """Return the pods of the StatefulSet. Others, such as that of `helm test`, can match its selector too."""
+        """Return the StatefulSet's own pods. Other pods, such as the `helm test` pod, can also match its selector."""
         pods = json.loads(self._get_pods("--output", "json"))["items"]
         return [pod for pod in pods if "controller-revision-hash" in pod["metadata"]["labels"]]
 
@@ -152,7 +154,7 @@ def install_or_upgrade(context: Context, namespace: str, image: ImageName, optio
     except Refused as refused:
         if succeeds(*context.kubectl, "--namespace", namespace, "auth", "can-i", "create", "endpointslices"):
             raise
-        remedy = 'if it is about permissions for EndpointSlices, add ARGS="--set directRoute.enabled=false"'
+        remedy = 'if the error is about permissions for EndpointSlices, add ARGS="--set directRoute.enabled=false"'
         raise Refused(f"{refused}: {remedy}") from None
     values = json.loads(_output("helm", "get", "values", NAME, *target, "--all", "--output", "json"))
     name = values.get("fullnameOverride") or NAME
@@ -173,7 +175,7 @@ def _polls() -> Iterator[None]:
 
 
 def _output(*words: str) -> str:
-    """Return what a program prints; its errors go to the terminal. Raises `Refused`."""
+    """Run a program and return its standard output. Its errors go to the terminal. Raises `Refused` if it fails."""
     with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as process:
         try:
             output, _ = process.communicate()

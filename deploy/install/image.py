@@ -13,27 +13,27 @@ from raftq_k8s.release import commit
 
 REPOSITORY = Path(__file__).parents[2]
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
-"""The names that Kubernetes has for those of `uname -m`."""
+"""The Kubernetes name for each architecture that `uname -m` reports."""
 
 
 def _temporary_folder() -> TemporaryDirectory[str]:
-    """Create it in the clone, because Docker cannot see /tmp if it is installed as a snap."""
+    """Create a temporary folder inside the clone, because Docker cannot access /tmp if it is installed as a snap."""
     (REPOSITORY / "build").mkdir(exist_ok=True)
     return TemporaryDirectory(prefix="deploy-", dir=REPOSITORY / "build")
 
 
 def platform_options(nodes: Collection[str], machine: str) -> list[str]:
-    """Return the options with which a machine builds for nodes that all have another architecture."""
+    """Return the builder's `--platform` option if all nodes share an architecture that differs from `machine`."""
     if len(nodes) != 1 or _ARCHITECTURES.get(machine, machine) in nodes:
         return []
     return ["--platform", f"linux/{next(iter(nodes))}"]
 
 
 def build(builder: str, name: ImageName, nodes: Collection[str], options: Sequence[str]) -> ImageName:
-    """Build the image under `name`, and return its second name, which contains the image ID. Raises `Refused`."""
+    """Build the image under `name`, and return a unique name that contains the image ID. Raises `Refused`."""
     if len(nodes) != 1 and not any(option.startswith("--platform") for option in options):
         print(
-            "The architecture of the nodes is unknown or mixed, so the image is built for that of this machine. "
+            "The architecture of the nodes is unknown or mixed, so the image is built for this machine's. "
             'To choose another one, add for example BUILD_ARGS="--platform linux/amd64".',
             flush=True,
         )

@@ -13,7 +13,8 @@ _PART = r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*"
 _IMAGE = re.compile(
     rf"(?P<repository>(?:[a-z0-9.-]+(?::[0-9]+)?/)?{_PART}(?:/{_PART})*)(?::(?P<tag>\w[\w.-]{{0,114}}))?", re.ASCII
 )
-"""A tag has at most 128 characters, and `ImageName.with_id` adds 13."""
+"""Matches an image name. Its tag is limited to 115 characters, because `ImageName.with_id` adds 13 and 128 are allowed.
+"""
 _NAMESPACE = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 
 
@@ -33,7 +34,7 @@ class ImageName(NamedTuple):
                 f"IMAGE={typed} is not a valid image name: write it in lower case and without a scheme or digest, "
                 "for example IMAGE=registry.example.org/raftq"
             )
-        # Docker would take a bare name for one on Docker Hub, and podman for a local one.
+        # Add a host to a bare name, which Docker would treat as a Docker Hub image and podman as a local one.
         repository = found["repository"] if "/" in found["repository"] else f"localhost/{found['repository']}"
         return cls(repository, found["tag"] or VERSION)
 
@@ -43,9 +44,10 @@ class ImageName(NamedTuple):
         return not self.repository.startswith("localhost/")
 
     def with_id(self, image_id: str) -> Self:
-        """Return a name that belongs to this build alone.
+        """Return a name whose tag is unique to this build.
 
-        Nodes do not pull a tag again that they have, and Kubernetes rolls out nothing unless the pod template changes.
+        Nodes do not pull a tag that they already have, and Kubernetes starts a rollout only if the pod template
+        changes.
         """
         return self._replace(tag=f"{self.tag}-{image_id.strip().removeprefix('sha256:')[:12]}")
 

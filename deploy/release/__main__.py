@@ -1,19 +1,19 @@
-"""Makes a release of the commit that is checked out, and publishes image and chart.
+"""`make release`: builds a release from the checked-out commit, and publishes its image and chart.
 
     make release REGISTRY=ghcr.io/OWNER
 
-pushes the image HOST/OWNER/raftq and the chart HOST/OWNER/charts/raftq, and writes all other files to `dist/`. Further
-variables:
+This pushes the image HOST/OWNER/raftq and the chart HOST/OWNER/charts/raftq, and writes all other files to `dist/`.
+These variables are optional:
 
-- `DRY_RUN=1`: build no image, and push nothing
-- `IMAGE_DIGEST`: digest of an image that is in the registry already, instead of building one
-- `PLATFORMS`: of the image, for example `linux/amd64`. Default: that and `linux/arm64`, where the builder can do both
-- `ARGS`: further options of the image's builder
-- `PLAIN_HTTP=1`: for a registry without TLS
-- `SOURCE`: web page of the repository, to which links lead. Default: that of the remote `origin`
+- `DRY_RUN=1`: do not build the image, and do not push anything.
+- `IMAGE_DIGEST`: use this image, which is already in the registry, instead of building one.
+- `PLATFORMS`: the platforms of the image. Default: `linux/amd64` and `linux/arm64`, if the builder supports both.
+- `ARGS`: additional options for the image builder.
+- `PLAIN_HTTP=1`: connect to the registry without TLS.
+- `SOURCE`: the repository's web address, which is used in links. Default: the address of the remote `origin`.
 
-One commit and one image digest always make the same chart, wheel and plugin, bit for bit. A version is published once:
-a second run from the same commit repeats what is missing, and from another one it is refused.
+The same commit and image digest always produce the same chart, wheel and plugin, bit for bit. A version is published
+only once: a second run from the same commit completes any missing steps, and a run from another commit is refused.
 """
 
 import hashlib
@@ -38,7 +38,7 @@ from deploy.release.source import Source, exported
 REPOSITORY = Path(__file__).parents[2]
 NOTES, CHECKSUMS, PUSHED = "RELEASE_NOTES.md", "SHA256SUMS", "SHA256SUMS.registry"
 _MANIFESTS_HEAD = """\
-# raftq {version} without Helm. Install it with
+# raftq {version} without Helm. To install it, run:
 #
 #     kubectl create namespace raftq
 #     kubectl apply --filename raftq.yaml
@@ -55,10 +55,10 @@ class Options(NamedTuple):
 
     @classmethod
     def read(cls, variables: Mapping[str, str]) -> Self:
-        """From the variables of `make`. Raises `Refused`."""
+        """Read the options from the variables that make exports. Raises `Refused`."""
         digest = variables.get("IMAGE_DIGEST", "").strip().rpartition("@")[2]
         if digest and not re.fullmatch(r"sha256:[0-9a-f]{64}", digest):
-            raise Refused(f"IMAGE_DIGEST={digest} is no digest: write sha256: and 64 digits")
+            raise Refused(f"IMAGE_DIGEST={digest} is not a digest: write sha256: followed by 64 hexadecimal digits")
         return cls(
             registry=Registry(
                 registry_address(variables.get("REGISTRY", "")), plain_http=is_set(variables, "PLAIN_HTTP")
@@ -89,7 +89,7 @@ def release(repository: Path, options: Options) -> None:
         digest = options.digest if options.dry_run else _image_digest(source, options)
         chart = made / f"raftq-{source.version}.tgz"
         chart.write_bytes(released_chart(source, registry, digest))
-        os.utime(chart, (source.time, source.time))  # helm writes it into the registry
+        os.utime(chart, (source.time, source.time))  # Helm records this time in the registry
         (made / "raftq.yaml").write_text(_manifests(source, chart))
         sums = {path.name: hashlib.sha256(path.read_bytes()).hexdigest() for path in sorted(made.iterdir())}
         (made / CHECKSUMS).write_text(_lines(sums))
@@ -101,14 +101,17 @@ def release(repository: Path, options: Options) -> None:
             http = " --plain-http" if registry.plain_http else ""
             print(f"released: helm install raftq oci://{registry.chart} --version {source.version}{http}")
         else:
-            print("nothing is published: DRY_RUN is set")
+            print("nothing was published, because DRY_RUN is set")
         shutil.rmtree(repository / "dist", ignore_errors=True)
         shutil.copytree(made, repository / "dist")
     print("\n".join(f"dist/{path.name}" for path in sorted((repository / "dist").iterdir())))
 
 
 def _image_digest(source: Source, options: Options) -> str:
-    """Digest of the image that this release names: the one of an earlier run, the one given, or that of a new image."""
+    """Return the digest of the release's image: from an earlier run, from `IMAGE_DIGEST`, or from a new build.
+
+    Raises `Refused` if this version was already published from another commit or with another image.
+    """
     registry = options.registry
     earlier = registry.annotations(source.version)
     if earlier is None:
@@ -116,15 +119,18 @@ def _image_digest(source: Source, options: Options) -> str:
     commit, (name, _, digest) = earlier.get(COMMIT, "unknown"), earlier.get(IMAGE, "").partition("@")
     if (commit, name) != (source.commit, registry.image) or options.digest not in ("", digest):
         raise Refused(
-            f"{registry.chart} has {source.version} already, of commit {commit} with the image {name}@{digest}. "
-            "A released version never changes: raise the version"
+            f"{registry.chart} already has version {source.version}, from commit {commit} with the image "
+            f"{name}@{digest}. A published version cannot be changed: increase the version number"
         )
-    print(f"{source.version} is in the registry already, with the image {digest}")
+    print(f"{source.version} is already in the registry, with the image {digest}")
     return digest
 
 
 def _python_package(source: Source, folder: Path) -> Path:
-    """Write wheel and source archive, and return the wheel. The README is their description in the package index."""
+    """Build the wheel and the source archive in `folder`, and return the wheel's path.
+
+    The README's links are made absolute first, because the package index shows it as the description.
+    """
     readme = source.folder / "README.md"
     readme.write_text(with_absolute_links(readme.read_text(), "", files_address(source)))
     command = [sys.executable, "-m", "hatchling", "build", "--directory", str(folder)]
@@ -134,7 +140,7 @@ def _python_package(source: Source, folder: Path) -> Path:
 
 
 def _manifests(source: Source, chart: Path) -> str:
-    """What the chart renders, as `deploy/manifests` has it."""
+    """Render the packaged chart as plain manifests, in the same form as `deploy/manifests/raftq.yaml`."""
     command = ["sh", str(source.folder / "deploy" / "manifests" / "render.sh"), "-", str(chart)]
     return _MANIFESTS_HEAD.format(version=source.version) + re.sub(r"\A(#.*\n)+", "", _output(command))
 
@@ -147,7 +153,7 @@ def _output(command: Sequence[str], cwd: Path | None = None, env: Mapping[str, s
 
 
 def _lines(digests: Mapping[str, str]) -> str:
-    """As `sha256sum` writes them."""
+    """Format the digests as lines in the output format of `sha256sum`."""
     return "".join(f"{digest.removeprefix('sha256:')}  {name}\n" for name, digest in digests.items())
 
 

@@ -1,4 +1,4 @@
-"""Archives that are the same bit for bit wherever they are made: no times, owners, modes or order of a machine."""
+"""Reproducible archives, which do not depend on the file times, owners, modes or file order of the build machine."""
 
 import gzip
 import io
@@ -8,7 +8,7 @@ from pathlib import Path
 
 
 def packed(files: Mapping[str, bytes], time: int, programs: frozenset[str] = frozenset()) -> bytes:
-    """A `.tar.gz` with these files, whose times are all `time`. `programs`: names of those that can be executed."""
+    """Return a `.tar.gz` of `files`, all with the modification time `time`. Files in `programs` are executable."""
     buffer = io.BytesIO()
     with (
         gzip.GzipFile(filename="", mode="wb", fileobj=buffer, mtime=time) as compressed,
@@ -23,8 +23,8 @@ def packed(files: Mapping[str, bytes], time: int, programs: frozenset[str] = fro
 
 
 def unpack(archive: bytes, folder: Path) -> None:
-    """Write the files of a tar archive of this project, compressed or not, to `folder`."""
+    """Extract one of this project's own tar archives, compressed or not, into `folder`."""
     with tarfile.open(fileobj=io.BytesIO(archive)) as files:
-        # Not by the argument `filter`: Python has it from 3.11.4 on, and Debian 12 has 3.11.2.
+        # The argument `filter` of `extractall` needs Python 3.11.4, but Debian 12 has 3.11.2.
         files.extraction_filter = getattr(tarfile, "data_filter", None)
         files.extractall(folder)

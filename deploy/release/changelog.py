@@ -1,4 +1,4 @@
-"""What CHANGELOG.md says of one version: notes for the release, and the list of changes that Artifact Hub shows."""
+"""Extracts one version from CHANGELOG.md, as release notes and as the list of changes that Artifact Hub shows."""
 
 import posixpath
 import re
@@ -6,16 +6,19 @@ import re
 from deploy.commands import Refused
 
 _KINDS = ("added", "changed", "deprecated", "removed", "fixed", "security")
-"""Headings of Keep a Changelog, which Artifact Hub knows by the same names."""
+"""The headings of Keep a Changelog. Artifact Hub uses the same names for its kinds of changes."""
 _LINK = re.compile(r"(!?)\[([^\]]+)\]\(([^)]+)\)")
 _IMAGE = re.compile(r'\b(src|srcset)="([^"]+)"')
 
 
 def notes(changelog: str, version: str) -> str:
-    """Text under the heading of that version, with each paragraph in one line: GitHub shows every line break."""
+    """Return the changelog's section for `version`. Raises `Refused` if it is missing or empty.
+
+    Each paragraph is joined into one line, because GitHub preserves line breaks in release notes.
+    """
     found = re.search(rf"^## \[?{re.escape(version)}(?![\w.-]).*\n((?:(?!## ).*\n?)*)", changelog, re.MULTILINE)
     if not found or not found[1].strip():
-        raise Refused(f"CHANGELOG.md says nothing about {version}: add a heading `## {version}` with its changes")
+        raise Refused(f"CHANGELOG.md has no entry for {version}: add a heading `## {version}` with its changes")
     lines: list[str] = []
     for line in found[1].strip().splitlines():
         continues = line.strip() and not re.match(r"#|\||- ", line)
@@ -27,7 +30,7 @@ def notes(changelog: str, version: str) -> str:
 
 
 def changes(notes: str) -> list[dict[str, str]]:
-    """Items of the lists in `notes`, as plain text."""
+    """Return the list items in `notes` as Artifact Hub changes, each with its kind and a description without links."""
     found = []
     for section in re.split(r"^### ", notes, flags=re.MULTILINE)[1:]:
         title, _, text = section.partition("\n")
@@ -38,9 +41,9 @@ def changes(notes: str) -> list[dict[str, str]]:
 
 
 def with_absolute_links(markdown: str, folder: str, files: str) -> str:
-    """The text of a file in `folder`, whose links and images also work elsewhere.
+    """Make the relative links and images absolute in the Markdown of a file that is in `folder`.
 
-    `files`: address of the repository's files. If it is empty, the text stays as it is.
+    `files` is the base URL of the repository's files. If it is empty, the text is returned unchanged.
     """
 
     def absolute(target: str, *, is_image: bool) -> str:

@@ -1,6 +1,6 @@
-"""The chart of a release: that of the repository, with the released image and what Artifact Hub shows.
+"""Packages the chart for a release, and adds the published image and the metadata for Artifact Hub.
 
-Not by `helm package`, which writes the time of the day into the archive.
+`helm package` is not used, because it writes the current time into the archive.
 """
 
 from fnmatch import fnmatch
@@ -15,13 +15,13 @@ from deploy.release.registry import Registry
 from deploy.release.source import CHART, Source
 
 BUILT_HERE = "localhost/raftq"
-"""Repository of the image in a chart that is not released."""
+"""The image repository in the chart's source files, which packaging replaces with the published one."""
 IMAGE, COMMIT = "raftq.io/image", "raftq.io/commit"
-"""Annotations of the chart. `raftq.image` in its templates reads the first."""
+"""Keys of annotations in Chart.yaml. The template `raftq.image` reads `IMAGE`."""
 
 
 class _Dumper(yaml.SafeDumper):
-    """Writes texts of several lines as people do."""
+    """A YAML dumper that writes multi-line strings as literal blocks."""
 
 
 _Dumper.add_representer(
@@ -35,7 +35,7 @@ def as_yaml(value: Any) -> str:
 
 
 def released_chart(source: Source, registry: Registry, digest: str) -> bytes:
-    """The packed chart, with the image of this digest. Without one, its version is the image's tag."""
+    """Return the chart archive, with the image pinned to `digest`. If `digest` is empty, the version is the tag."""
     files = _chart_files(source.folder / CHART)
     charts = registry.chart.rpartition("/")[0]
     replaced = {
@@ -45,7 +45,7 @@ def released_chart(source: Source, registry: Registry, digest: str) -> bytes:
     for name, texts in replaced.items():
         text = files[name].decode()
         for here, released in texts.items():
-            assert here in text, f"{name} of the chart has no {here}"
+            assert here in text, f"the chart's {name} does not contain {here}"
             text = text.replace(here, released)
         files[name] = text.encode()
     readme = with_absolute_links(files["README.md"].decode(), CHART.as_posix(), files_address(source))
@@ -56,12 +56,12 @@ def released_chart(source: Source, registry: Registry, digest: str) -> bytes:
 
 
 def files_address(source: Source) -> str:
-    """Where the files of the commit can be read, or empty."""
+    """Return the base URL of the commit's files, or an empty string if the repository has no web address."""
     return f"{source.address}/blob/{source.commit}" if source.address else ""
 
 
 def _chart_files(folder: Path) -> dict[str, bytes]:
-    """Files of the chart that its `.helmignore` does not leave out."""
+    """Read the chart's files, except for those that `.helmignore` excludes."""
     lines = (folder / ".helmignore").read_text().splitlines()
     ignored = [line.rstrip("/") for line in lines if line and not line.startswith("#")]
     names = [path.relative_to(folder) for path in sorted(folder.rglob("*")) if path.is_file()]
@@ -70,7 +70,7 @@ def _chart_files(folder: Path) -> dict[str, bytes]:
 
 
 def _metadata(source: Source, image: str) -> dict[str, Any]:
-    """Chart.yaml."""
+    """Return the contents of Chart.yaml with the release's annotations and links added."""
     metadata: dict[str, Any] = yaml.safe_load(source.read(*CHART.parts, "Chart.yaml"))
     annotations = metadata.pop("annotations", {}) | {COMMIT: source.commit}
     if image:
@@ -79,7 +79,7 @@ def _metadata(source: Source, image: str) -> dict[str, Any]:
         metadata |= {"home": source.address, "sources": [source.address]}
         links = {
             "Quick start": f"{files_address(source)}/docs/quick-start.md",
-            "Documentation": f"{files_address(source)}/docs/README.md",
+            "Documentation": f"{files_address(source)}/README.md",
             "support": f"{source.address}/issues",
         }
         annotations["artifacthub.io/links"] = as_yaml([{"name": name, "url": url} for name, url in links.items()])

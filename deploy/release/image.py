@@ -1,7 +1,7 @@
-"""The image of a release: built and pushed by docker buildx, podman or buildah, whichever works here.
+"""Builds and pushes the image of a release with docker buildx, podman or buildah, whichever is available.
 
-All three can build for other processors if the kernel can run their programs, and docker only with a builder that keeps
-several images under one name.
+All three can build for another CPU architecture if the kernel can emulate it. Docker also needs a builder that supports
+multi-platform images.
 """
 
 import json
@@ -24,13 +24,14 @@ _OWN = {"x86_64": "linux/amd64", "amd64": "linux/amd64", "aarch64": "linux/arm64
 
 
 def published_image(source: Source, registry: Registry, platforms: Sequence[str], options: str) -> str:
-    """Build and push the image. Returns its digest.
+    """Build and push the image, and return its digest.
 
-    `platforms`: default is what the builder can do of `WANTED`. `options`: further options of the builder.
+    If `platforms` is empty, the image is built for all platforms in `WANTED` that the builder supports. `options` are
+    additional options for the builder.
     """
     builder = find_builder(needs_buildx=True)
     chosen = platforms or (_platforms_of_docker() if builder == "docker" else _emulated())
-    print(f"image for {' and '.join(chosen)}, by {builder}", flush=True)
+    print(f"building the image for {' and '.join(chosen)} with {builder}", flush=True)
     labels = {"org.opencontainers.image.version": source.version, "org.opencontainers.image.revision": source.commit}
     if source.address:  # GitHub shows the image on the page of this repository
         labels["org.opencontainers.image.source"] = source.address
@@ -46,7 +47,7 @@ def published_image(source: Source, registry: Registry, platforms: Sequence[str]
             run("docker", "buildx", "build", *push, *build)
             digest: str = json.loads(answer.read_text())["containerimage.digest"]
             return digest
-        # A list of images, which may be one. Its name is new, because a build adds to a list that is there.
+        # The manifest list needs a new name each time, because a build would add its images to an existing list.
         images = f"localhost/raftq-release:{secrets.token_hex(8)}"
         run(builder, "build", "--manifest", images, *build)
         try:
@@ -63,7 +64,7 @@ def _platforms_of_docker() -> list[str]:
 
 
 def platforms_of_docker(server: Mapping[str, object], builder: str) -> list[str]:
-    """What a builder can do of `WANTED`, from `docker info` and `docker buildx inspect`."""
+    """Return the platforms in `WANTED` that Docker can build, based on `docker info` and `docker buildx inspect`."""
     own = _OWN[str(server["Architecture"])]
     keeps_several = "io.containerd.snapshotter" in json.dumps(server.get("DriverStatus"))
     if re.search(r"^Driver:\s+docker$", builder, re.MULTILINE) and not keeps_several:
@@ -73,7 +74,7 @@ def platforms_of_docker(server: Mapping[str, object], builder: str) -> list[str]
 
 
 def _emulated() -> list[str]:
-    """What this kernel can run of `WANTED`."""
+    """Return the platforms in `WANTED` that this kernel can run, natively or through emulation."""
     own = _OWN[platform.machine()]
     handlers = Path("/proc/sys/fs/binfmt_misc")
     return [each for each in WANTED if each == own or (handlers / _EMULATORS[each]).exists()]

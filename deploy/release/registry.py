@@ -1,6 +1,6 @@
-"""The registry that image and chart are released into: HOST/OWNER/raftq and HOST/OWNER/charts/raftq.
+"""The registry to which a release is pushed: the image as HOST/OWNER/raftq, and the chart as HOST/OWNER/charts/raftq.
 
-They cannot share a name, because both have the version as their tag.
+The image and the chart need different names, because both use the version as their tag.
 """
 
 import re
@@ -14,24 +14,24 @@ from deploy.commands import Refused
 
 
 def registry_address(text: str) -> str:
-    """HOST/OWNER in lower case and without a scheme, as registries want it. Raises `Refused` if one is missing."""
+    """Normalize `text` to HOST/OWNER in lower case and without a scheme. Raises `Refused` if it is not valid."""
     typed = text.strip()
     cleaned = re.sub(r"^[a-z]+://", "", typed.lower()).strip("/")
     host, _, owner = cleaned.partition("/")
     if not cleaned:
-        raise Refused("name the registry: make release REGISTRY=ghcr.io/OWNER")
+        raise Refused("no registry is specified: run make release REGISTRY=ghcr.io/OWNER")
     if not re.search(r"[.:]|^localhost$", host):
-        raise Refused(f"REGISTRY={typed} names no host: write for example REGISTRY=ghcr.io/{cleaned}")
+        raise Refused(f"REGISTRY={typed} has no host: write, for example, REGISTRY=ghcr.io/{cleaned}")
     if not owner:
-        raise Refused(f"REGISTRY={typed} names no owner: write for example REGISTRY={host}/OWNER")
+        raise Refused(f"REGISTRY={typed} has no owner: write, for example, REGISTRY={host}/OWNER")
     if not re.fullmatch(r"[a-z0-9.-]+(:\d+)?(/[a-z0-9]+([._-]+[a-z0-9]+)*)+", cleaned):
-        raise Refused(f"REGISTRY={typed} is no address of a registry: write for example REGISTRY=ghcr.io/OWNER")
+        raise Refused(f"REGISTRY={typed} is not a valid registry address: write, for example, REGISTRY=ghcr.io/OWNER")
     return cleaned
 
 
 class Registry(NamedTuple):
     address: str
-    """HOST/OWNER"""
+    """The registry's address, as HOST/OWNER."""
     plain_http: bool
 
     @property
@@ -43,7 +43,7 @@ class Registry(NamedTuple):
         return f"{self.address}/charts/raftq"
 
     def annotations(self, version: str) -> dict[str, str] | None:
-        """Those of the chart that is released as this version, or `None` if there is none. Raises `Refused`."""
+        """Return the annotations of the published chart of `version`, or `None` if there is none. Raises `Refused`."""
         done = self._helm("show", "chart", f"oci://{self.chart}", "--version", version)
         if done.returncode == 0:
             found: dict[str, str] = yaml.safe_load(done.stdout).get("annotations") or {}
@@ -51,10 +51,10 @@ class Registry(NamedTuple):
         # Some registries deny access to what does not exist yet.
         if re.search(r"not found|unknown|denied|unauthorized|forbidden", done.stderr, re.IGNORECASE):
             return None
-        raise Refused(f"{self.address} does not say whether {version} is released: {done.stderr.strip()}")
+        raise Refused(f"cannot check whether {version} is published in {self.address}: {done.stderr.strip()}")
 
     def push_chart(self, chart: Path) -> str:
-        """Returns the digest. Raises `Refused`."""
+        """Push the chart archive, and return its digest. Raises `Refused`."""
         done = self._helm("push", str(chart), f"oci://{self.chart.rpartition('/')[0]}")
         found = re.search(r"sha256:[0-9a-f]{64}", done.stdout + done.stderr)
         if done.returncode or not found:

@@ -1,7 +1,7 @@
-"""What a release is made of: the files of one commit, and nothing that lies about beside them.
+"""Exports the files of the checked-out commit, from which a release is built.
 
-`commit_of` refuses a checkout that is not plainly one version: with uncommitted files, or where package, chart and tag
-disagree. All else reads the exported files, so that ignored files, modes and times of a checkout change nothing.
+`exported` refuses a checkout that has uncommitted files, or whose package, chart and Git tag have different versions.
+All later steps read the exported files, so the ignored files, file modes and file times of a checkout have no effect.
 """
 
 import re
@@ -23,45 +23,48 @@ CHART = Path("deploy", "helm", "raftq")
 
 class Source(NamedTuple):
     folder: Path
-    """The files of the commit."""
+    """The temporary folder that contains the files of the commit."""
     version: str
     commit: str
     time: int
-    """Of the commit, in seconds since 1970. Archives have no other."""
+    """The commit time in seconds since 1970, which is used for every timestamp in the archives."""
     address: str
-    """Web page of the repository, or empty."""
+    """The repository's web address, or an empty string if it is unknown."""
 
     def read(self, *path: str) -> str:
         return Path(self.folder, *path).read_text()
 
 
 def web_address(remote: str) -> str:
-    """Page of the repository for the URL that git fetches from, without credentials. Empty if that is no URL."""
+    """Convert a Git remote to the repository's web address, without credentials. Return "" if it is not a URL."""
     pattern = r"(?:(?:https?|ssh)://)?(?:[^/@]+@)?([\w.-]+\.\w+)(?::\d+)?[:/](.+?)(?:\.git)?/*"
     found = re.fullmatch(pattern, remote.strip())
     return f"https://{found[1]}/{found[2].lstrip('/')}" if found else ""
 
 
 def disagreement(package: str, chart: str, application: str, tags: list[str]) -> str | None:
-    """Why these do not name one version. `tags`: those of the commit that begin with `v`; it need not have one."""
+    """Return an error message if the package, the chart and the Git tags disagree on the version, or else `None`.
+
+    `tags` are the commit's tags that begin with `v`. A commit without such a tag is accepted.
+    """
     if not package == chart == application:
         return (
             f"the package has version {package} (src/raftq_k8s/release.py), the chart has version {chart} and "
-            f"appVersion {application} ({CHART}/Chart.yaml): write the same three times"
+            f"appVersion {application} ({CHART}/Chart.yaml): set all three to the same version"
         )
     if tags and f"v{package}" not in tags:
         return (
             f"the commit has the tag {', '.join(tags)}, but its version is {package}: change the version in "
-            f"src/raftq_k8s/release.py and {CHART}/Chart.yaml, or name the tag v{package}"
+            f"src/raftq_k8s/release.py and {CHART}/Chart.yaml, or rename the tag to v{package}"
         )
     return None
 
 
 @contextmanager
 def exported(repository: Path, address: str) -> Iterator[Source]:
-    """The commit that is checked out, in a folder of its own. Raises `Refused`.
+    """Export the checked-out commit into a temporary folder. Raises `Refused`.
 
-    `address`: web page of the repository. Default: that of the remote `origin`.
+    `address` is the repository's web address. If it is empty, it is derived from the remote `origin`.
     """
 
     def git(*words: str) -> str:
@@ -69,7 +72,7 @@ def exported(repository: Path, address: str) -> Iterator[Source]:
 
     if changed := git("status", "--porcelain").splitlines():
         names = ", ".join(line[3:] for line in changed[:5]) + (", …" if len(changed) > 5 else "")
-        raise Refused(f"a release is made of a commit, and these files are not committed: {names}")
+        raise Refused(f"a release is built from a commit, so commit or remove these changes first: {names}")
     with TemporaryDirectory(prefix="raftq-release-") as temporary:
         folder = Path(temporary)
         unpack(_git(repository, "archive", "HEAD"), folder)
