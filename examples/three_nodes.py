@@ -1,7 +1,7 @@
-"""Three nodes in one process: they elect a leader, replicate a document, and elect another leader.
+"""Three nodes in one process. They elect a leader, replicate a document, and elect a new leader when the first stops.
 
-The application carries the messages between the nodes; here a dictionary is the network. `MemoryVolume` keeps nothing
-after the process ends. Use `SqliteVolume(directory, member)` for stable storage.
+Your program delivers the messages between the nodes. In this example, a dictionary takes the place of the network.
+`MemoryVolume` loses its data when the process exits, so use `SqliteVolume(directory, member)` for durable storage.
 """
 
 import asyncio
@@ -10,7 +10,7 @@ from typing import Any
 from raftq_k8s import MemberId, MemoryVolume, Raftq, RaftqOptions, RaftRole
 
 NAMES = ("a", "b", "c")
-WIRES = {  # event of the sending node: event to dispatch on the receiving node
+WIRES = {  # maps each event of the sending node to the event to dispatch on the receiving node
     "voteRequest": "voteRequestReceived",
     "voteResponse": "voteResponseReceived",
     "syncData": "dataReceived",
@@ -39,18 +39,18 @@ async def main() -> None:
     network.update({name: make(name) for name in NAMES})
     for name in NAMES:
         for other in set(NAMES) - {name}:
-            await network[name].dispatch("ackNode", {"id": other, "time": 1})  # the other node is present
+            await network[name].dispatch("ackNode", {"id": other, "time": 1})  # announce the other node
     for name in NAMES:
         await network[name].dispatch("serviceStarted", {"node": {"id": name, "time": 1}})
 
     first = await elected.get()
-    await network[first].dispatch("replicateData", {"colour": "blue"})  # returns when a quorum has it
+    await network[first].dispatch("replicateData", {"colour": "blue"})  # returns once a quorum has stored the data
     print("the first leader has", network[first].get_data())
 
     await network.pop(first).destroy()
     second = await elected.get()
     node = network[second]
-    while not (leadership := node.leadership()).established:  # then it has applied everything committed before
+    while not (leadership := node.leadership()).established:  # wait until it has applied all earlier commits
         await node.next_leadership(leadership)
     print("the next leader has", node.get_data())
 

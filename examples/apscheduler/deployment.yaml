@@ -13,7 +13,7 @@ spec:
           image: localhost/scheduler:1
           command: [/raftq/raftq, run, --election, scheduler, --server, "http://raftq.raftq:7480", --]
           args: [python, scheduler.py]
-          resources: {requests: {cpu: 50m}} # without a request, a pod on a busy node gets hardly any CPU
+          resources: {requests: {cpu: 50m}} # without a CPU request, the pod can be starved on a busy node
           volumeMounts: [{name: raftq, mountPath: /var/run/secrets/raftq}]
       volumes:
         - name: raftq

@@ -1,4 +1,4 @@
-"""A scheduler that must run once: two of them run each job twice."""
+"""A scheduler that must run as a singleton, because two instances would run each job twice."""
 
 import os
 import signal
@@ -11,7 +11,7 @@ scheduler = BlockingScheduler()
 
 @scheduler.scheduled_job("interval", seconds=1)
 def clean_up():
-    print(f"cleaning up, with token {os.environ['RAFTQ_TERM']}", flush=True)
+    print(f"cleaning up with the fencing token {os.environ['RAFTQ_TERM']}", flush=True)
 
 
 signal.signal(signal.SIGTERM, lambda number, frame: sys.exit())

@@ -1,4 +1,7 @@
-"""A bot that asks for messages by long polling, as with Telegram's getUpdates: a second one gets 409, and both stop."""
+"""A bot that fetches messages by long polling, as with Telegram's getUpdates.
+
+It must run as a singleton, because the service responds with status 409 if two instances poll at the same time.
+"""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""A periodic task. `celery beat` sends it to the workers, and must run once: two of them send each task twice."""
+"""A periodic task. `celery beat` must run as a singleton, because two instances would send each task twice."""
 
 import os
 

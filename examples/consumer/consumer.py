@@ -1,7 +1,7 @@
-"""A consumer that handles messages in order, so only one may run.
+"""A queue consumer that handles messages in order, and must therefore run as a singleton.
 
-It sends its token (`RAFTQ_TERM`) with each result. The queue refuses lower tokens than it has seen, so a consumer that
-was frozen, and was replaced meanwhile, changes nothing when it resumes.
+It sends its fencing token (`RAFTQ_TERM`) with each request. The queue rejects any token below the highest that it has
+seen, so a consumer that was replaced while it was frozen cannot change anything when it resumes.
 """
 
 import json
@@ -25,5 +25,5 @@ while True:
         call("done", message=message)
     except urllib.error.HTTPError as error:
         if error.code == 409:
-            raise SystemExit("another consumer has a higher token") from None
+            raise SystemExit("another consumer has a higher fencing token") from None
         raise

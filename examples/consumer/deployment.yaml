@@ -14,7 +14,7 @@ spec:
           command: [/raftq/raftq, run, --election, consumer, --server, "http://raftq.raftq:7480", --]
           args: [python, consumer.py]
           env: [{name: QUEUE, value: "http://queue:8080"}]
-          resources: {requests: {cpu: 50m}} # without a request, a pod on a busy node gets hardly any CPU
+          resources: {requests: {cpu: 50m}} # without a CPU request, the pod can be starved on a busy node
           volumeMounts: [{name: raftq, mountPath: /var/run/secrets/raftq}]
       volumes:
         - name: raftq

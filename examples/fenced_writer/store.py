@@ -1,8 +1,8 @@
-"""A store that accepts writes of the latest leader only: python store.py PORT
+"""A store that accepts writes only from the latest leader. Usage: python store.py PORT
 
-Each write carries a term. The store rejects a term below the highest it has seen, because the writer may have been
-frozen and replaced. A store must compare the term and write in one step, and a persistent one must store the highest
-term together with the data.
+Each write carries the writer's Raft term as a fencing token. The store rejects a term below the highest that it has
+seen, because that writer has been replaced, perhaps while it was frozen. A real store must check the term and write the
+data in one atomic step. If it is persistent, it must also save the highest term together with the data.
 """
 
 import sys
@@ -36,4 +36,4 @@ class Store(BaseHTTPRequestHandler):
 
 
 if __name__ == "__main__":
-    HTTPServer(("127.0.0.1", int(sys.argv[1])), Store).serve_forever()  # one request at a time
+    HTTPServer(("127.0.0.1", int(sys.argv[1])), Store).serve_forever()  # serial requests make each write atomic

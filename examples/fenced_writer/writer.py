@@ -1,6 +1,6 @@
-"""Runs on the leader: raftq run … --application-mode fenced -- python writer.py http://127.0.0.1:9000
+"""A program that runs on the leader, and writes to store.py until the store rejects its Raft term.
 
-It writes until the store rejects its term.
+Usage: raftq run … --application-mode fenced -- python writer.py http://127.0.0.1:9000
 """
 
 import itertools

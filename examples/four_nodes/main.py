@@ -1,7 +1,7 @@
-"""Four nodes in four processes: each run of this command takes the first free port from 5050 to 5053 and joins.
+"""Four nodes in four processes. Each process takes the first free port from 5050 to 5053, and joins the cluster.
 
-Messages travel by HTTP, `POST /raft/action/EVENT`. `ackNode` tells which nodes are present. The state of each node is a
-JSON file. Usage: `python main.py [FOLDER [FIRST_PORT]]`
+The nodes send their messages over HTTP, as `POST /raft/action/EVENT`, and announce their presence with the event
+`ackNode`. Each node stores its state in a JSON file. Usage: `python main.py [FOLDER [FIRST_PORT]]`
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from raftq_k8s import NotLeader, RaftNode, Raftq, RaftqOptions, UnknownEvent
 FOLDER = Path(sys.argv[1] if len(sys.argv) > 1 else Path(tempfile.gettempdir()) / "raftq")
 FIRST_PORT = int(sys.argv[2]) if len(sys.argv) > 2 else 5050
 CLUSTER = [FIRST_PORT, FIRST_PORT + 1, FIRST_PORT + 2, FIRST_PORT + 3]
-WIRES = {  # event of the sending node: event to dispatch on the receiving node
+WIRES = {  # maps each event of the sending node to the event to dispatch on the receiving node
     "voteRequest": "voteRequestReceived",
     "voteResponse": "voteResponseReceived",
     "syncData": "dataReceived",
@@ -31,13 +31,16 @@ WIRES = {  # event of the sending node: event to dispatch on the receiving node
 
 
 class JsonFiles:
-    """Persist agent: one file per node, replaced atomically."""
+    """A persist agent that stores each node's state in its own JSON file, and replaces that file atomically."""
 
     async def persist(self, node: RaftNode, data: Any) -> None:
         await asyncio.to_thread(self._replace, FOLDER / f"{node.id}.json", json.dumps(data))
 
     async def restore(self, node: RaftNode) -> Any:
-        """Raises if the file cannot be read: a damaged file is not a first start, and the node must not start."""
+        """Return the node's saved state, or `None` on the first start.
+
+        Raises an exception if the file cannot be read, because a node with damaged state must not start as a new node.
+        """
         file = FOLDER / f"{node.id}.json"
         return json.loads(file.read_text()) if file.exists() else None
 
@@ -64,12 +67,12 @@ def node(port: int, now_ms: int) -> dict[str, Any]:
 
 
 class Program:
-    """`port`: of this process, and the name of its node."""
+    """One Raft node with its HTTP transport. The port of this process is also the name of the node."""
 
     def __init__(self, port: int, session: ClientSession) -> None:
         self.port = port
         self.session = session
-        # Exactly one node creates the cluster. `bootstrap` is ignored if the node has a state already.
+        # Exactly one node creates the cluster. `bootstrap` is ignored if the node already has saved state.
         self.raft = Raftq(RaftqOptions(persist_agent=JsonFiles(), bootstrap=port == FIRST_PORT))
         self.raft.subscribe("log", lambda message: log(message["message"]))
         for sent, received in WIRES.items():
@@ -80,7 +83,7 @@ class Program:
             self.raft.subscribe(sent, carry)
 
     async def post(self, port: int | str, action: str, message: Any, timeout_ms: float) -> bool:
-        """Returns whether the message arrived. The other process may not be running."""
+        """Send an event to another process, and return whether it was accepted. That process may not be running."""
         url = f"http://127.0.0.1:{port}/raft/action/{action}"
         try:
             async with self.session.post(url, json=message, timeout=ClientTimeout(timeout_ms / 1000)) as response:
@@ -115,7 +118,7 @@ class Program:
         await self.raft.dispatch("serviceStarted", {"node": node(self.port, now_ms)})
 
     async def leave(self, reason: str) -> None:
-        """Go away without leaving the cluster: leadership is transferred, and the membership does not change."""
+        """Transfer the leadership, notify the other nodes, and stop this node. It remains a member of the cluster."""
         away = {"id": str(self.port), "time": 0}
         await self.raft.dispatch("ackNode", away)
         await asyncio.gather(*[self.post(other.id, "ackNode", away, 200) for other in self.raft.get_followers()])

@@ -1,7 +1,9 @@
 #!/bin/sh
-# Runs worker.py in the background where the leader is: raftq agent --application-exec "sh hook.sh" …
-# Exit code 0 tells the agent that the worker runs or, for the role follower, that none does any more: so this script
-# waits for its end. If that takes too long, the agent kills the script and calls it again.
+# An exec hook that runs worker.py in the background on the leader: raftq agent --application-exec "sh hook.sh" …
+#
+# For the role `leader`, exit code 0 tells the agent that the worker is running. For the role `follower`, it tells the
+# agent that the worker has stopped, so this script waits until the worker has exited. If that takes too long, the agent
+# kills the script and calls it again.
 pid_file=${PID_FILE:-/tmp/worker.pid}
 
 if [ "$RAFTQ_ROLE" = leader ]; then

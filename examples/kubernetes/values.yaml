@@ -7,7 +7,7 @@
 #
 # If you push the images to a registry instead, change the worker's image below, and set image.repository.
 
-# The agent waits for reports of `raftq run`, and labels the pod when the worker runs.
+# `raftq run` reports the worker's status to the agent, which adds the leader label once the worker is running.
 extraEnv:
   - name: RAFTQ_APPLICATION_MODE
     value: exclusive
@@ -24,7 +24,7 @@ extraContainers:
         readOnly: true
     resources:
       requests:
-        cpu: 50m # without a request, it starts last on a busy node
+        cpu: 50m # without a CPU request, the worker starts slowly on a busy node
     securityContext:
       allowPrivilegeEscalation: false
       capabilities:
@@ -34,7 +34,8 @@ extraVolumes:
   - name: client-token
     secret:
       secretName: raftq-auth # NAME-auth
-      # The agent fills this Secret after the pod has started. Without this line a new cluster would never start.
+      # The agents fill this Secret only after their pods have started. If the volume were not optional, the pods of a
+      # new raftq cluster would never start.
       optional: true
       items:
         - key: token

@@ -1,6 +1,8 @@
-# Services that lead to the pod which the workload itself has elected.
+# Leader Services for workloads that elect their own leader. Each Service routes to the pod that its workload has
+# elected.
 
-# A program that elects itself by a Lease, as client-go does: here the Lease `controller` and the Service `controller`.
+# For a program that uses a Kubernetes Lease for leader election, as client-go does. In this example, both the Lease and
+# the program's existing Service are named `controller`.
 apiVersion: v1
 kind: Service
 metadata:
@@ -9,8 +11,8 @@ metadata:
   annotations: {raftq.io/follow: lease/controller}
 spec: {selector: {raftq.io/direct: written-by-the-leader}, ports: [{port: 80}]}
 ---
-# PostgreSQL with Patroni, whose API answers 200 on the primary. The Service `postgres` needs a port with targetPort 8008,
-# too. Vault: http:8200/v1/sys/health.
+# For PostgreSQL with Patroni, whose API responds to /primary with status 200 only on the primary. The existing Service
+# `postgres` also needs a port with targetPort 8008. For Vault, use the annotation value http:8200/v1/sys/health.
 apiVersion: v1
 kind: Service
 metadata:

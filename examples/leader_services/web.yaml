@@ -1,4 +1,5 @@
-# Three web servers. One of them gets all new connections. Each answers with the name of its pod.
+# Three web servers that respond with the name of their pod. The leader Service `web-leader` sends all new connections
+# to one of them.
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: web}

@@ -1,7 +1,10 @@
-"""An application that follows the agent's event stream: python by_events.py http://127.0.0.1:7480
+"""An application that learns its role from the agent's event stream. It needs only the standard library.
 
-The agent sends an event at each change of leader. Events give no lease, because they may arrive late: send the term
-with each write to other systems, which reject older terms (see ../fenced_writer). Standard library only.
+Usage: python by_events.py http://127.0.0.1:7480
+
+The agent sends an event whenever the leader changes. An event can arrive late, so it does not guarantee that this
+member is still the leader. Send the Raft term with each write to another system, and make that system reject older
+terms (see ../fenced_writer).
 """
 
 import json
@@ -12,7 +15,7 @@ from urllib.error import URLError
 from urllib.request import urlopen
 
 TIMEOUT_S = 60
-"""The agent sends keep-alive comments much more often."""
+"""Timeout for reading the stream. The agent sends a keep-alive comment every 15 seconds."""
 
 
 def events(agent: str) -> Iterator[dict[str, object]]:

@@ -1,7 +1,9 @@
-"""An application that reads from a file whether it leads: python by_file.py leader.json raftq-0
+"""An application that reads its role from a file. It needs only the standard library.
 
-The agent beside it, raftq-0, runs with --application-file leader.json. The application must read the file before each
-action. Standard library only.
+Usage: python by_file.py leader.json raftq-0
+
+The agent raftq-0 writes this file if it runs with `--application-file leader.json`. The application must read the file
+again before each action, because its permission to act as the leader expires at the time `valid_until`.
 """
 
 import json
@@ -11,13 +13,13 @@ from pathlib import Path
 
 
 def leads_in(path: Path, member: str) -> int | None:
-    """Term in which this process leads at the moment; `None` if it does not, or if that is unknown."""
+    """Return the current Raft term if `member` is the leader, or `None` if it is not or its role is unknown."""
     try:
         found = json.loads(path.read_text())
     except (FileNotFoundError, ValueError):
         return None
     if found["member"] != member:
-        return None  # the file of another agent, by a mistake in the configuration
+        return None  # another agent wrote this file, which is a configuration error
     if found["role"] != "leader" or time.time() >= found["valid_until"]:
         return None
     return int(found["term"])

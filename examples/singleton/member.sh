@@ -1,6 +1,6 @@
 #!/bin/sh
-# Starts one of three members on this machine, each in its own terminal: sh member.sh 0, sh member.sh 1, sh member.sh 2.
-# The worker runs on the leader.
+# Starts one of three members on this machine. Run `sh member.sh 0`, `sh member.sh 1` and `sh member.sh 2` in separate
+# terminals. Only the leader runs the worker.
 set -e
 port=${FIRST_PORT:-7400}
 data=${DATA:-$(dirname "$0")/data}/raftq-$1

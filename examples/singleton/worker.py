@@ -1,4 +1,4 @@
-"""A job that must run in one place only. It gets its term from the environment."""
+"""A worker of which only one instance may run at a time. It reads its Raft term from the variable RAFTQ_TERM."""
 
 import os
 import time
@@ -6,4 +6,4 @@ import time
 term = os.environ["RAFTQ_TERM"]
 print(f"working, in term {term}", flush=True)
 while True:
-    time.sleep(1)  # the work
+    time.sleep(1)  # do the real work here

@@ -1,4 +1,4 @@
-"""A web server that runs in every pod of the agents, behind a Service that selects the label `role=leader`.
+"""A web server that runs in each of the agents' pods, behind a Service that selects the label `role=leader`.
 
 `GET /` returns the pod, its role and the Raft term. `GET /ready` is the readiness probe, and fails while the file
 /tmp/unready exists.
@@ -93,7 +93,7 @@ class Server:
                 except aiohttp.ClientResponseError as error:
                     print(f"the agent refused the event stream with status {error.status}", flush=True)
                 except (aiohttp.ClientError, TimeoutError):
-                    pass  # the agent is starting, or has stopped
+                    pass  # the agent is starting or has stopped
                 self.set_role("unknown", None)  # another pod may be the leader by now
                 await asyncio.sleep(RECONNECT_S)
 
@@ -105,7 +105,7 @@ class Server:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="The defaults are those for a pod of the Helm chart.")
+    parser = argparse.ArgumentParser(description="Example web server. The defaults suit a pod of the Helm chart.")
     parser.add_argument("--host", help="address to listen on (default: all)")
     parser.add_argument("--port", type=int, default=8080)
     parser.add_argument("--pod", default=socket.gethostname())
