@@ -58,7 +58,7 @@ def deployment(helm: str, tmp_path: Path, rendered: Path) -> Deployment:
             [str(word) for word in words],
             capture_output=True,
             text=True,
-            env={**os.environ, "GOGC": "off", **environment},  # helm ends before it needs the memory back
+            env={**os.environ, "GOGC": "off", **environment},  # Helm exits too soon to need a GC
             check=False,
         )
         if done.returncode:

@@ -1,4 +1,4 @@
-"""What the chart makes of its values: everything by the parsed objects, nothing by the text."""
+"""Tests of the objects that the chart renders from its values. They check the parsed objects, not the text."""
 
 import io
 import json
@@ -72,7 +72,7 @@ def test_everything_is_named_after_the_release(deployment: Deployment) -> None:
 
 
 def too_long(where: str, value: Any) -> list[str]:
-    """Labels with more than the 63 characters that Kubernetes allows."""
+    """Return the labels whose values exceed the 63 characters that Kubernetes allows."""
     if isinstance(value, dict):
         labels = value.items() if where in ("labels", "matchLabels", "selector") else ()
         here = [f"{where}: {name}={text}" for name, text in labels if isinstance(text, str) and len(text) > 63]
@@ -82,7 +82,7 @@ def too_long(where: str, value: Any) -> list[str]:
 
 @pytest.mark.parametrize(("length", "direct_route"), [(49, True), (52, False)])
 def test_the_longest_name_is_valid_in_all_objects(deployment: Deployment, length: int, direct_route: bool) -> None:
-    """Names of Services are labels in DNS, and the EndpointSlices of a Service have its name in a label."""
+    """A Service's name must be a DNS label, and is also a label value on the Service's EndpointSlices."""
     chart = deployment.template(
         release="n" * length,
         tests=True,
@@ -111,7 +111,7 @@ def first_and_long(cases: Iterable[object]) -> list[object]:
 
 
 def no_texts(where: str, value: Any, text: bool = False) -> list[str]:
-    """Places with another type than the string that Kubernetes requires."""
+    """Return the places where Kubernetes requires a string, but the value has another type."""
     if isinstance(value, dict):
         keys = [f"the key {key!r} of {where}" for key in value if not isinstance(key, str)]
         parts = (no_texts(f"{where}.{key}", part, text or key in TEXTS) for key, part in value.items())
@@ -153,7 +153,7 @@ UNQUOTED = [
 
 
 def test_variables_need_no_quotes(deployment: Deployment, tmp_path: Path) -> None:
-    """In YAML they are numbers and booleans, and Kubernetes takes only text."""
+    """YAML parses these values as numbers and booleans, but Kubernetes accepts only strings."""
     variables = ", ".join(f"{{name: A{number}, value: {written}}}" for number, (written, _) in enumerate(UNQUOTED))
     container = f"[{{name: application, image: x, env: [{variables}]}}]"
     (tmp_path / "values.yaml").write_text(
@@ -214,7 +214,7 @@ NEEDED_PARTS = {
 
 
 def test_what_is_needed_may_not_be_null(deployment: Deployment) -> None:
-    """Helm names everything that the schema misses, a line for each map."""
+    """Helm reports all missing values, with one line for each map."""
     needed = [*NEEDED_PARTS.keys() - set(OPTIONAL), "replicaCount", "roleLabel"]
     with pytest.raises(Refused) as refusal:
         deployment.template(**dict.fromkeys(needed))
@@ -227,7 +227,7 @@ def test_what_is_needed_may_not_be_null(deployment: Deployment) -> None:
 
 
 EARLIER = {"birth", "token"}
-"""Values of released charts that have other names today."""
+"""Deprecated values of earlier charts."""
 
 
 def test_every_value_may_be_null_or_is_needed() -> None:
@@ -267,7 +267,7 @@ def test_another_number_of_pods_restarts_none(deployment: Deployment) -> None:
 
 @pytest.mark.parametrize(("replicas", "size"), [(3, "3"), (0, "1")])
 def test_the_installed_pods_bootstrap_the_cluster(deployment: Deployment, replicas: int, size: str) -> None:
-    """Without pods, the first one does it later, and the others join."""
+    """If the chart is installed without pods, the first pod bootstraps the cluster later, and the others join it."""
     chart = deployment.template(replicaCount=replicas)
     assert chart.one("StatefulSet")["spec"]["replicas"] == replicas
     assert chart.one("ConfigMap", "raftq-initial-cluster")["data"] == {"size": size, "first-ordinal": "0"}
@@ -308,7 +308,7 @@ def test_pods_keep_the_restricted_standard(deployment: Deployment) -> None:
 
 
 def test_openshift_assigns_the_users(deployment: Deployment) -> None:
-    """Also where this chart is a part of another one, whose `null` takes no default away."""
+    """This must work in a subchart too, where `null` in the parent's values does not remove a default."""
     given = {"runAsUser": 1000}
     for context, left in (({}, set()), (given, {"runAsUser"})):
         chart = deployment.template(tests=True, apis=("security.openshift.io/v1",), podSecurityContext=context)
@@ -322,7 +322,7 @@ def test_openshift_assigns_the_users(deployment: Deployment) -> None:
     [*((word, word) for word in ("5846796", "20261222", "0", "d7d610c")), ("null", VERSION), ('""', VERSION)],
 )
 def test_tag_may_be_a_whole_number(deployment: Deployment, tmp_path: Path, written: str, tag: str) -> None:
-    """As a short hash of a commit may be."""
+    """A short commit hash can consist of digits only."""
     (tmp_path / "values.yaml").write_text(f"image: {{tag: {written}}}")
     assert deployment.template(files=(tmp_path / "values.yaml",)).agent()["image"].endswith(f":{tag}")
 
@@ -407,7 +407,7 @@ def test_members_named_in_nofailover_never_lead(deployment: Deployment) -> None:
 
 
 def test_another_nofailover_restarts_the_pods(deployment: Deployment) -> None:
-    """They read their settings at the start."""
+    """The agents read their settings only when they start."""
     annotations = [deployment.template(nofailover=[each]).pod()["metadata"]["annotations"] for each in (1, 2)]
     assert annotations[0] != annotations[1]
 
@@ -475,7 +475,7 @@ SERVICES = {
     "raftq-followers": "followers",
     "raftq-headless": "headless",
 }
-"""Names of the Services, and the beginning of their values."""
+"""The name of each Service, and the prefix of its chart values."""
 
 
 def own_value(service: str, name: str) -> str:
@@ -540,7 +540,7 @@ def test_leader_writes_the_ports_in_the_pod_into_its_slice(deployment: Deploymen
 
 
 def test_no_pod_has_the_labels_of_the_direct_service(deployment: Deployment) -> None:
-    """Also not if kustomize adds labels to all selectors and pods."""
+    """This holds even if Kustomize adds labels to all selectors and pods."""
     chart = deployment.template()
     selector = chart.one("Service", "raftq-leader-direct")["spec"]["selector"]
     assert selector
@@ -597,7 +597,7 @@ def test_bootstrap_record_is_rendered_without_data(deployment: Deployment, creat
 
 
 def test_kubernetes_is_on_for_all_members(deployment: Deployment) -> None:
-    """Which rule decides the bootstrap must not depend on what a single pod finds."""
+    """All pods must use the same bootstrap rule, so it must not depend on what each pod detects."""
     assert environment(deployment.template().agent())["RAFTQ_KUBERNETES"] == "on"
 
 
@@ -617,7 +617,7 @@ def test_a_drain_takes_one_pod_at_a_time_leader_or_not(deployment: Deployment) -
 
 
 def secrets_of(chart: Any) -> dict[str, str]:
-    """By where the agent finds them."""
+    """Return the names of the agent's Secrets, by mount path."""
     mounted = {each["name"]: each["mountPath"] for each in chart.agent()["volumeMounts"]}
     volumes = chart.pod()["spec"].get("volumes", [])
     return {mounted[each["name"]]: each["secret"]["secretName"] for each in volumes if "secret" in each}
@@ -719,7 +719,7 @@ def test_network_policy_can_be_left_out(deployment: Deployment) -> None:
 
 
 def longest_shutdown(profile: Profile, quorum: float, application: float, settle: float) -> int:
-    """In whole seconds, from the limits of all steps."""
+    """Return the sum of the timeouts of all shutdown steps, rounded up to whole seconds."""
     transfer = TRANSFER_ELECTION_TIMEOUTS * PROFILES[profile].maximum_election / 1000
     steps = quorum + application + transfer + LabelTimings().release + ROUTE_WAIT_S + settle
     return math.ceil(steps + SHUTDOWN_GRACE_S + MemberTimings().complete + CLOSE_TIMEOUT_S)
@@ -762,7 +762,7 @@ def test_the_pod_of_helm_test_is_no_member(deployment: Deployment) -> None:
 def test_helm_test_ends_the_proxy_of_a_service_mesh(
     deployment: Deployment, monkeypatch: pytest.MonkeyPatch, leads: bool, snapshot: Callable[..., None]
 ) -> None:
-    """Otherwise the pod would run on."""
+    """Otherwise the proxy would keep the pod running."""
     requests = []
 
     def urlopen(request: urllib.request.Request, timeout: float) -> io.BytesIO:
@@ -901,7 +901,7 @@ def test_values_and_schema_know_the_same_names() -> None:
 
 
 def test_every_value_has_a_description() -> None:
-    """Of its own, or one that describes the whole map."""
+    """A value may have its own description, or be part of a map that has one."""
 
     def without(rules: dict[str, Any], path: str) -> list[str]:
         if "description" in rules:

@@ -1,4 +1,4 @@
-"""Upgrades from the charts of released mains, with their values: what the chart keeps, and what it says about it."""
+"""Upgrades from earlier charts and their values: what the chart preserves, and what NOTES.txt reports."""
 
 import re
 import shutil
@@ -16,10 +16,10 @@ from tests.support.releases.released_main import RELEASED, source_of
 pytestmark = pytest.mark.slow
 
 VALUES = Path(__file__).parent / "released"
-"""Values files of the released charts, by main."""
+"""The values files of the earlier charts, in one folder for each release."""
 KEPT = ("Secret", "ConfigMap")
 WITH_TODAYS_VALUES = RELEASED[1:]
-"""Mains whose charts have no value that is called otherwise today."""
+"""The earlier releases whose chart values all have their current names."""
 
 
 def releases(mains: tuple[str, ...] = RELEASED) -> list[object]:
@@ -32,13 +32,13 @@ def installed(deployment: Deployment, main: str, **values: Any) -> Objects:
 
 
 def upgraded(deployment: Deployment, before: Objects, **values: Any) -> Objects:
-    """What today's chart makes of a release with these objects."""
+    """Render the current chart as an upgrade of a Helm release that consists of the objects `before`."""
     with fake_cluster(*map(as_stored, before)) as cluster:
         return deployment.template(cluster=cluster, **values)
 
 
 def as_stored(rendered: Object) -> Object:
-    """As the API returns it after `helm install`."""
+    """Return a rendered object as the API server would return it after `helm install`."""
     owner = {"meta.helm.sh/release-name": "raftq", "meta.helm.sh/release-namespace": "here"}
     metadata = rendered["metadata"]
     stored = {**rendered, "metadata": {**metadata, "annotations": {**metadata.get("annotations", {}), **owner}}}
@@ -47,7 +47,7 @@ def as_stored(rendered: Object) -> Object:
 
 @pytest.fixture
 def reusing(tmp_path: Path) -> Callable[..., Path]:
-    """Today's chart as `helm upgrade --reuse-values` renders it: with the values.yaml of the running release."""
+    """Return a function that copies the current chart with an earlier values.yaml, as `--reuse-values` sees it."""
 
     def chart(main: str | None = None) -> Path:
         copy = copy_with_notes(tmp_path / f"chart-{main}")
@@ -183,7 +183,7 @@ def test_agents_may_read_the_earlier_record(deployment: Deployment) -> None:
     ],
     ids=str,
 )
-def test_clients_of_8fbebe1_need_a_token_only_if_they_did(
+def test_clients_of_the_first_release_need_a_token_only_if_they_did(
     deployment: Deployment, values: dict[str, Any], writes: str, reads: str, file: str
 ) -> None:
     given = environment(upgraded(deployment, installed(deployment, "8fbebe1"), **values))
@@ -206,7 +206,7 @@ def test_clients_that_needed_a_token_still_do(deployment: Deployment, main: str)
 
 
 def test_annotations_of_all_services_stay(deployment: Deployment) -> None:
-    """They may say that a load balancer is internal."""
+    """The annotations may mark a load balancer as internal."""
     service = {"annotations": {"scope": "internal", "a": "all"}, "leaderAnnotations": {"a": "leader"}}
     after = upgraded(deployment, installed(deployment, "8fbebe1"), service=service)
     found = {name: after.one("Service", f"raftq{name}")["metadata"].get("annotations") for name in ("", "-leader")}
@@ -216,7 +216,7 @@ def test_annotations_of_all_services_stay(deployment: Deployment) -> None:
 
 
 def test_network_policy_does_not_open_what_others_close(deployment: Deployment) -> None:
-    """Kubernetes allows what any policy allows, and 8fbebe1 had none."""
+    """NetworkPolicies are additive, and the first 0.1.0 release had none."""
     before = installed(deployment, "8fbebe1")
     policy = ("NetworkPolicy", "raftq")
     assert policy not in upgraded(deployment, before).names()
@@ -232,7 +232,7 @@ def test_application_keeps_its_access_to_the_kubernetes_api(deployment: Deployme
     assert upgraded(deployment, before, **values).pod()["spec"][field] == before.pod()["spec"][field]
 
 
-def test_names_that_8fbebe1_left_to_its_users_stay_theirs(deployment: Deployment) -> None:
+def test_names_that_the_first_release_did_not_reserve_stay_available(deployment: Deployment) -> None:
     names = ["auth", "members", "kubernetes-api"]
     values = {
         "extraVolumes": [{"name": name, "emptyDir": {}} for name in names],
@@ -248,7 +248,7 @@ def test_names_that_8fbebe1_left_to_its_users_stay_theirs(deployment: Deployment
     assert len(variables) == len(set(variables))
 
 
-def test_longest_name_of_8fbebe1_has_no_direct_route(deployment: Deployment) -> None:
+def test_longest_name_of_the_first_release_has_no_direct_route(deployment: Deployment) -> None:
     values = {"fullnameOverride": "a" * 52}
     after = upgraded(deployment, installed(deployment, "8fbebe1", **values), **values)
     assert max(len(name) for kind, name in after.names() if kind == "Service") <= 63

@@ -1,4 +1,4 @@
-"""The values in examples/kubernetes start a worker beside the agent, in a new cluster too."""
+"""The values in examples/kubernetes start a worker in the agents' pods, even in a new cluster."""
 
 from pathlib import Path
 

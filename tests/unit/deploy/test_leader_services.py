@@ -1,4 +1,4 @@
-"""Leader Services in the chart: rights of the agents, namespace by namespace, and what the notes say."""
+"""Leader Services in the chart: the agents' RBAC permissions in each namespace, and the text of NOTES.txt."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -6,8 +6,10 @@ from pathlib import Path
 from tests.support.deploy.rendered_chart import Deployment, Objects, copy_with_notes
 
 ROLE = "here.raftq-leader-services"
-"""Contains the release's namespace, because releases of several namespaces may serve the same one. No name of a
-namespace or release has a dot, so `a-b`, `c` and `a`, `b-c` differ."""
+"""The Role's name. It contains the Helm release's namespace, because several Helm releases may serve one namespace.
+
+Neither part can contain a dot, so `a-b` with `c` and `a` with `b-c` get different names.
+"""
 READ, WRITE = ("get", "list", "watch"), ("create", "patch", "delete")
 
 
@@ -17,7 +19,7 @@ def setting(chart: Objects) -> str:
 
 
 def test_agents_get_a_role_in_each_namespace_and_nothing_else(deployment: Deployment) -> None:
-    """Also if names are typed with spaces or twice, and the release's own is one of them."""
+    """This holds even if names have spaces or are repeated, and if the Helm release's own namespace is listed."""
     typed = ["shop", " pay", "here", "shop ", ""]
     chart = deployment.template(leaderServices={"enabled": True, "namespaces": typed})
     assert setting(chart) == "here,pay,shop"

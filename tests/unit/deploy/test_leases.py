@@ -1,4 +1,4 @@
-"""Released Leases in the chart: the setting of the agents, and rights that name each Lease."""
+"""The chart value releaseLeases: the agents' setting, and RBAC permissions that are limited to the listed Leases."""
 
 import re
 from collections.abc import Callable
@@ -18,7 +18,7 @@ def setting(chart: Objects) -> str | None:
 
 
 def rights(chart: Objects) -> dict[str, list[tuple[str, tuple[str, ...], tuple[str, ...]]]]:
-    """Resource, names and verbs by namespace."""
+    """Return the resource, resource names and verbs of each rule, by namespace."""
     return {
         each["metadata"]["namespace"]: [
             (rule["resources"][0], tuple(rule.get("resourceNames", ())), tuple(rule["verbs"])) for rule in each["rules"]

@@ -23,7 +23,7 @@ def test_launcher_says_where_its_folder_must_be(tmp_path):
 
 
 def test_launcher_blocks_signals_until_they_are_handled(tmp_path):
-    """The first process of a container would lose them."""
+    """The kernel drops unhandled signals to a container's first process, unless they are blocked."""
     if (program := launcher(platform.machine())) is None:
         pytest.skip("there is no launcher for this processor")
     # It executes `cat -u /proc/self/status`.

@@ -1,4 +1,4 @@
-"""What the chart finds in a running cluster, and refuses before it changes anything."""
+"""The chart checks the running cluster, and rejects an unsafe upgrade before it changes anything."""
 
 import re
 from collections.abc import Callable
@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow
 
 
 def installed(deployment: Deployment, *, ready: str = "yyy", **values: Any) -> list[Object]:
-    """The StatefulSet of a release and its pods, as the API returns them. `ready`: y or n for each pod."""
+    """Return a StatefulSet and its pods as the API server would. `ready` has a y or n for each pod."""
     statefulset = deployment.template(replicaCount=len(ready), **values).one("StatefulSet")
     statefulset["metadata"]["annotations"] = {
         "meta.helm.sh/release-name": "raftq",
@@ -54,7 +54,7 @@ def test_upgrade_with_the_same_values_passes(deployment: Deployment) -> None:
     ],
 )
 def test_equal_sizes_in_other_units_pass(deployment: Deployment, created: str, size: str | float) -> None:
-    """The last one is how Kubernetes shows 0.1Gi."""
+    """The last case is how Kubernetes stores 0.1Gi."""
     objects = installed(deployment, persistence={"size": created})
     assert refusal(deployment, objects, persistence={"size": size}) == ""
 
@@ -67,7 +67,7 @@ def test_smaller_volumes_are_refused(deployment: Deployment, size: str | float) 
 
 
 def test_small_volumes_that_are_in_use_stay(deployment: Deployment) -> None:
-    """A new one of this size is refused, but storage may give more than was asked for."""
+    """A new volume of this size is rejected, but an existing one may be larger than was requested."""
     objects = installed(deployment)
     objects[0]["spec"]["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"] = "1Mi"
     assert refusal(deployment, objects, persistence={"size": "1Mi"}) == ""
@@ -147,14 +147,14 @@ def test_upgrade_that_would_stop_one_of_a_bare_quorum_is_refused(
 def test_upgrade_passes_only_where_the_rollout_waits_for_unready_pods(
     deployment: Deployment, version: str, is_refused: bool
 ) -> None:
-    """Kubernetes 1.35.4 and 1.36 turned off again what 1.35.0 had turned on."""
+    """Kubernetes 1.35.0 enabled waiting for unready pods, and 1.35.4 and 1.36 disabled it again."""
     said = refusal(deployment, installed(deployment, ready="nyy"), version=version)
     assert "updateStrategy.type=OnDelete" in said if is_refused else said == ""
 
 
 @pytest.mark.parametrize("ready", ["yyn", "nny", "nnn", "nyyyy"])
 def test_upgrade_that_stops_no_member_of_a_quorum_passes(deployment: Deployment, ready: str) -> None:
-    """The first one is what a mistyped image leaves: the upgrade that repairs it must pass."""
+    """The first case is the result of a mistyped image name, and the upgrade that corrects it must pass."""
     assert refusal(deployment, installed(deployment, ready=ready), replicaCount=len(ready)) == ""
 
 
@@ -163,7 +163,7 @@ def test_upgrade_passes_if_a_person_stops_the_pods(deployment: Deployment) -> No
 
 
 def test_upgrade_that_would_take_the_secret_from_running_members_is_refused(deployment: Deployment) -> None:
-    """Release 8fbebe1 made the Secret NAME-peers."""
+    """The first 0.1.0 release created the Secret NAME-peers."""
     earlier = installed(deployment, peers={"secretName": "raftq-peers"})
     assert "peers.secretName=raftq-peers" in refusal(deployment, earlier, peers={"secretName": "mine"})
     assert refusal(deployment, earlier, peers={"secretName": "raftq-peers"}) == ""

@@ -1,4 +1,4 @@
-"""The chart of a release, as Helm and Artifact Hub see it."""
+"""The packaged chart of a release, as Helm and Artifact Hub see it."""
 
 import io
 import tarfile

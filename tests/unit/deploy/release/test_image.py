@@ -1,6 +1,6 @@
-"""Which builder makes the image, for which processors, and where its digest comes from.
+"""Which builder builds the image, for which platforms, and where the image's digest comes from.
 
-The builders are stand-ins: shell scripts that note their arguments, and answer as the real ones do.
+The builders are replaced by shell scripts that record their arguments and imitate the real output.
 """
 
 import json

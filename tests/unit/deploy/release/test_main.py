@@ -1,4 +1,4 @@
-"""`make release` as a command. tests/e2e/test_released_chart.py publishes by it."""
+"""The command `make release`. tests/e2e/test_released_chart.py uses it to publish to a real registry."""
 
 import os
 import re
@@ -21,7 +21,7 @@ DIGEST = f"sha256:{'0' * 64}"
 @pytest.mark.slow
 @HELM.mark
 def test_same_commit_and_image_make_the_same_files(tmp_path: Path) -> None:
-    """In other folders, with other modes, at another time, and beside files that are ignored."""
+    """The two builds differ in their folders, file modes, times and ignored files."""
     typed = {
         "REGISTRY": "ghcr.io/owner",
         "DRY_RUN": "1",
@@ -43,7 +43,7 @@ def test_same_commit_and_image_make_the_same_files(tmp_path: Path) -> None:
     assert f'image: "ghcr.io/owner/raftq@{DIGEST}"' in made[0]["raftq.yaml"].decode()
     with ZipFile(next((folder / "dist").glob("*.whl"))) as wheel:
         times = {each.date_time for each in wheel.infolist()}
-    assert times == {(2026, 1, 2, 3, 4, 4)}  # of the commit; a wheel has no odd seconds
+    assert times == {(2026, 1, 2, 3, 4, 4)}  # the commit time, which ZIP rounds down to an even second
     checked = processes.run(
         ["sha256sum", "--check", "SHA256SUMS"], cwd=folder / "dist", capture_output=True, check=False
     )
@@ -72,7 +72,7 @@ def test_refusal_is_one_line() -> None:
 
 
 def test_workflow_can_upload_the_metadata_that_hatchling_writes() -> None:
-    """The action checks a package by a twine of its own, when image and chart are published already."""
+    """The action checks the package with its own version of twine, after the image and chart have been published."""
     first_action_for = {"2.4": (1, 12, 4), "2.5": (1, 14, 2)}
     workflow = (REPOSITORY / ".github" / "workflows" / "release.yml").read_text()
     [action] = re.findall(r"gh-action-pypi-publish@\w+ # v(\d+)\.(\d+)\.(\d+)", workflow)

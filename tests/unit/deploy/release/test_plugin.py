@@ -32,7 +32,7 @@ esac
 
 @pytest.fixture
 def plugin(tmp_path: Path) -> Path:
-    """The plugin as krew leaves it: in a folder of its own, with a link to the launcher."""
+    """Install the plugin as krew does: in its own folder, with a symlink to the launcher."""
     (tmp_path / "raftq_k8s-0.2.0-py3-none-any.whl").write_bytes(b"wheel")
     unpack(plugin_archive(SOURCE, tmp_path / "raftq_k8s-0.2.0-py3-none-any.whl"), tmp_path / "store")
     (tmp_path / "bin").mkdir()
@@ -92,7 +92,7 @@ def test_manifest_names_the_archive_of_the_release() -> None:
 
 
 def test_required_packages_lack_none_of_their_own() -> None:
-    """They are installed without looking for what they depend on."""
+    """The launcher installs the packages with `--no-deps`, so the list must include all their dependencies."""
     listed = requirements((REPOSITORY / "constraints.txt").read_text())
     names = {canonicalize_name(name) for name in re.findall(r"^([\w.-]+)==", listed, re.MULTILINE)}
     needed = needs("raftq_k8s", ["kubectl", "cli"])
@@ -100,7 +100,7 @@ def test_required_packages_lack_none_of_their_own() -> None:
         try:
             needed |= needs(name, [])
         except metadata.PackageNotFoundError:
-            continue  # of another system
+            continue  # only needed on another operating system
     assert needed - names <= {"raftq-k8s"}
     assert "pytest" not in names
 

@@ -51,7 +51,7 @@ def test_package_chart_and_tag_name_one_version(
 
 @pytest.fixture
 def small_checkout(tmp_path: Path) -> Path:
-    """With the files that say the version."""
+    """Create a repository with only the files that contain the version."""
     for name in ("src/raftq_k8s/release.py", "deploy/helm/raftq/Chart.yaml"):
         (tmp_path / name).parent.mkdir(parents=True)
         (tmp_path / name).write_bytes((REPOSITORY / name).read_bytes())
@@ -92,7 +92,7 @@ def test_folder_without_repository_is_refused(tmp_path: Path) -> None:
 
 
 def test_commit_is_exported_by_the_python_of_debian_12(small_checkout: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is 3.11.2, whose `extractall` has no argument `filter`."""
+    """Debian 12 has Python 3.11.2, whose `extractall` has no argument `filter`."""
     extract = tarfile.TarFile.extractall
     monkeypatch.setattr(tarfile.TarFile, "extractall", lambda archive, path: extract(archive, path))
     with exported(small_checkout, "") as source:
