@@ -39,12 +39,12 @@ async def main() -> None:
     network.update({name: make(name) for name in NAMES})
     for name in NAMES:
         for other in set(NAMES) - {name}:
-            await network[name].dispatch("ackNode", {"id": other, "time": 1})  # announce the other node
+            await network[name].dispatch("ackNode", {"id": other, "time": 1})  # the other node is present
     for name in NAMES:
         await network[name].dispatch("serviceStarted", {"node": {"id": name, "time": 1}})
 
     first = await elected.get()
-    await network[first].dispatch("replicateData", {"colour": "blue"})  # returns once a quorum has stored the data
+    await network[first].dispatch("replicateData", {"colour": "blue"})  # returns when a quorum has it
     print("the first leader has", network[first].get_data())
 
     await network.pop(first).destroy()
