@@ -1,4 +1,4 @@
-"""Fixtures for tests of the live page: real agents, and a headless Chromium."""
+"""Fixtures for tests of the web UI: real agents, and a headless Chromium."""
 
 import shutil
 
@@ -17,7 +17,7 @@ playwright = pytest.importorskip("playwright.async_api")
 
 @pytest_asyncio.fixture(scope="module", loop_scope="session")
 async def agents(tmp_path_factory):
-    """Their leader changes only when a test wants it, although a browser that starts keeps a machine busy."""
+    """Start agents with long timeouts, so that the CPU load of a starting browser does not cause an election."""
     async with labelled_cluster(tmp_path_factory.mktemp("agents"), *LONG_TIMEOUTS) as (running, kube):
         for agent in running.agents:
             kube.set_ready(agent.name, True)
@@ -41,7 +41,7 @@ async def browser():
 
 @pytest_asyncio.fixture(loop_scope="session")
 async def page(browser):
-    """An empty page. At the end it must have reported no error, except that an agent could not be reached."""
+    """Open a blank page. After the test, check that it logged no errors or warnings other than failed requests."""
     context = await browser.new_context()
     context.set_default_timeout(60_000)
     page = await context.new_page()
@@ -55,7 +55,7 @@ async def page(browser):
 
 @pytest_asyncio.fixture(scope="module", loop_scope="session")
 async def empty_page(browser, agents):
-    """One page for all tests that only call a function of the UI. It has an agent's origin, and draws nothing."""
+    """Open a blank page on an agent's origin. It is shared by the tests that only call a JavaScript function."""
     page = await browser.new_page()
     url = page_of(agents[0].agents[0])
     await page.route(url, lambda route: route.fulfill(content_type="text/html", body=""))

@@ -1,9 +1,9 @@
-"""Pictures of the live page for the documentation: the minute after which all is well again.
+"""Takes the screenshots of the web UI for the README, after a leadership transfer and a crash of the leader.
 
     python -m tests.browser.screenshots
 
-writes `page-light.png` and `page-dark.png` to docs/images, down to the members. They show real agents with a fake
-Kubernetes API. Afterwards: `pngquant --force --ext .png 200 docs/images/page-*.png`.
+This writes `page-light.png` and `page-dark.png` to docs/images, cropped below the members' cards. They show real agents
+with a fake Kubernetes API. Compress them afterwards with `pngquant --force --ext .png 200 docs/images/page-*.png`.
 """
 
 import asyncio
@@ -30,10 +30,10 @@ NAMESPACE = "shop"
 PROGRAM_PODS = ("jobs-7d9c5b6f4-x2x7k", "jobs-7d9c5b6f4-kq9zd")
 SERVICE_PODS = ("orders-6b8f9d7c5-p4wzt", "orders-6b8f9d7c5-9hj2m")
 LED_S = 20.0
-"""How long each leader leads. The last failure is at least as old in the pictures."""
+"""Duration of each leadership. The screenshots are taken this long after the crashed member has returned."""
 AWAY_S = 8.0
 REDRAWN_S = 2.0
-"""Until the page is drawn in another theme."""
+"""Time to wait until the page has been redrawn in another theme."""
 
 
 async def write(cluster: LocalCluster) -> None:
@@ -48,7 +48,7 @@ async def write(cluster: LocalCluster) -> None:
 
 
 async def take_part(cluster: LocalCluster, pod: str) -> None:
-    """In the election `jobs`, as `raftq run` does in this pod."""
+    """Act as a candidate for the singleton `jobs`, as `raftq run` would in the given pod."""
     candidate = {"key": secrets.token_hex(), "namespace": NAMESPACE}
     token = None
     while True:
@@ -63,7 +63,7 @@ async def take_part(cluster: LocalCluster, pod: str) -> None:
 
 
 async def change_leaders(cluster: LocalCluster) -> None:
-    """By a transfer, and then by a crash. The first agent serves the page, so it is not killed."""
+    """Transfer the leadership, and then kill the new leader. The first agent serves the page, so it is never killed."""
     await asyncio.sleep(LED_S)
     leader = await cluster.leader()
     successor = next(agent for agent in cluster.agents[1:] if agent is not leader)
@@ -80,7 +80,7 @@ async def take_pictures(page: Page) -> None:
     for theme in THEMES:
         await page.emulate_media(color_scheme=theme)
         await asyncio.sleep(REDRAWN_S)
-        await page.locator(".warning").first.wait_for(state="hidden")  # a slow disk, for example
+        await page.locator(".warning").first.wait_for(state="hidden")  # such as a warning about a slow disk
         members = await page.locator(".cards").bounding_box()
         assert members is not None
         height = members["y"] + members["height"] + 7

@@ -1,4 +1,4 @@
-"""The live page in a browser, with real agents: what it shows during a failover, and how it copes with failures."""
+"""Tests of the web UI in a browser, with real agents: what it shows during a failover, and how it handles failures."""
 
 import asyncio
 import json
@@ -33,6 +33,7 @@ def card(page, agent):
 
 async def is_away(page, agent):
     await expect(card(page, agent)).to_have_class(re.compile(r"\baway\b"))
+    await expect(card(page, agent).locator(".role")).to_have_text("unreachable")
 
 
 async def open_data(page):
@@ -40,7 +41,7 @@ async def open_data(page):
 
 
 async def pretend_cluster(page, agent, **changes):
-    """Open the page of an agent with another state of the cluster."""
+    """Open an agent's web UI, and replace the given fields in the cluster state that it receives."""
     view = json.loads((await agent.request("GET", "/v1/cluster")).body) | changes
     stream = {"content_type": "text/event-stream", "body": f"event: cluster\ndata: {json.dumps(view)}\n\n"}
     await page.route("**/ui/events*", lambda route: route.fulfill(**stream))
@@ -131,7 +132,7 @@ async def test_removed_leader_keeps_its_band_while_it_is_in_the_range(cluster, p
     await expect(page.locator("svg line.passes")).to_have_count(2)
 
 
-async def test_program_that_runs_once_is_seen_through_any_agent(cluster, page):
+async def test_singleton_is_seen_through_any_agent(cluster, page):
     leader, follower = await leader_and_follower(cluster)
 
     async def ask(action, **body):
@@ -144,7 +145,7 @@ async def test_program_that_runs_once_is_seen_through_any_agent(cluster, page):
     await expect(page.locator("#programs")).to_have_count(0)
     key = "0123456789abcdef"
     joined = {"token": None}
-    while joined["token"] is None:  # a new cluster waits for programs that it may have forgotten
+    while joined["token"] is None:  # a new cluster first waits for the leases of unknown singletons to expire
         joined = await ask("join", key=key, pod="jobs-1-a", stops_within_ms=5000, hold_ms=2000)
     await ask("renew", token=joined["token"], key=key)
     row = page.get_by_role("row").filter(has_text="jobs-1-a")
@@ -165,7 +166,7 @@ def program(name, pod, **changes):
 
 
 async def show_workloads(page, **changes):
-    """Pretend that these are known, from now on."""
+    """Respond to all further requests for `/ui/workloads` with the given fields."""
     found = {"elections": [], "services": [], "problem": None, "namespaces": {}} | changes
     await page.route("**/ui/workloads", lambda route: route.fulfill(json=found))
 
@@ -196,8 +197,8 @@ async def test_programs_stay_on_the_page_while_there_is_no_leader(cluster, page,
     await page.goto(page_of(cluster.agents[0]))
     row = page.get_by_role("row").filter(has_text="jobs-1-a")
     await expect(row).to_be_visible()
-    await show_workloads(page, problem="no leader knows them")
-    notice = page.locator(".notice", has_text="no leader knows them")
+    await show_workloads(page, problem="the cluster has no leader")
+    notice = page.locator(".notice", has_text="the cluster has no leader")
     snapshot(await notice.inner_text())
     await expect(row).to_be_visible()
 
@@ -208,7 +209,7 @@ async def test_data_is_text_and_never_markup(cluster, page):
     await leader.request(
         "PUT", "/v1/data", json.dumps({markup: {"html": markup, "long": 12345678901234567890}}).encode()
     )
-    assert (await follower.get("/v1/data")).status == 200, "the page shows what its own agent has applied"
+    assert (await follower.get("/v1/data")).status == 200, "the follower must have applied the write"
     await page.goto(page_of(follower))
     await open_data(page)
     await page.get_by_text(markup, exact=True).click()
@@ -251,7 +252,7 @@ async def test_numbers_above_the_band_are_explained(cluster, page):
 
 
 async def test_what_has_no_value_is_left_out(cluster, page, snapshot):
-    """Nobody wrote, and the agents are not on Kubernetes."""
+    """No client has written data, and the agents do not run on Kubernetes."""
     await pretend_cluster(page, cluster.agents[0], label=None)
     plots = page.locator(".plots h3")
     await expect(plots).to_have_count(1)
@@ -314,7 +315,7 @@ async def test_page_behind_a_buffering_proxy_polls_and_says_so(cluster, page):
     async def forward(request):
         url = f"http://127.0.0.1:{agent.http_port}{request.raw_path}"
         async with ClientSession() as http, http.get(url) as response:
-            body = await response.read()  # a stream that does not end never gets through
+            body = await response.read()  # buffers the whole body, so an endless stream is never forwarded
             return web.Response(body=body, headers={"Content-Type": response.headers["Content-Type"]})
 
     runner = web.ServerRunner(web.Server(forward), shutdown_timeout=0.1)

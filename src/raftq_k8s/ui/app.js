@@ -1,4 +1,4 @@
-/** The page: who leads and since when, what can fail next, and how every member does. */
+/** Main page of the web UI. It shows the leader, the failure tolerance, each member's state and the leader history. */
 
 import { html, render, useEffect, useReducer, useRef, useState } from "./preact.js";
 import { Data } from "./data.js";
@@ -8,6 +8,7 @@ import { ofBrowser } from "./storage.js";
 import { follow, keepToken, wake } from "./stream.js";
 import { Workloads } from "./workloads.js";
 
+/** Descriptions of the reasons for a leader change. They match the output of `raftq history`. */
 const REASONS = {
   first: "first leader seen",
   transfer: "leadership transferred",
@@ -16,7 +17,7 @@ const REASONS = {
   "quorum-lost": "quorum lost",
   deposed: "replaced in a later term",
 };
-/** Why leadership was transferred, as in `TransferCause`. */
+/** Descriptions of the causes of a leadership transfer. They match `TransferCause.description` in the agent. */
 const CAUSES = {
   requested: "a client requested it",
   shutdown: "the leader shut down",
@@ -32,7 +33,7 @@ const ROUTING_HINTS = {
   "no-leader-endpoint": "but Services have no endpoint",
 };
 const CHANGES_SHOWN = 8;
-const PLOTS = { rtt: "Round trip of heartbeats", persist: "Writing to disk", commit: "Committing a write" };
+const PLOTS = { rtt: "Heartbeat round-trip time", persist: "Disk latency", commit: "Commit latency" };
 
 function Page() {
   const recording = useRef(new Recording()).current;
@@ -77,7 +78,7 @@ function Page() {
         <${Workloads} />
         <section class="panel" aria-labelledby="roles">
           <div class="head">
-            <h2 id="roles">Who leads</h2>
+            <h2 id="roles">Roles over time</h2>
             <${Legend} view=${view} range=${range} />
             <${Range} range=${range} onRange=${setRange} />
           </div>
@@ -106,12 +107,12 @@ function Page() {
 
 // ------------------------------------------------------------------------------------------------------------ summary
 
-/** Agents of earlier releases do not send this field. */
+/** Return the routing problems of the cluster. Agents of earlier versions do not send this field. */
 const routingProblems = (view) => view.routing_problems ?? [];
 
 function headline(view) {
   if (!view.leader) return "no leader";
-  return routingProblems(view).length ? `routing to ${view.leader} fails` : `${view.leader} leads`;
+  return routingProblems(view).length ? `routing to ${view.leader} is failing` : `${view.leader} is the leader`;
 }
 
 function RoutingProblems({ view }) {
@@ -120,7 +121,7 @@ function RoutingProblems({ view }) {
   return html`<div class="notice bad routing" role="alert">
     <strong class="bad">Traffic does not reach a healthy leader</strong>
     ${problems.map(({ code, message }) => html`<p key=${code} data-code=${code}>${message}</p>`)}
-    <p class="muted">Run <code>raftq doctor</code> for advice.</p>
+    <p class="muted">Run <code>raftq doctor</code> to find the cause.</p>
   </div>`;
 }
 
@@ -130,11 +131,11 @@ function Summary({ view }) {
     <div class="fact main">
       <h1 aria-live="polite">
         <i class=${`dot ${view.leader && !routingProblems(view).length ? "good" : "bad"}`}></i>
-        ${view.leader ? html`${view.leader} <small>leads</small>` : "No leader"}
+        ${view.leader ? html`${view.leader} <small>is the leader</small>` : "No leader"}
       </h1>
       <p>
         ${view.leader
-          ? `term ${view.term} · for ${duration(leaderships(view).at(-1)?.lasted ?? 0)}`
+          ? `for ${duration(leaderships(view).at(-1)?.lasted ?? 0)}, in term ${view.term}`
           : `for ${duration(view.leaderless_s)}`}
       </p>
     </div>
@@ -142,7 +143,7 @@ function Summary({ view }) {
     <div class="fact">
       <h2>Last failover</h2>
       <strong>${last ? duration(last.duration_ms / 1000) : "none"}</strong>
-      <p>${last ? `without a leader, ${ago(view.at - last.at)}` : "that these agents remember"}</p>
+      <p>${last ? `without a leader, ${ago(view.at - last.at)}` : "in the recorded history"}</p>
       ${last?.cause && html`<p class="cause">${reason(last)}</p>`}
     </div>
     ${view.label && html`<${LabelTruth} view=${view} />`}
@@ -154,16 +155,16 @@ function Tolerance({ tolerates, voters }) {
     tolerates < 0
       ? ["bad", "no quorum", "writes are unavailable"]
       : tolerates === 0
-        ? [voters > 1 ? "warn" : "", "no failure", "one more ends the quorum"]
-        : ["", count(tolerates, "failure"), "and keeps its quorum"];
+        ? [voters > 1 ? "warn" : "", "0 failures", "the quorum needs every remaining voter"]
+        : ["", count(tolerates, "failure"), "without losing the quorum"];
   return html`<div class="fact">
-    <h2>Tolerates</h2>
+    <h2>Failure tolerance</h2>
     <strong class=${tone}>${text}</strong>
     <p>${hint}</p>
   </div>`;
 }
 
-/** Whether the pod that Kubernetes routes to is the one that Raft elected. */
+/** Show which pods have the leader label, and whether that matches the Raft leader. */
 function LabelTruth({ view }) {
   const [tone, text, hint] = judgeLabels(view);
   return html`<div class="fact">
@@ -179,10 +180,11 @@ function judgeLabels(view) {
   if (!label.leaders) return ["", "unknown", "the Kubernetes API has not responded yet"];
   if (label.leaders.length === 1 && label.leaders[0] === leader) {
     if (problem) return ["bad", leader, ROUTING_HINTS[problem.code] ?? "but traffic does not reach it"];
-    return ["good", leader, "agrees with Raft"];
+    return ["good", leader, "matches the Raft leader"];
   }
   const labelled = label.leaders.join(", ") || "no pod";
-  return [label.pending ? "warn" : "bad", labelled, leader ? `but Raft elected ${leader}` : "and Raft has no leader"];
+  const hint = leader ? `but the Raft leader is ${leader}` : "there is no Raft leader";
+  return [label.pending ? "warn" : "bad", labelled, hint];
 }
 
 // ------------------------------------------------------------------------------------------------------------ members
@@ -192,24 +194,24 @@ function Member({ member, view }) {
   const roundTrip = rtt_ms === null ? "–" : milliseconds(rtt_ms);
   const numbers =
     role === "leader"
-      ? { term, "leads for": duration(leaderships(view).at(-1)?.lasted ?? 0) }
+      ? { term, "leader for": duration(leaderships(view).at(-1)?.lasted ?? 0) }
       : { term: term ?? "–", "entries behind": lag ?? "–", "round trip": roundTrip };
   const isFailing = role === "leader" && routingProblems(view).length > 0;
   const tone = role === "leader" ? "bad" : "warn";
   const health = {
     pod: state(member.pod_ready, "ready", "not ready", tone),
-    app: state(member.application_healthy, "healthy", "fails its health check", tone),
+    app: state(member.application_healthy, "healthy", "failing its health check", tone),
   };
   return html`<li class=${`panel card ${role}${isFailing ? " failing" : ""}`}>
     <h3>${name}</h3>
-    <span class="role">${role}</span>
+    <span class="role">${role === "away" ? "unreachable" : role}</span>
     <${Facts} kind="numbers" facts=${numbers} />
     <${Facts} kind="about" facts=${{ ...health, node, address, version: describeRelease(member), label }} />
     ${warnings(member, view).map((warning) => html`<p class="warning" key=${warning}>${warning}</p>`)}
   </li>`;
 }
 
-/** Describe a boolean, or return `null` if it is unknown. */
+/** Return the text `well` or the highlighted text `unwell`. Return `null` if the state is unknown. */
 function state(isWell, well, unwell, tone) {
   if (typeof isWell !== "boolean") return null;
   return isWell ? well : html`<b class=${tone}>${unwell}</b>`;
@@ -226,16 +228,16 @@ function Facts({ kind, facts }) {
 const describeRelease = ({ version, commit }) => (commit ? `${version} (${commit})` : version);
 
 function warnings(member, view) {
-  const lastAnswer = member.answered_s_ago === null ? "" : `; last answer ${ago(member.answered_s_ago)}`;
+  const lastAnswer = member.answered_s_ago === null ? "" : `; last response ${ago(member.answered_s_ago)}`;
   const wanted = member.role === "leader" ? "leader" : "follower";
   const release = describeRelease(view);
   return [
-    member.problem && `HTTP: ${member.problem}${lastAnswer}`,
+    member.problem && `Cannot query its HTTP API: ${member.problem}${lastAnswer}`,
     member.waiting_for,
-    member.volume_full && "its disk is full",
-    member.slow_sync_ms > 0 && `slow write to disk: ${milliseconds(member.slow_sync_ms)}`,
-    member.version && describeRelease(member) !== release && `${view.asked} runs ${release}`,
-    member.label && ![wanted, "pending"].includes(member.label) && `its label should be ${wanted}`,
+    member.volume_full && "Its volume is full",
+    member.slow_sync_ms > 0 && `Slow disk: a recent write took ${milliseconds(member.slow_sync_ms)}`,
+    member.version && describeRelease(member) !== release && `Version mismatch: ${view.asked} runs ${release}`,
+    member.label && ![wanted, "pending"].includes(member.label) && `Its role label should be "${wanted}"`,
   ].filter(Boolean);
 }
 
@@ -246,10 +248,10 @@ function Changes({ view }) {
   const changes = leaderships(view).toReversed();
   const shown = all ? changes : changes.slice(0, CHANGES_SHOWN);
   return html`<section class="panel" aria-labelledby="changes">
-    <h2 id="changes">Leaders</h2>
+    <h2 id="changes">Leader history</h2>
     <table>
       <thead>
-        <tr><th>since</th><th class="wide">term</th><th>leader</th><th>led for</th><th>without a leader</th>
+        <tr><th>elected at</th><th class="wide">term</th><th>leader</th><th>leader for</th><th>failover time</th>
           <th class="wide">reason</th></tr>
       </thead>
       <tbody>
@@ -272,17 +274,17 @@ function Changes({ view }) {
   </section>`;
 }
 
-/** Whether this member may have led before, when no agent that runs now did. */
+/** Return whether a past leadership may have begun before the recorded history, so its duration is a lower bound. */
 const isCut = (change, view) => change.from === null && change.term !== view.term;
 
 const reason = (change) =>
   change.cause ? `transferred: ${CAUSES[change.cause] ?? change.cause}` : (REASONS[change.reason] ?? change.reason);
 
-/** Reads nothing until it is opened. */
+/** Collapsible panel that shows the replicated document. It sends no requests until the user opens it. */
 function DataPanel() {
   const [isOpen, setOpen] = useState(false);
   return html`<details class="panel" onToggle=${(event) => setOpen(event.currentTarget.open)}>
-    <summary><h2>Data</h2></summary>
+    <summary><h2>Replicated data</h2></summary>
     ${isOpen && html`<${Data} />`}
   </details>`;
 }
@@ -295,20 +297,22 @@ function Notices({ view, connection, silence, release }) {
     ${state === "connecting" && html`<p class="notice">Connecting to the agent…</p>`}
     ${state === "lost" &&
     html`<p class="notice bad">
-      <span role="alert">Not connected: ${detail}. Trying again.</span>
-      ${view && ` This is the state ${ago(silence)}.`}
-      <button onClick=${() => wake()}>Try now</button>
+      <span role="alert">Not connected: ${detail}. Reconnecting.</span>
+      ${view && ` Last update: ${ago(silence)}.`}
+      <button onClick=${() => wake()}>Retry now</button>
     </p>`}
     ${state === "polling" &&
     html`<p class="notice">
-      A proxy holds the live stream back, so this page asks every two seconds. Turn off its buffering for${" "}
-      <code>/ui/events</code>.
+      A proxy seems to be buffering the event stream, so this page polls every 2 seconds instead. For live
+      updates, turn off response buffering for <code>/ui/events</code> in the proxy.
     </p>`}
     ${view && release !== describeRelease(view) &&
-    html`<p class="notice">This agent now runs ${describeRelease(view)}: reload the page.</p>`}
+    html`<p class="notice">The agent's version has changed to ${describeRelease(view)}. Reload the page.</p>`}
     ${view?.waiting_for && html`<p class="notice">${view.asked}: ${view.waiting_for}</p>`}
     ${typeof view?.paused === "string" &&
-    html`<p class="notice">Automatic changes are paused${view.paused && `: ${view.paused}`}</p>`}
+    html`<p class="notice">
+      Automatic membership changes and leadership transfers are paused${view.paused && `: ${view.paused}`}
+    </p>`}
   `;
 }
 
@@ -318,12 +322,16 @@ function Token({ detail }) {
     keepToken(event.target.elements.token.value.trim());
   };
   return html`<form class="panel token" onSubmit=${submit}>
-    <h1>This cluster needs a token</h1>
+    <h1>This cluster requires an API token</h1>
     <p>${detail}.</p>
-    <label for="token">Token</label>
-    <input id="token" name="token" type="password" required pattern="[ -~]+" title="ASCII only" autocomplete="off" />
+    <label for="token">API token</label>
+    <input id="token" name="token" type="password" required pattern="[ -~]+" autocomplete="off"
+      title="The API token can contain only printable ASCII characters" />
     <button>Show the cluster</button>
-    <p class="muted">It stays in this tab. On Kubernetes it is in the Secret <code>NAME-auth</code>.</p>
+    <p class="muted">
+      The browser keeps the API token only for this tab. On Kubernetes, the token is in the
+      Secret <code>NAME-auth</code> by default, where NAME is the name of the Helm release.
+    </p>
   </form>`;
 }
 
@@ -332,14 +340,14 @@ function Legend({ view, range }) {
   return html`<p class="legend" aria-hidden="true">
     <span><i class="leads"></i>leader</span>
     <span><i class="follows"></i>follower</span>
-    <span><i class="away"></i>away</span>
+    <span><i class="away"></i>unreachable</span>
     ${latest && html`<span><b>${duration(latest.duration_ms / 1000)}</b> without a leader</span>`}
   </p>`;
 }
 
 function Range({ range, onRange }) {
   return html`<fieldset class="range">
-    <legend class="hidden">Period shown</legend>
+    <legend class="hidden">Time range</legend>
     ${RANGES.map(
       ([name, seconds]) => html`<label key=${name}>
         <input type="radio" name="range" checked=${range === seconds} onChange=${() => onRange(seconds)} />

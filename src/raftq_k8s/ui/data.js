@@ -1,4 +1,4 @@
-/** Read-only view of the document. It reads at most `MAX_BYTES`, however long the document is. */
+/** Read-only view of the replicated document. It stops reading after about `MAX_BYTES`, even if there is more. */
 
 import { html, useEffect, useState } from "./preact.js";
 import { count } from "./format.js";
@@ -29,20 +29,20 @@ export function Data() {
 
   return html`<div class="data">
     <form class="filter" onSubmit=${(event) => (event.preventDefault(), setReads(reads + 1))}>
-      <label for="prefix">Keys that begin with</label>
+      <label for="prefix">Key prefix</label>
       <input id="prefix" value=${prefix} onInput=${(event) => setPrefix(event.target.value)} autocomplete="off" />
-      <button>Read again</button>
+      <button>Refresh</button>
     </form>
     ${found && (found.error ? html`<p class="notice">${found.error}</p>` : html`<${Keys} ...${found} />`)}
   </div>`;
 }
 
 function Keys({ revision, keys, complete }) {
-  if (!keys.length) return html`<p class="notice">No such keys at revision ${revision}.</p>`;
+  if (!keys.length) return html`<p class="notice">No keys found at revision ${revision}.</p>`;
   const shown = keys.slice(0, MAX_ROWS);
   const isWhole = complete && shown.length === keys.length;
   return html`<p class="muted" role="status">
-      ${isWhole ? count(keys.length, "key") : `The first ${shown.length} keys: type more of a key to see others`}
+      ${isWhole ? count(keys.length, "key") : `Showing the first ${shown.length} keys (enter a prefix to find others)`}
       ${` · revision ${revision}`}
     </p>
     <ul class="keys">
@@ -80,8 +80,8 @@ const TOKEN = new RegExp(`${TEXT}|["{}[\\]]`, "gs");
 const MEMBER = new RegExp(`^,?(${TEXT}):\\{"revision":(\\d+),"value":(.*)\\}$`, "s");
 
 /**
- * Members of `{"revision":21,"keys":{"a":{"revision":12,"value":…},…}}`, also if its end is missing. Values stay as
- * they were written: JSON.parse would round long numbers.
+ * Extract the complete keys from a response like `{"revision":21,"keys":{"a":{"revision":12,"value":…},…}}`, even
+ * if it is truncated. Values are returned as JSON text, because JSON.parse would round large numbers.
  */
 export function parseKeys(text) {
   const [head, revision] = text.match(/^\{"revision":(\d+),"keys":\{/);
@@ -89,7 +89,7 @@ export function parseKeys(text) {
   let start = head.length;
   let depth = 0;
   for (const { 0: token, index } of text.slice(start).matchAll(TOKEN)) {
-    if (token === '"') break; // the rest of this text is missing
+    if (token === '"') break; // the response was truncated inside a string
     if (token === "{" || token === "[") depth += 1;
     else if (token === "}" || token === "]") depth -= 1;
     if (depth < 0) break;

@@ -1,8 +1,8 @@
-/** Durations and times as text, as `raftq status` writes them. */
+/** Formats durations and times in the same style as `raftq status`. */
 
 const UNITS = [["d", 86400], ["h", 3600], ["min", 60], ["s", 1]];
 
-/** "290 ms", "1.4 s", "3 min 12 s", "4 d 2 h" */
+/** Format a duration in seconds, for example as "290 ms", "1.4 s", "3 min 12 s" or "4 d 2 h". */
 export function duration(seconds) {
   if (seconds < 0.9995) return `${milliseconds(seconds * 1000)}`;
   if (seconds < 9.95) return `${seconds.toFixed(1)} s`;
@@ -15,23 +15,23 @@ export function duration(seconds) {
   return rest ? `${text} ${rest} ${smaller}` : text;
 }
 
-/** "0.42 ms", "12 ms" */
+/** Format a duration in milliseconds, for example as "0.42 ms" or "12 ms". */
 export function milliseconds(value) {
   return `${value < 1 ? value.toFixed(2) : value < 10 ? value.toFixed(1) : Math.round(value)} ms`;
 }
 
 export function ago(seconds) {
-  if (seconds < 60) return seconds < 1 ? "now" : `${Math.floor(seconds)} s ago`;
+  if (seconds < 60) return seconds < 1 ? "just now" : `${Math.floor(seconds)} s ago`;
   return `${duration(seconds - (seconds % 60))} ago`;
 }
 
-/** Time of day here, of seconds since the epoch. */
+/** Format a time in seconds since the epoch as the time of day in the browser's time zone. */
 export function clock(seconds, withSeconds = true) {
   const time = { hour: "2-digit", minute: "2-digit", hourCycle: "h23" };
   return new Date(seconds * 1000).toLocaleTimeString([], withSeconds ? { ...time, second: "2-digit" } : time);
 }
 
-/** Time of a day, with the date unless it is today. */
+/** Format a time in seconds since the epoch as the time of day, and add the date unless it is today. */
 export function dayAndTime(seconds) {
   const time = new Date(seconds * 1000);
   if (time.toDateString() === new Date().toDateString()) return clock(seconds);

@@ -1,4 +1,4 @@
-/** What changes over time: who led and who was away as bands, and latencies as lines. */
+/** Charts over time: a band with the roles of each member, and line charts of latencies. */
 
 import { html, useEffect, useLayoutEffect, useRef, useState } from "./preact.js";
 import { clock, duration, milliseconds } from "./format.js";
@@ -6,23 +6,23 @@ import { clock, duration, milliseconds } from "./format.js";
 export const RANGES = [["1 min", 60], ["5 min", 300], ["30 min", 1800], ["3 h", 10800]];
 const KEPT_S = 10800;
 const [[, SHORTEST_S], [, USUAL_S]] = RANGES;
-/** Between two events more time than this is a gap: nothing was observed. */
+/** If two events are at least this many seconds apart, the bands show a gap between them. */
 const GAP_S = 10;
 
 // --------------------------------------------------------------------------------------------------------- recording
 
-/** What this page has seen since it was opened. */
+/** The reachability and the latencies of the members, as recorded since the page was opened. */
 export class Recording {
-  /** Periods of each member: `{away, from, until}`, in seconds since the epoch. */
+  /** Periods in which each member was reachable or not, as `{away, from, until}` in seconds since the epoch. */
   presence = new Map();
   times = [];
-  /** Measurements of each second by plot and member, `null` where there were none. */
+  /** Latencies in milliseconds by plot and member, one for each entry of `times`. `null` means no measurement. */
   series = { rtt: new Map(), persist: new Map(), commit: new Map() };
-  /** Counts and sums of durations by member, as the last event told them. */
+  /** Each member's latency counters (count and total time) from the previous event. */
   #durations = new Map();
 
   add(view) {
-    // The agent's clock was set back, or another agent answers: later times could not be told from earlier ones.
+    // Start again if time went backwards, which happens if the agent's clock is set back or another agent responds.
     if (view.at < this.times.at(-1) - GAP_S) Object.assign(this, new Recording());
     for (const member of view.members) {
       const periods = this.presence.get(member.name) ?? [];
@@ -34,7 +34,7 @@ export class Recording {
       if (!continues || last.away !== away) periods.push({ away, from: view.at, until: view.at });
       while (periods[0].until < view.at - KEPT_S) periods.shift();
     }
-    if (view.at - (this.times.at(-1) ?? 0) < 0.5) return; // between two rounds, because the leader changed
+    if (view.at - (this.times.at(-1) ?? 0) < 0.5) return; // skip the extra event of a leader change
     this.times.push(view.at);
     for (const member of view.members) {
       this.#measure("rtt", member.name, member.rtt_ms);
@@ -50,19 +50,19 @@ export class Recording {
     }
   }
 
-  /** The lines of a plot that have a value since `start`, by member. */
+  /** Return the lines of a plot by member, without those that have had no value since `start`. */
   lines(plot, start) {
     const first = this.times.findIndex((time) => time >= start);
     const hasValue = ([, values]) => values.some((value, index) => index >= first && value !== null);
     return new Map([...this.series[plot]].filter(hasValue));
   }
 
-  /** Mean of the durations since the last event, `null` if there were none. */
+  /** Return the mean latency since the previous event in milliseconds, or `null` if nothing was measured. */
   #meanMs(kind, members) {
     let [count, seconds] = [0, 0];
     for (const { name, durations } of members) {
       const [now, before] = [durations, this.#durations.get(name)].map((told) => told?.[kind]);
-      if (!before || !(now?.count > before.count)) continue; // fewer after a restart
+      if (!before || !(now?.count > before.count)) continue; // a restart resets the counters
       count += now.count - before.count;
       seconds += now.total_s - before.total_s;
     }
@@ -77,8 +77,8 @@ export class Recording {
 }
 
 /**
- * Periods in which a member led, oldest first: `from` and `until` in seconds since the epoch, and `lasted`. They come
- * from the history that the agents keep, so they are exact, and older than this page.
+ * Return the period of each leadership, oldest first. `from` and `until` are seconds since the epoch, and `lasted` is
+ * their difference. The periods come from the agents' history, so they include the time before the page was opened.
  */
 export function leaderships(view) {
   return view.failovers.map((change, index) => {
@@ -92,13 +92,13 @@ export function leaderships(view) {
   });
 }
 
-/** Range in seconds until somebody chooses one: a young cluster would leave most of a longer one empty. */
+/** Return the default time range in seconds. It is shorter for a new cluster, whose charts would be nearly empty. */
 export function usualRange(view) {
   const age = view.failovers.length ? view.at - view.failovers[0].at : 0;
   return age < USUAL_S / 2 ? SHORTEST_S : USUAL_S;
 }
 
-/** Changes from one leader to the next in the latest `range` seconds. */
+/** Return the leader changes of the last `range` seconds, without the election of the first known leader. */
 export const changesWithin = (view, range) =>
   view.failovers.filter((change) => change.at > view.at - range && change.from !== null);
 
@@ -109,13 +109,13 @@ const BAR = 18;
 const TOP = 22;
 const STEPS_S = [10, 15, 30, 60, 120, 300, 600, 1800, 3600];
 
-/** A band a member: a bar while it leads, a line while it follows, hatched while it is away. */
+/** Draw one band per member: a bar while it is the leader, a line as a follower, and hatching while unreachable. */
 export function Bands({ view, recording, range }) {
   const [box, width] = useWidth();
   const start = view.at - range;
   const leads = leaderships(view).filter(({ until }) => until > start);
   const members = view.members.map((member) => member.name);
-  // A member that was removed keeps its band for as long as its leadership is in the range.
+  // A member that was removed keeps its band while its leadership is within the time range.
   const names = [...new Set([...members, ...leads.map(({ change }) => change.to)])];
   const height = TOP + names.length * ROW + 24;
   const x = (time) => Math.max(0, Math.min(width, ((time - start) / range) * width));
@@ -177,11 +177,11 @@ export function Bands({ view, recording, range }) {
 }
 
 function describe(view, changes, range) {
-  const leader = view.leader ? `${view.leader} leads now` : "no member leads now";
+  const leader = view.leader ? `${view.leader} is the leader` : "there is no leader";
   const away = view.members.filter((member) => member.role === "away").map((member) => member.name);
   return (
     `Roles of the members in the last ${duration(range)}: ${changes.length} failovers, ${leader}` +
-    (away.length ? `, ${away.join(" and ")} away` : "")
+    (away.length ? `, ${away.join(" and ")} unreachable` : "")
   );
 }
 
@@ -194,7 +194,7 @@ function ticks(start, range, width) {
   return times.filter((time) => time > start + margin && time < start + range - margin);
 }
 
-/** The latest changes whose labels do not overlap. */
+/** Select the leader changes to label, newest first, so that the labels are more than `distance` pixels apart. */
 function spaced(changes, x, distance) {
   const shown = [];
   for (const change of changes.toReversed())
@@ -205,8 +205,8 @@ function spaced(changes, x, distance) {
 // -------------------------------------------------------------------------------------------------------------- lines
 
 /**
- * One plot: `lines` has the values at `times` by member. The legend tells the latest ones, or those under the pointer.
- * A member has its colour in all plots.
+ * Draw one line chart. `lines` maps each member to its values at `times`. The legend shows the latest values, or the
+ * values under the pointer. Each member has the same colour in all charts.
  */
 export function Lines({ title, lines, times, view, range }) {
   const [box, width] = useWidth();
@@ -262,7 +262,7 @@ export function Lines({ title, lines, times, view, range }) {
 }
 
 const LOGARITHMIC = 3;
-/** Least pixels from one time to the next. Below a minute they are longer, because they have seconds. */
+/** Return the minimum distance in pixels between the labels of the time axis. Labels with seconds need more space. */
 const betweenTimes = (_, __, start, end, width) => ((30 / (end - start)) * width < 38 ? 38 : 62);
 const timesOfDay = (_, times) => times.map((time) => clock(time, times[1] - times[0] < 60));
 const wholeDecades = (_, min, max) => (min === null ? [min, max] : window.uPlot.rangeLog(min, max, 10, true));
@@ -274,7 +274,7 @@ function line(name) {
   return { stroke, width: 1.5, points: { show: false, size: 4, fill: stroke, filter } };
 }
 
-/** Indices of the values that no line reaches, as of rare writes: they are drawn as points. */
+/** Return the indices of values without a neighbour, such as those of rare writes. They are drawn as points. */
 export function lonely(values) {
   const isMissing = (index) => (values[index] ?? null) === null;
   const found = [];
@@ -294,7 +294,7 @@ function axis(size, options) {
   return { size, grid, ...options, stroke: () => color("muted"), ticks: { show: false } };
 }
 
-/** A colour of the current theme. The canvas does not understand `light-dark()`. */
+/** Resolve a CSS colour variable for the current theme, because a canvas does not support `light-dark()`. */
 function color(name) {
   const probe = document.getElementById("probe");
   probe.style.color = `var(--${name})`;

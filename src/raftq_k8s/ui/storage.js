@@ -1,4 +1,7 @@
-/** Storage of the browser. Where it is blocked, as together with cookies, an object that ends with the page. */
+/**
+ * Access to `localStorage` and `sessionStorage`. If the browser blocks them, as it does when cookies are disabled, a
+ * plain object takes their place until the page is closed or reloaded.
+ */
 
 function open(name) {
   try {

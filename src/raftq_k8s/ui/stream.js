@@ -1,21 +1,21 @@
 /**
- * Follows the cluster through the one agent that this browser reaches.
+ * Receives the state of the cluster as an event stream from the agent that serves the page.
  *
- * `fetch` instead of EventSource: it sends the token, and tells why a request failed. When the stream breaks, the page
- * connects again, later after each failure. When a stream stays silent from its begin, a proxy holds it back: then the
- * page polls.
+ * This module uses `fetch`, because EventSource can neither send the API token nor report why a request failed. When
+ * the stream breaks, the page reconnects with exponential back-off. If a new stream delivers no event at all, the page
+ * assumes that a proxy is buffering it, and polls instead.
  */
 
 import { ofTab } from "./storage.js";
 
-/** The agent sends an event each second. */
+/** Time without an event after which the stream is aborted. The agent sends an event every second. */
 const SILENT_MS = 6000;
 const POLL_MS = 2000;
 const FIRST_DELAY_MS = 500;
 const LAST_DELAY_MS = 8000;
 const TOKEN = "raftq-token";
 
-/** An error response of the agent, as problem details. */
+/** An error response from the agent. Its message is the `detail` field of the response. */
 export class Refused extends Error {
   constructor(status, detail) {
     super(detail);
@@ -28,13 +28,13 @@ export class Refused extends Error {
 
 class Silent extends Error {}
 
-/** The token stays in this tab. */
+/** Store the API token for this browser tab only, and reconnect. */
 export function keepToken(token) {
   ofTab[TOKEN] = token;
   wake();
 }
 
-/** GET from the agent. Throws `Refused`, or `TypeError` without a response. */
+/** Send a GET request to the agent. Throw `Refused` for an error response, or `TypeError` if there is no response. */
 export async function get(path, signal) {
   const token = ofTab[TOKEN];
   const headers = token ? { Authorization: `Bearer ${token}` } : {};
@@ -44,7 +44,7 @@ export async function get(path, signal) {
   throw new Refused(response.status, problem.detail ?? `${response.status} ${response.statusText}`);
 }
 
-/** Ends the current pause: somebody wants an answer now. */
+/** Interrupt the current delay, so that the next request is sent immediately. */
 export let wake = () => {};
 const pause = (ms) =>
   new Promise((resolve) => {
@@ -54,8 +54,8 @@ const pause = (ms) =>
 addEventListener("online", () => wake());
 
 /**
- * Runs forever. `onView` gets each state of the cluster, `onConnection` how it comes here: `state` is `live`,
- * `polling`, `lost` or `token`, and `detail` says why.
+ * Follow the cluster forever. Call `onView` with each state of the cluster, and `onConnection` with the state of the
+ * connection: `state` is `live`, `polling`, `lost` or `token` (an API token is required), and `detail` is the error.
  */
 export async function follow(onView, onConnection) {
   let polling = false;
@@ -74,7 +74,7 @@ export async function follow(onView, onConnection) {
         await pause(POLL_MS);
         continue;
       }
-      onConnection({ state: "lost", detail: "the agent ended the connection" });
+      onConnection({ state: "lost", detail: "the agent closed the connection" });
     } catch (error) {
       if (error instanceof Refused && error.needsToken) {
         onConnection({ state: "token", detail: error.message });
@@ -99,7 +99,7 @@ async function readEvents(path, receive) {
   let timer;
   const expectMore = () => {
     clearTimeout(timer);
-    timer = setTimeout(() => abort.abort(new Silent("the agent does not respond")), SILENT_MS);
+    timer = setTimeout(() => abort.abort(new Silent("the agent is not responding")), SILENT_MS);
   };
   try {
     expectMore();

@@ -1,4 +1,4 @@
-/** Programs that run once and leader Services: what the agents do for other workloads. Nothing where there are none. */
+/** Tables of the singletons and the leader Services. A table is hidden if it has no rows. */
 
 import { html, useEffect, useState } from "./preact.js";
 import { ago } from "./format.js";
@@ -6,7 +6,7 @@ import { get } from "./stream.js";
 
 const REFRESH_MS = 2000;
 const ROWS_SHOWN = 8;
-/** A program is heard of several times within this time. */
+/** Time without a lease renewal after which a singleton is marked. Its wrapper normally renews much more often. */
 const SILENT_MS = 3000;
 
 export function Workloads() {
@@ -18,10 +18,10 @@ export function Workloads() {
     const read = async () => {
       try {
         const next = await (await get("ui/workloads", abort.signal)).json();
-        // While no leader tells the elections, they stay as they were.
+        // Only the leader can list the singletons. If it is unavailable, keep showing the previous list.
         setFound((last) => (next.problem && last ? { ...next, elections: last.elections } : next));
       } catch {
-        // The page says already that its agent is away. What was known stays.
+        // Keep the previous data. The page already shows a notice when the agent is unreachable.
       }
       if (!abort.signal.aborted) timer = setTimeout(read, REFRESH_MS);
     };
@@ -37,17 +37,19 @@ export function Workloads() {
   return html`
     ${problem &&
     html`<p class="notice">
-      Programs that run once ${elections.length ? "may have changed" : "are not shown"}: ${problem}.
+      The list of singletons ${elections.length ? "may be out of date" : "is unavailable"}: ${problem}.
     </p>`}
     ${Object.entries(namespaces)
-      .filter(([name]) => !services.some((service) => service.namespace === name)) // their rows say it
-      .map(([name, problem]) => html`<p class="notice" key=${name}>Leader Services of ${name}: ${problem}</p>`)}
+      .filter(([name]) => !services.some((service) => service.namespace === name)) // their rows show the problem
+      .map(
+        ([name, problem]) => html`<p class="notice" key=${name}>Leader Services in namespace ${name}: ${problem}</p>`,
+      )}
     ${elections.length > 0 &&
-    html`<${Table} id="programs" title="Programs that run once" rows=${elections.map(program)}
-      heads=${["program", "runs in", "since", "waiting"]} />`}
+    html`<${Table} id="programs" title="Singletons" rows=${elections.map(program)}
+      heads=${["singleton", "runs in", "started", "standby"]} />`}
     ${services.length > 0 &&
     html`<${Table} id="services" title="Leader Services" rows=${services.map(service)}
-      heads=${["Service", "leads to", "since", "could take over"]} />`}
+      heads=${["Service", "routes to", "last change", "standby"]} />`}
   `;
 }
 
@@ -75,14 +77,14 @@ function Table({ id, title, heads, rows }) {
   </section>`;
 }
 
-/** `since` is missing, or anything at all, if somebody edited the annotation that has it. */
+/** Format the time since a timestamp. It can be missing or invalid, because users can edit its source annotation. */
 function age(since) {
   const seconds = (Date.now() - Date.parse(since)) / 1000;
   return Number.isNaN(seconds) ? "–" : ago(seconds);
 }
 
 function nextOf([first, ...others]) {
-  if (!first) return html`<span class="warn">nobody</span>`;
+  if (!first) return html`<span class="warn">none</span>`;
   return others.length ? `${first} and ${others.length} more` : first;
 }
 
@@ -90,13 +92,13 @@ const fullName = ({ namespace, name }) => (namespace ? `${namespace}/${name}` : 
 
 function program(election) {
   const { holder, runs, silent_ms: silence, since, waiting, problem } = election;
-  const heard = runs && !problem && silence >= SILENT_MS ? `, not heard of for ${Math.round(silence / 1000)} s` : "";
-  const place = holder ? holder + heard : "nowhere";
+  const heard = runs && !problem && silence >= SILENT_MS ? `, no contact for ${Math.round(silence / 1000)} s` : "";
+  const place = holder ? holder + heard : "not running";
   return { name: fullName(election), place, isWell: runs && !heard && !problem, since, spares: waiting, problem };
 }
 
 function service(found) {
   const { leader, works, since, spares, problem, advice } = found;
-  const place = leader ? leader + (works ? "" : ", which does not work") : "no pod";
+  const place = leader ? leader + (works ? "" : " (unhealthy)") : "no pod";
   return { name: fullName(found), place, isWell: works, since, spares, problem: problem ?? advice };
 }
