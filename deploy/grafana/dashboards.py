@@ -1,4 +1,4 @@
-"""The Grafana dashboards. `make docs` writes them to the folder `dashboards` of the chart.
+"""Definitions of the Grafana dashboards. `make docs` writes them as JSON to the chart's `dashboards` folder.
 
 - Overview: the leader, the pods and the optional features of one Helm release.
 - Internals: latencies and resource use of one Helm release.
@@ -39,7 +39,7 @@ _ON_LEADER = "and on (namespace, pod) raftq_is_leader == 1"
 _LAST_FAILOVER = f"raftq_last_failover_timestamp_seconds {_ON_LEADER}"
 _LEADER_ENDPOINTS = f"min(raftq_leader_endpoints {_ON_LEADER}) or min(raftq_leader_endpoints)"
 _SEEN = "last_over_time(raftq_term[$__range])"
-"""A series for each agent that was scraped in the time range, even if it is down now."""
+"""Query with a series for each agent that was scraped in the time range, even if the agent is down now."""
 
 _LAST_LISTED = "max_over_time(max by (member) (timestamp(raftq_member_info))[$__range:$__interval])"
 _MEMBERS = (
@@ -47,7 +47,7 @@ _MEMBERS = (
     " or on () max by (member) (raftq_member_info)"
     f" or on () {_LAST_LISTED} == scalar(max({_LAST_LISTED}))"
 )
-"""The members according to the leader, or else to any agent, or else to the last agent that was scraped."""
+"""Query for the list of members. It uses the leader's list, or else any agent's, or else the list scraped last."""
 _POD_ROLES = (
     'max by (pod) (raftq_role{role="leader"} * 3 or raftq_role{role="candidate"} * 2 or raftq_role{role="follower"})'
     f' or max by (pod) (label_replace({_MEMBERS}, "pod", "$1", "member", "(.+)")) * 0'
@@ -93,13 +93,13 @@ def _summary() -> list[Builder[dashboard.Panel]]:
         number("Term", "The highest Raft term. It increases with each election.", {"term": "max(raftq_term)"}),
         number(
             "Leader changes",
-            "Leader changes in the time range. Several changes between two scrapes count as one.",
+            "The number of leader changes in the time range. Several changes between two scrapes count as one.",
             {"changes": _leader_changes("$__range")},
         ),
         coloured(
             number(
                 "Leader endpoints",
-                "Ready pods with the leader label. At 0, Services that select the label have no endpoint.",
+                "The number of Ready pods with the leader label. At 0, Services that select the label cannot route.",
                 {"endpoints": _LEADER_ENDPOINTS},
                 otherwise="unknown",
             ),
@@ -224,7 +224,7 @@ def _singletons() -> list[Builder[dashboard.Panel]]:
         .height(7),
         graph(
             "Singleton starts",
-            "Starts of each singleton, including restarts in another pod.",
+            "How often each singleton was started, including failovers to another pod.",
             {"{{election}}": "sum by (election) (increase(raftq_election_starts_total[$__rate_interval])) > 0"},
         )
         .no_value("No singleton started in this time range")
@@ -259,13 +259,13 @@ def _leader_services() -> list[Builder[dashboard.Panel]]:
         .height(7),
         graph(
             "Leader Service changes",
-            "Moves of each leader Service to another pod, by reason.",
+            "How often each leader Service switched to another pod, by reason.",
             {
                 "{{leader_service}}: {{reason}}": "sum by (leader_service, reason)"
                 " (increase(raftq_leader_service_changes_total[$__rate_interval])) > 0"
             },
         )
-        .no_value("No leader Service moved in this time range")
+        .no_value("No leader Service switched pods in this time range")
         .span(12),
         timeline(
             "Leader Services over time",
@@ -287,7 +287,7 @@ def _lease_releases() -> list[Builder[dashboard.Panel]]:
                 " (increase(raftq_leases_ran_out_total[$__rate_interval])) > 0",
             },
         )
-        .no_value("Lease release is not in use, or no holder crashed in this time range")
+        .no_value("The chart value releaseLeases is not set, or no Lease holder crashed in this time range")
         .span(24)
     ]
 
@@ -332,15 +332,15 @@ def internals() -> list[Section]:
         "Elections": [
             graph(
                 "Elections",
-                "Elections that members started, by outcome.",
+                "Raft elections that the members started, by outcome.",
                 {"{{outcome}}": "sum by (outcome) (increase(raftq_elections_total[$__rate_interval]))"},
             ),
             graph(
                 "Time without a leader",
-                "The duration of the last failover, and the time for which each member has known no leader.",
+                "The duration of the last failover, and how long each member has currently been without a leader.",
                 {
                     "last failover": f"max(raftq_failover_duration_seconds {_ON_LEADER})",
-                    "now, {{pod}}": "max by (pod) (raftq_leaderless_seconds)",
+                    "current, {{pod}}": "max by (pod) (raftq_leaderless_seconds)",
                 },
                 "s",
             ),
@@ -371,7 +371,9 @@ def internals() -> list[Section]:
         ],
         "Kubernetes": [
             percentiles(
-                "Label latency", "The time from an election until the leader has the label.", "raftq_label_lag_seconds"
+                "Label latency",
+                "The time from a Raft election until the new leader's pod has the leader label.",
+                "raftq_label_lag_seconds",
             ),
             graph(
                 "Label writes",
@@ -388,7 +390,7 @@ def internals() -> list[Section]:
         "Processes": [
             percentiles(
                 "Event loop lag",
-                "The delay of the agents' timers. It rises when an agent lacks CPU time.",
+                "How late the agents' timers fire. The lag rises when an agent is blocked or short of CPU time.",
                 "raftq_event_loop_lag_seconds",
             ),
             graph(
@@ -426,13 +428,14 @@ def fleet() -> list[Section]:
         Column("Firing alerts", query=f'count {by_release} (ALERTS{{alertstate="firing"}}) or {seen}'),
     ]
     to_overview = {
-        "title": "Overview of this release",
+        "title": "Overview of this Helm release",
         "url": "/d/raftq-overview?var-namespace=${__data.fields.Namespace}&var-cluster=${__value.text}",
     }
     panels: list[Builder[dashboard.Panel]] = [
         table(
             "Releases",
-            "The leader and the health of each Helm release. A release has two rows while it runs two versions.",
+            "The leader and the health of each Helm release. A release has one row for each raftq version that its"
+            " members run, so it has two rows during an upgrade.",
             columns,
         ).override_by_name("Release", [dashboard.DynamicConfigValue("links", [to_overview])]),
         timeline(
@@ -451,7 +454,7 @@ def fleet() -> list[Section]:
 
 
 DASHBOARDS = {"overview": (overview, _RELEASE), "internals": (internals, _RELEASE), "fleet": (fleet, _FLEET)}
-"""Panels, and the labels that select the releases in their queries."""
+"""For each dashboard, the function that builds its panels and the label matchers that select the Helm releases."""
 
 
 def dashboard_json(name: str) -> str:
@@ -482,7 +485,7 @@ def build_dashboard(name: str) -> dashboard.Dashboard:
         [EventTimes("Failover", select(failovers, labels), "{{pod}} leads", WARNING)]
     )
     for position, built_panel in enumerate(_rows_and_panels(built), start=1):
-        built_panel.id_val = position  # part of links to the panel
+        built_panel.id_val = position  # Grafana uses the ID in links to the panel
         if isinstance(built_panel, dashboard.Panel):
             for query in built_panel.targets or ():
                 assert isinstance(query, Dataquery)
@@ -503,7 +506,7 @@ def _variables(*, one_release: bool) -> list[Builder[dashboard.VariableModel]]:
     if not one_release:
         everything = dashboard.VariableOption(True, "All", "$__all")
         return [source, namespace.multi(True).include_all(True).all_value(".*").current(everything)]
-    cluster = _variable("cluster", "Release", 'label_values(raftq_term{namespace="$namespace"}, cluster)')
+    cluster = _variable("cluster", "Helm release", 'label_values(raftq_term{namespace="$namespace"}, cluster)')
     return [source, namespace, cluster]
 
 

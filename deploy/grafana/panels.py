@@ -1,7 +1,7 @@
-"""Grafana panels for queries of the agents' metrics, with the look that all dashboards share.
+"""Builders for the Grafana panels, which give all dashboards the same appearance.
 
-Queries are written without the labels that select a release: `select` adds them to every metric, so that none can lack
-them, and rejects metrics that no agent has.
+Queries are written without the label matchers that select a Helm release. `select` adds the matchers to every metric,
+so that they cannot be forgotten, and rejects metrics that the agents do not export.
 """
 
 import re
@@ -24,13 +24,13 @@ from raftq_k8s.api.metrics import METRICS
 SOURCE: Final = dashboard.DataSourceRef("prometheus", "$datasource")
 
 GOOD, NEUTRAL, WARNING, BAD = "semi-dark-blue", "#8ba0bd", "semi-dark-orange", "semi-dark-red"
-"""Blue, grey, orange and red: people with red-green colour blindness can tell them apart."""
+"""The status colours are blue, grey, orange and red, so that people with red-green colour blindness can read them."""
 
 Queries = Mapping[str, str]
-"""PromQL by the name of its series in the legend, which may contain labels: `{{pod}}`."""
+"""PromQL queries, keyed by their legend text. The text may refer to labels, as in `{{pod}}`."""
 
 States = Mapping[int, tuple[str, str]]
-"""The name and the colour that stand for each value of a query."""
+"""The text and the colour that a panel shows for each value of a query."""
 
 _LEGEND: Final = common_builders.VizLegendOptions().show_legend(True)
 _SERIES: Final = {"ALERTS"}.union(*(metric.series for metric in METRICS.values()))
@@ -82,7 +82,7 @@ def number(title: str, description: str, queries: Queries, unit: str = "none", o
 
 
 def coloured(panel: Stat, colours: Mapping[float | None, str]) -> Stat:
-    """`colours` by the lowest value that has them; `None` is for all values below."""
+    """Set the panel's colour thresholds. Each key of `colours` is a lower bound, and `None` gives the base colour."""
     steps = [dashboard.Threshold(value, colour) for value, colour in colours.items()]
     return panel.thresholds(ThresholdsConfig().mode(dashboard.ThresholdsMode.ABSOLUTE).steps(steps))
 
@@ -146,7 +146,7 @@ def _panel(panel: _Panel, title: str, description: str, queries: Queries, *, ins
 
 
 class EventTimes(dashboard.AnnotationQuery):
-    """Marks, on every panel, the times that are the values of a query, in milliseconds since the epoch."""
+    """An annotation that marks events on every panel. Its query returns their times in milliseconds since the epoch."""
 
     def __init__(self, name: str, query: str, text: str, colour: str) -> None:
         super().__init__(name, SOURCE, icon_color=colour, expr=query)

@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raftq for the release raftq in the namespace raftq. For another one:
+# Generated from deploy/helm/raftq for the Helm release raftq in the namespace raftq. For another release, run:
 #
 #     deploy/monitoring/without_operator.py --release NAME --namespace NAMESPACE --output FOLDER
 rule_files: [alerts.yaml]

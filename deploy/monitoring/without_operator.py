@@ -1,9 +1,11 @@
 #!/usr/bin/env python3
-"""Renders alerts.yaml and prometheus.yaml for a Prometheus without the Prometheus Operator, from the objects that the
-chart has for the operator. Needs PyYAML, and helm (3 or 4) on the PATH.
+"""Generate alerts.yaml and prometheus.yaml for a Prometheus that runs without the Prometheus Operator.
 
-Without options it writes the files in this folder, for the release `raftq` in the namespace `raftq`. With `--check` it
-writes nothing, and the exit code is 1 if one of them is outdated.
+The files are derived from the chart's PrometheusRule and PodMonitor. This script needs PyYAML, and Helm 3 or 4 on the
+PATH.
+
+By default, the script writes the files to its own folder, for the Helm release `raftq` in the namespace `raftq`. With
+`--check`, it writes nothing, and exits with code 1 if either file is out of date.
 """
 
 import argparse
@@ -22,7 +24,7 @@ VALUES = "monitoring.podMonitor.enabled=true,monitoring.podMonitor.interval=15s,
 
 
 def render(release: str, namespace: str) -> dict[str, Any]:
-    """Contents of the files by name."""
+    """Render the chart, and return the content of each output file, keyed by file name."""
     shown = ("--show-only", "templates/podmonitor.yaml", "--show-only", "templates/prometheusrule.yaml")
     command = ["helm", "template", release, CHART, "--namespace", namespace, "--set", VALUES, *shown]
     rendered = subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout
@@ -34,7 +36,7 @@ def render(release: str, namespace: str) -> dict[str, Any]:
 
 
 def scrape_config(pod_monitor: Mapping[str, Any]) -> dict[str, Any]:
-    """The configuration that the operator makes of a PodMonitor of the chart."""
+    """Convert the chart's PodMonitor to a scrape configuration, as the Prometheus Operator would."""
     metadata, spec = pod_monitor["metadata"], pod_monitor["spec"]
     [endpoint] = spec["podMetricsEndpoints"]
     config = {
@@ -50,7 +52,7 @@ def scrape_config(pod_monitor: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _targets(labels: Mapping[str, str], port: str) -> Iterator[dict[str, Any]]:
-    """One target for each pod with these labels that has not ended, and labels that name it."""
+    """Yield relabeling rules that keep one target per unfinished pod with `labels`, and set `namespace` and `pod`."""
     meta = "__meta_kubernetes_"
     yield {"source_labels": [f"{meta}pod_phase"], "regex": "Succeeded|Failed", "action": "drop"}
     for label, value in labels.items():
@@ -67,7 +69,7 @@ def _relabelings(endpoint: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
 
 
 class _Readable(yaml.SafeDumper):
-    """Texts of several lines stay so, and lists of words take one line."""
+    """A YAML dumper that writes multi-line strings as blocks, and lists of strings on one line."""
 
 
 _Readable.add_representer(
@@ -82,7 +84,7 @@ _Readable.add_representer(
 
 
 HEAD = """\
-# Generated from deploy/helm/raftq for the release {0} in the namespace {1}. For another one:
+# Generated from deploy/helm/raftq for the Helm release {0} in the namespace {1}. For another release, run:
 #
 #     deploy/monitoring/without_operator.py --release NAME --namespace NAMESPACE --output FOLDER
 """

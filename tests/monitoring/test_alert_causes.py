@@ -1,4 +1,4 @@
-"""Each alert fires for a real cause, which happens to real agents while a real Prometheus watches them."""
+"""Tests that each alert fires when its cause is injected into real agents that a real Prometheus scrapes."""
 
 import asyncio
 import json
@@ -29,7 +29,7 @@ from tests.support.prerequisites import PROMETHEUS, USER_NAMESPACES
 
 HEARTBEAT_S = 0.5
 ELECTION_TIMEOUT_S = 3.0
-"""Several alerts compare with these two. They are long, so that a busy machine does not make them fire."""
+"""Several alert thresholds depend on these two times. They are long, so that a busy machine does not fire alerts."""
 SETTINGS = (
     *("--heartbeat-ms", f"{HEARTBEAT_S * 1000:g}", "--minimum-election-timeout-ms", f"{ELECTION_TIMEOUT_S * 1000:g}"),
     *("--maximum-election-timeout-ms", "4000", "--application-stop-timeout-ms", "12000"),
@@ -46,10 +46,10 @@ SHORTER = {
     "4 * 3600": "20",
     "> 120": "> 40",  # an idle member reads the pods every 32 s
 }
-"""Times in the rules, and what they are here. Everything else is as in the chart."""
+"""Replacements that shorten the time ranges in the alert expressions, so that the tests finish quickly."""
 WITHIN_S = 120.0
 EVERY_S = 0.25
-"""Between two looks at Prometheus, which scrapes and evaluates each half second."""
+"""Interval at which the tests poll Prometheus, which scrapes and evaluates every 0.5 seconds."""
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("alerts"), PROMETHEUS.mark]
 pytestmark.append(pytest.mark.long)  # test_alerts.py is the short variant, with recorded series instead of agents
@@ -58,7 +58,7 @@ pytestmark.append(pytest.mark.long)  # test_alerts.py is the short variant, with
 class Watched(NamedTuple):
     """Three agents, each with a certificate and an application, and the Prometheus that scrapes them.
 
-    The volume of `raftq-0` is small, and lost with its process, so it is never killed.
+    The tests never kill `raftq-0`, because its small temporary volume would be lost with its process.
     """
 
     cluster: LocalCluster
@@ -113,7 +113,7 @@ async def running(tmp_path_factory):
 def rules():
     shorter = alert_rules()
     for rule in shorter:
-        rule["for"] = "1s"  # otherwise one late scrape would do
+        rule["for"] = "1s"  # otherwise a single late scrape could fire the alert
         for time, here in SHORTER.items():
             rule["expr"] = rule["expr"].replace(time, here)
     return shorter
@@ -132,8 +132,8 @@ async def watched(running, request):
 # --------------------------------------------------------------------------------------------------------------- causes
 
 CAUSES = {}
-"""By the alerts that they make fire. Each is called with the agents, and with an exit stack for its repair; agents that
-it killed are started anyway."""
+"""Functions that inject a fault, keyed by the alerts that the fault fires. Each receives the `Watched` cluster and an
+exit stack on which it registers the repair. Killed agents are restarted automatically."""
 
 
 def fires(*alerts):
@@ -166,7 +166,7 @@ async def majority_is_killed(watched, repair):
 
 
 @fires("RaftqLabelPending", "RaftqKubernetesApiUnreachable")
-async def agents_lose_their_rights(watched, repair):
+async def agents_lose_their_permissions(watched, repair):
     repair.enter_context(patch.object(watched.kube, "refuse", lambda _: 403))
     await watched.change_leader()
 
@@ -207,7 +207,7 @@ async def something_else_fills_the_disk(watched, repair, left_bytes=16 << 20):
 
 @fires("RaftqVolumeFull")
 async def something_else_has_filled_the_disk(watched, repair):
-    """The document grows, too: the log alone can get along with the space of compacted entries."""
+    """Fill the disk and also grow the document, because the log alone could reuse the space of compacted entries."""
     other = watched.cluster.agents[1]
     repair.push_async_callback(other.request, "PUT", "/v1/data", b"{}")  # once there is space again
     await something_else_fills_the_disk(watched, repair, left_bytes=0)

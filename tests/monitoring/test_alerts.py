@@ -1,4 +1,4 @@
-"""When each alert fires and when it stays quiet, evaluated by promtool."""
+"""Tests of when each alert fires and when it stays quiet. promtool evaluates the rules on synthetic series."""
 
 from pathlib import Path
 from typing import NamedTuple
@@ -22,7 +22,7 @@ class Case(NamedTuple):
     at: str
     """Time at which the alert fires, or until which it must not have fired."""
     series: dict[str, str]
-    """Values every 15 s from time 0, as promtool reads them: `0x3 5+1x2` is 0 0 0 0 5 6 7."""
+    """Values of each series at intervals of 15 s, in promtool's notation: `0x3 5+1x2` means 0 0 0 0 5 6 7."""
 
     def __str__(self) -> str:
         return f"{self.alert} {'fires' if self.fires else 'is quiet'} {self.when}"
@@ -39,8 +39,8 @@ def quiet(alert: str, when: str, at: str, series: dict[str, str]) -> Case:
 def pod(name: str, *, leads: str, ready: str, new: bool = False, **others: str) -> dict[str, str]:
     """Return the series of an agent that reaches the Kubernetes API and sees one labelled pod.
 
-    The given values begin at 5m, which is the time of the installation if it is `new`.
-    By default, its leader endpoint is its own pod. `others` adds or replaces series by the name of their metric.
+    The given values begin at 5m. If `new` is true, the cluster is installed at that time. By default, the number of
+    leader endpoints equals this pod's readiness. `others` adds or replaces series, keyed by metric name.
     """
     series = {
         "raftq_is_leader": leads,
@@ -243,7 +243,7 @@ CASES = [
         },
     ),
     fires(
-        *("RaftqSlowDisk", "when a write in fifty takes more than a tenth of the election timeout", "15m"),
+        *("RaftqSlowDisk", "when 2% of the writes take more than 10% of the election timeout", "15m"),
         {
             'raftq_persist_seconds_bucket{pod="0",le="0.025"}': "0+49x60",
             'raftq_persist_seconds_bucket{pod="0",le="0.05"}': "0+50x60",
@@ -298,13 +298,16 @@ CASES = [
         *("RaftqVolumeFull", "when one volume is full", "2m"),
         {'raftq_volume_full{pod="0"}': "0x20", 'raftq_volume_full{pod="1"}': "0 1x20"},
     ),
-    quiet(*("RaftqVolumeFull", "after a moment on the reserve", "2m"), {'raftq_volume_full{pod="0"}': "0 1 1 0x20"}),
+    quiet(
+        *("RaftqVolumeFull", "after the volume was full only briefly", "2m"),
+        {'raftq_volume_full{pod="0"}': "0 1 1 0x20"},
+    ),
     fires(
-        *("RaftqCertificateExpiring", "six days before the end", "15m"),
+        *("RaftqCertificateExpiring", "six days before the expiry", "15m"),
         {'raftq_certificate_expiry_timestamp_seconds{pod="0"}': f"{6 * 86400}x60"},
     ),
     quiet(
-        *("RaftqCertificateExpiring", "eight days before the end", "15m"),
+        *("RaftqCertificateExpiring", "eight days before the expiry", "15m"),
         {'raftq_certificate_expiry_timestamp_seconds{pod="0"}': f"{8 * 86400}x60"},
     ),
     fires(
@@ -315,7 +318,7 @@ CASES = [
         },
     ),
     quiet(
-        *("RaftqProposalsFailing", "while clients send what cannot be done, and reads fail", "10m"),
+        *("RaftqProposalsFailing", "while only reads and conditional writes fail", "10m"),
         {
             'raftq_http_requests_total{pod="0",route="/v1/data/{key}",method="PUT",code="200"}': "0+9x40",
             'raftq_http_requests_total{pod="0",route="/v1/data/{key}",method="PUT",code="412"}': "0+9x40",
@@ -354,7 +357,7 @@ CASES = [
         {'raftq_paused{pod="0"}': "1x500", 'raftq_paused{pod="1"}': "1x500"},
     ),
     quiet(
-        *("RaftqPausedTooLong", "when the pause has ended", "125m"),
+        *("RaftqPausedTooLong", "after the cluster was resumed", "125m"),
         {'raftq_paused{pod="0"}': "1x400 0x100", 'raftq_paused{pod="1"}': "1x400 0x100"},
     ),
     fires(
@@ -366,7 +369,7 @@ CASES = [
         },
     ),
     quiet(
-        *("RaftqLeaderServiceNoLeader", "once the next leader sees a working pod", "10m"),
+        *("RaftqLeaderServiceNoLeader", "once the next leader sees a healthy pod", "10m"),
         {
             'raftq_leader_service_led{pod="0",leader_service="shop/a"}': "1 0 0 stale",
             'raftq_leader_service_led{pod="1",leader_service="shop/a"}': "_x3 1x40",

@@ -1,4 +1,4 @@
-"""What the dashboards show in particular situations. Prometheus' query engine evaluates them on recorded series."""
+"""Tests of what the dashboards show in particular situations. promtool evaluates the queries on synthetic series."""
 
 from itertools import combinations
 from pathlib import Path
@@ -12,7 +12,7 @@ from tests.support.prerequisites import PROMETHEUS
 pytestmark = PROMETHEUS.mark
 
 SCRAPES = 40
-"""Each situation lasts ten minutes, and the dashboards are opened at its end."""
+"""Each situation lasts ten minutes, after which the queries are evaluated."""
 COLLAPSED_ROWS = [each for each in DASHBOARDS["overview"]["panels"] if each.get("collapsed")]
 
 

@@ -1,4 +1,4 @@
-"""Every panel of the dashboards, asked of a real Prometheus that watched real agents through failovers."""
+"""Runs every dashboard query against a real Prometheus that has scraped real agents during failovers."""
 
 import asyncio
 import json
@@ -39,7 +39,7 @@ TABLES = {f"{name}: {each['title']}": each for name in DASHBOARDS for each in pa
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def prometheus(tmp_path_factory):
-    """Has seen three agents with failovers, writes, a snapshot and a backup."""
+    """Start a Prometheus, and let it scrape three agents during failovers, writes, a snapshot and a backup."""
     folder = tmp_path_factory.mktemp("monitoring")
     application = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
     settings = ("--leader-services", "test", "--release-leases", "test/operator")
@@ -89,7 +89,7 @@ async def fail_over(cluster, server):
 
 
 async def write_forever(cluster):
-    """To all agents in turn."""
+    """Send writes to each agent in turn until cancelled."""
     for number in count():
         with suppress(RequestNotSent, NoResponse):
             await put(cluster.agents[number % len(cluster.agents)], f"key{number % 10}", number)
@@ -120,13 +120,13 @@ async def move_leader_service(cluster, server):
 
 
 async def release_a_lease(cluster, server, holder):
-    """After it has run out several times."""
+    """Let the Lease expire until Prometheus has noticed, and then crash its holder so that the agents release it."""
     losing = asyncio.create_task(holder.lose_in_turn())
 
     async def ran_out():
         return await server.now("increase(raftq_leases_ran_out_total[10s]) > 0")
 
-    await cluster.until(ran_out, "Prometheus to see that a Lease has run out")
+    await cluster.until(ran_out, "Prometheus to see that a Lease has expired")
     losing.cancel()
 
     async def last_one_is_known():
@@ -142,7 +142,7 @@ async def release_a_lease(cluster, server, holder):
 
 
 async def start_programs(cluster, server):
-    """Of one election, in turn. The last one runs on."""
+    """Restart a singleton until Prometheus has counted a start, and leave the last instance running."""
     key = "0123456789abcdef"
 
     async def ask(action, **body):
@@ -208,12 +208,12 @@ async def test_each_failover_is_marked(prometheus, name):
     (annotation,) = DASHBOARDS[name]["annotations"]["list"]
     marks = await values(prometheus, filled_in(annotation["expr"], prometheus))
     terms = await values(prometheus, "raftq_term and on (pod) raftq_is_leader == 1")
-    assert FAILOVERS <= len(marks) <= len(terms), "a mark does not move while its leader leads"
-    assert max(marks) / 1000 <= time.time() < min(marks) / 1000 + 600, "they are milliseconds since the epoch"
+    assert FAILOVERS <= len(marks) <= len(terms), "each leadership must have at most one mark"
+    assert max(marks) / 1000 <= time.time() < min(marks) / 1000 + 600, "marks must be milliseconds since the epoch"
 
 
 async def values(server, query):
-    """Different ones of all series since the start."""
+    """Return the distinct values that the query has had in any series since Prometheus started."""
     return {float(value) for series in await server.since_start(query) for _, value in series["values"]}
 
 

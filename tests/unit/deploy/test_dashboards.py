@@ -14,7 +14,7 @@ LINKS = CHART.parents[1] / "grafana"
 
 
 def read(name: str) -> dict[str, Any]:
-    """By the link, as people who import the plain file."""
+    """Read a dashboard through its symbolic link in deploy/grafana, which is the file that users import."""
     content: dict[str, Any] = json.loads((LINKS / f"{name}.json").read_text())
     return content
 
@@ -40,7 +40,7 @@ def _overlap(a: dict[str, int], b: dict[str, int]) -> bool:
 
 @pytest.mark.parametrize("name", DASHBOARDS)
 def test_the_chart_has_the_file_behind_the_link(name: str) -> None:
-    """Helm does not follow links out of a chart."""
+    """The chart must contain the real file, because Helm does not follow symbolic links out of a chart."""
     file = CHART / "dashboards" / f"{name}.json"
     assert not file.is_symlink()
     assert (LINKS / f"{name}.json").resolve() == file.resolve()

@@ -1,4 +1,4 @@
-"""What the chart gives to the Prometheus Operator and to Grafana, and the plain files for a Prometheus without it."""
+"""Tests of the chart's objects for the Prometheus Operator and Grafana, and of the files for a plain Prometheus."""
 
 import gzip
 import json
@@ -25,14 +25,14 @@ ALL_ON = {"podMonitor": {"enabled": True}, "prometheusRule": {"enabled": True}, 
 
 
 def rules(deployment: Deployment, **values: Any) -> dict[str, Object]:
-    """Alerts by name."""
+    """Render the chart's PrometheusRule with the given values, and return its alerts by name."""
     given = {"prometheusRule": {"enabled": True, **values}}
     [group] = deployment.template(monitoring=given).one("PrometheusRule")["spec"]["groups"]
     return {rule["alert"]: rule for rule in group["rules"]}
 
 
 @PROMETHEUS.mark
-def test_each_pod_is_scraped_once_also_with_an_application_in_it(deployment: Deployment, tmp_path: Path) -> None:
+def test_each_pod_is_scraped_once_even_with_an_application_in_it(deployment: Deployment, tmp_path: Path) -> None:
     application = {"name": "application", "image": "x", "ports": [{"name": "web", "containerPort": 80}]}
     chart = deployment.template(release="orders", monitoring=ALL_ON, extraContainers=[application], tests=True)
     status = {"phase": "Running", "podIP": "10.0.0.1"}
@@ -76,7 +76,7 @@ def test_pod_monitor_carries_the_given_settings(deployment: Deployment) -> None:
 
 
 def test_alerts_of_a_release_look_at_this_release_alone(deployment: Deployment) -> None:
-    """Several releases share one Prometheus, and each has its own rules."""
+    """Several Helm releases can share one Prometheus, and each has its own rules."""
     for rule in rules(deployment).values():
         selected = "".join(rule["expr"].split()).count('{namespace="here",cluster="raftq"')
         assert selected == len(re.findall(r"\braftq_\w+", rule["expr"])), rule["alert"]
@@ -113,7 +113,7 @@ def test_alerts_get_the_given_labels_and_links(deployment: Deployment) -> None:
 
 @pytest.fixture
 def with_dashboard(tmp_path: Path) -> Path:
-    """The chart with a dashboard `example`."""
+    """Return a copy of the chart that has an additional dashboard named `example`."""
     copy = shutil.copytree(CHART, tmp_path / "chart")
     (copy / "dashboards").mkdir(exist_ok=True)
     (copy / "dashboards" / "example.json").write_text('{\n  "title": "{{pod}}",\n  "panels": []\n}\n')
@@ -131,7 +131,7 @@ def test_sidecar_of_grafana_finds_each_dashboard(deployment: Deployment, with_da
 
 
 def test_release_record_of_helm_fits_into_its_secret(deployment: Deployment) -> None:
-    """Helm keeps chart and manifest in it, compressed. Half of the 1 MiB is left for values and growth."""
+    """Helm stores the compressed chart and manifest in a Secret. Leave half of its 1 MiB for values and growth."""
     files = {str(file): b64encode(file.read_bytes()).decode() for file in CHART.rglob("*") if file.is_file()}
     record = json.dumps({"chart": files, "manifest": yaml.safe_dump_all(deployment.template(monitoring=ALL_ON))})
     assert len(b64encode(gzip.compress(record.encode()))) < 1 << 19

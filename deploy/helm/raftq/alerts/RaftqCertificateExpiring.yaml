@@ -5,7 +5,7 @@ for: 10m
 labels:
   severity: warning
 annotations:
-  summary: A certificate of {{ $labels.namespace }}/{{ $labels.cluster }} expires soon
-  description: It expires in {{ $value | humanizeDuration }}. Then members reject new connections from each other, and
-    each restart takes one away.
+  summary: A TLS certificate of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} expires soon
+  description: A member's certificate expires in {{ $value | humanizeDuration }}. After that, the other members reject
+    its new connections, so it cannot rejoin the cluster after a restart.
   runbook_url: docs/runbooks/RaftqCertificateExpiring.md

@@ -1,10 +1,12 @@
 alert: RaftqKubernetesApiUnreachable
-# Each member reads its pods every 32 s. One that cannot may be the next leader, which could not label its pod.
+# Every member reads the pods at least every 32 seconds. Followers count too, because any of them may become the leader
+# and would then be unable to label its pod.
 expr: time() - min by (namespace, cluster) (raftq_api_last_success_timestamp_seconds{$release}) > 120
 labels:
   severity: warning
 annotations:
-  summary: A member of {{ $labels.namespace }}/{{ $labels.cluster }} does not reach the Kubernetes API
-  description: Its last successful request was {{ $value | humanizeDuration }} ago. Elections and writes continue, but
-    labels and routes do not follow a new leader.
+  summary: A member of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} cannot use the Kubernetes API
+  description: The member's last successful request to the Kubernetes API was {{ $value | humanizeDuration }} ago. Raft
+    elections and writes continue, but if this member becomes the leader, it cannot update the leader label or the
+    Services.
   runbook_url: docs/runbooks/RaftqKubernetesApiUnreachable.md

@@ -4,7 +4,7 @@ for: 1m
 labels:
   severity: warning
 annotations:
-  summary: The leader label of {{ $labels.namespace }}/{{ $labels.cluster }} is not written
-  description: The Kubernetes API does not answer or rejects the label, so the Service of the leader may lead to the
-    previous one.
+  summary: The role labels of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} cannot be updated
+  description: The Kubernetes API is not responding or is rejecting the update. Services that select the leader label
+    may route to the former leader, or to no pod.
   runbook_url: docs/runbooks/RaftqLabelPending.md

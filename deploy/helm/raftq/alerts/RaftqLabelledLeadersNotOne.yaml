@@ -1,5 +1,6 @@
 alert: RaftqLabelledLeadersNotOne
-# The leader's count matters: other members read the pods less often. A count is old while the API does not answer.
+# Uses the leader's count, because followers read the pods less often. The count is ignored while the Kubernetes API is
+# unavailable, because it is then out of date.
 expr: |
   max by (namespace, cluster) (
     raftq_labelled_leaders{$release} != 1
@@ -10,6 +11,7 @@ for: 30s
 labels:
   severity: critical
 annotations:
-  summary: '{{ $value }} pods of {{ $labels.namespace }}/{{ $labels.cluster }} have the leader label'
-  description: It must be exactly one. The Service of the leader leads nowhere, or also to a pod that does not lead.
+  summary: '{{ $value }} pods of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} have the leader label'
+  description: Exactly one pod should have the leader label. Services that select the label have no endpoint, or send
+    some of their traffic to a follower.
   runbook_url: docs/runbooks/RaftqLabelledLeadersNotOne.md

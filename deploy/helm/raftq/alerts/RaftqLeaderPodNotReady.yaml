@@ -1,7 +1,8 @@
 alert: RaftqLeaderPodNotReady
-# Counts samples of whichever pod leads, so that handovers between unready pods do not restart the alert. This is a
-# warning because RaftqNoLeaderEndpoint pages for the outage. Readiness is outdated while the API does not answer. The
-# `offset` gives a new installation five minutes to become Ready.
+# Counts the samples of whichever pod is the leader, so that handovers between unready pods do not reset the alert. The
+# severity is only `warning`, because RaftqNoLeaderEndpoint pages for the outage. Readiness is ignored while the
+# Kubernetes API is unavailable, because it is then out of date. The `offset` gives a new installation 5 minutes to
+# become Ready.
 expr: |
   count_over_time(
     max by (namespace, cluster) (
@@ -17,7 +18,7 @@ expr: |
 labels:
   severity: warning
 annotations:
-  summary: The leader's pod of {{ $labels.namespace }}/{{ $labels.cluster }} is not ready
-  description: For more than one of the last three minutes, the leader's pod was not Ready or its application failed the
-    health check. Leadership has not moved to a pod that stays healthy, and `raftq status` shows why.
+  summary: The leader's pod of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} is not ready
+  description: For more than 1 of the last 3 minutes, the leader's pod was not Ready or its application failed the
+    health check. Leadership has not moved to a pod that stays healthy. Run `raftq status` to see why.
   runbook_url: docs/runbooks/RaftqLeaderPodNotReady.md

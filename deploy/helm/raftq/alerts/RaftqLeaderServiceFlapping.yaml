@@ -1,10 +1,11 @@
 alert: RaftqLeaderServiceFlapping
-# Each agent counts the changes that it made while it led.
+# Sums over all agents, because each one counts only the changes that it made while it was the Raft leader.
 expr: |
   sum by (namespace, cluster, leader_service) (increase(raftq_leader_service_changes_total{$release}[15m])) >= 4
 labels:
   severity: warning
 annotations:
-  summary: The leader Service {{ $labels.leader_service }} keeps moving from pod to pod
-  description: It moved {{ $value | printf "%.0f" }} times in 15 minutes. Open connections stay with the previous pods.
+  summary: Leader Service {{ $labels.leader_service }} keeps switching between pods
+  description: The Service switched to another pod {{ $value | printf "%.0f" }} times in the last 15 minutes. Each time,
+    open connections stay on the previous pod.
   runbook_url: docs/runbooks/RaftqLeaderServiceFlapping.md

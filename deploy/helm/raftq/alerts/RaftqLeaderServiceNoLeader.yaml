@@ -1,5 +1,6 @@
 alert: RaftqLeaderServiceNoLeader
-# Only the leader of the agents has this metric. The second part bridges elections, which would restart `for`.
+# Only the Raft leader exports this metric. `last_over_time` fills the gap during a Raft election, which would otherwise
+# reset the `for` timer.
 expr: |
   (
     max by (namespace, cluster, leader_service) (raftq_leader_service_led{$release})
@@ -10,6 +11,7 @@ for: 1m
 labels:
   severity: critical
 annotations:
-  summary: The leader Service {{ $labels.leader_service }} leads to no working pod
-  description: Its clients are refused. No pod of its workload works.
+  summary: Leader Service {{ $labels.leader_service }} does not route to a healthy pod
+  description: Connections to the Service fail. Its workload has no healthy pod that can become active, or the Service
+    is misconfigured. Run `raftq services` to see the cause.
   runbook_url: docs/runbooks/RaftqLeaderServiceNoLeader.md

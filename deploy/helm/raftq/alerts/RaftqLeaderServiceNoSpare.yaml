@@ -1,5 +1,6 @@
 alert: RaftqLeaderServiceNoSpare
-# Only the leader of the agents has this metric. The second part bridges elections, which would restart `for`.
+# Only the Raft leader exports this metric. `last_over_time` fills the gap during a Raft election, which would otherwise
+# reset the `for` timer.
 expr: |
   (
     max by (namespace, cluster, leader_service) (raftq_leader_service_spares{$release})
@@ -10,6 +11,6 @@ for: 10m
 labels:
   severity: warning
 annotations:
-  summary: No pod can take over the leader Service {{ $labels.leader_service }}
-  description: If the pod fails to which it leads, clients are refused until another one is ready.
+  summary: Leader Service {{ $labels.leader_service }} has no standby pod
+  description: If the active pod fails, connections to the Service fail until another pod of the workload is Ready.
   runbook_url: docs/runbooks/RaftqLeaderServiceNoSpare.md

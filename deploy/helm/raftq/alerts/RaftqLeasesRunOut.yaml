@@ -1,5 +1,5 @@
 alert: RaftqLeasesRunOut
-# Each agent counts while it leads.
+# Sums over all agents, because each one counts only while it is the Raft leader.
 expr: |
   sum by (namespace, cluster, lease) (increase(raftq_leases_ran_out_total{$release}[1d])) > 2
   and
@@ -8,8 +8,7 @@ expr: |
 labels:
   severity: info
 annotations:
-  summary: The Lease {{ $labels.lease }} mostly runs out instead of being released
-  description: >-
-    {{ $value | printf "%.0f" }} times in a day, its next holder had to wait, because nothing proved the end of the
-    last one.
+  summary: Kubernetes Lease {{ $labels.lease }} usually expires before raftq can release it
+  description: The next holder had to wait for the Lease to expire {{ $value | printf "%.0f" }} times in the last 24
+    hours, because the agents could not prove that the previous holder had exited.
   runbook_url: docs/runbooks/RaftqLeasesRunOut.md

@@ -1,5 +1,5 @@
 alert: RaftqMemberDown
-# Every member counts its connections to the other voters, so it does not matter who leads.
+# Every member counts its own connections to the other voters, so a leader change does not reset the alert.
 expr: |
   min by (namespace, cluster) (raftq_members{$release,kind="connected"}) + 1
     < max by (namespace, cluster) (raftq_members{$release,kind="voter"})
@@ -7,6 +7,7 @@ for: 10m
 labels:
   severity: warning
 annotations:
-  summary: A voter of {{ $labels.namespace }}/{{ $labels.cluster }} is away
-  description: For ten minutes at least one member has had no connection to another voter. `raftq status` names it.
+  summary: A voting member of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} is unreachable
+  description: For 10 minutes, at least one member has had no connection to one of the voters. Run `raftq status` to see
+    which member is affected.
   runbook_url: docs/runbooks/RaftqMemberDown.md

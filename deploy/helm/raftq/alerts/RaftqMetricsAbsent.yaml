@@ -1,5 +1,5 @@
 alert: RaftqMetricsAbsent
-# Members are connected to more voters than Prometheus knows, or it knows none at all.
+# Fires if the members see more voters than Prometheus scrapes, or if Prometheus scrapes no member at all.
 expr: |
   count by (namespace, cluster) (raftq_term{$release})
     < max by (namespace, cluster) (raftq_members{$release,kind="connected"}) + 1
@@ -9,6 +9,7 @@ for: 10m
 labels:
   severity: warning
 annotations:
-  summary: Metrics of {{ $labels.namespace }}/{{ $labels.cluster }} are missing
-  description: Prometheus does not get the metrics of all members, so the other alerts may be wrong or silent.
+  summary: Metrics of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} are missing
+  description: Prometheus cannot scrape some or all of the members, so the other raftq alerts may fire wrongly or fail
+    to fire.
   runbook_url: docs/runbooks/RaftqMetricsAbsent.md

@@ -1,6 +1,6 @@
 alert: RaftqNoLeader
-# A member that is cut off knows no leader either, so all must say it. Second part: no pod answers at all, also before
-# the first scrape after an install.
+# Uses the minimum over all members, because a single isolated member also reports that it has no leader. `absent`
+# covers the case that no pod is scraped, which includes the time before the first scrape of a new installation.
 expr: |
   min by (namespace, cluster) (raftq_leaderless_seconds{$release}) > 10
   or
@@ -9,6 +9,7 @@ for: 30s
 labels:
   severity: critical
 annotations:
-  summary: '{{ $labels.namespace }}/{{ $labels.cluster }} has no leader'
-  description: Writes are rejected, and the Service of the leader leads nowhere.
+  summary: The raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} has no leader
+  description: No member has a leader, or Prometheus cannot scrape any member. Without a leader, writes are rejected and
+    Services that select the leader label have no leader to route to.
   runbook_url: docs/runbooks/RaftqNoLeader.md

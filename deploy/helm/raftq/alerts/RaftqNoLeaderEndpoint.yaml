@@ -1,7 +1,8 @@
 alert: RaftqNoLeaderEndpoint
-# Counts samples instead of using `for`: a new leader that is Ready for a moment would restart `for`, and page again.
-# A missing leader or label is left to RaftqNoLeader and RaftqLabelledLeadersNotOne, so that an outage pages once. The
-# metric is outdated while the API does not answer. The `offset` gives a new installation five minutes to become Ready.
+# Counts samples instead of using `for`, because a new leader that is briefly Ready would reset the `for` timer and page
+# again. RaftqNoLeader and RaftqLabelledLeadersNotOne cover a missing leader or label, so that an outage pages only
+# once. The metric is ignored while the Kubernetes API is unavailable, because it is then out of date. The `offset`
+# gives a new installation 5 minutes to become Ready.
 expr: |
   count_over_time(
     max by (namespace, cluster) (
@@ -15,7 +16,8 @@ expr: |
 labels:
   severity: critical
 annotations:
-  summary: Services that select the leader of {{ $labels.namespace }}/{{ $labels.cluster }} have no endpoint
-  description: The pod with the leader label was not Ready for more than one of the last three minutes. New connections
-    through these Services fail.
+  summary: Services that select the leader of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} have no
+    endpoint
+  description: The pod with the leader label was not Ready for more than 1 of the last 3 minutes. New connections to
+    Services that select the label fail.
   runbook_url: docs/runbooks/RaftqNoLeaderEndpoint.md

@@ -4,7 +4,7 @@ for: 2h
 labels:
   severity: info
 annotations:
-  summary: '{{ $labels.namespace }}/{{ $labels.cluster }} has been paused for two hours'
-  description: Meanwhile the cluster promotes and removes no members, and leadership does not return to the preferred
-    one.
+  summary: The raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} has been paused for 2 hours
+  description: While the cluster is paused, it does not promote or remove members or transfer leadership automatically.
+    Run `raftq resume` if the maintenance is over.
   runbook_url: docs/runbooks/RaftqPausedTooLong.md

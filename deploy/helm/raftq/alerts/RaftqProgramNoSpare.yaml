@@ -1,5 +1,6 @@
 alert: RaftqProgramNoSpare
-# Only the leader of the agents has this metric. The second part bridges elections, which would restart `for`.
+# Only the Raft leader exports this metric. `last_over_time` fills the gap during a Raft election, which would otherwise
+# reset the `for` timer.
 expr: |
   (
     max by (namespace, cluster, election) (raftq_election_waiting{$release})
@@ -10,6 +11,6 @@ for: 10m
 labels:
   severity: warning
 annotations:
-  summary: No pod waits to run the program of the election {{ $labels.election }}
-  description: If its pod fails, the program runs again only when Kubernetes has started another pod.
+  summary: Singleton {{ $labels.election }} has no standby pod
+  description: If the singleton's pod fails, the singleton is down until Kubernetes has restarted or replaced that pod.
   runbook_url: docs/runbooks/RaftqProgramNoSpare.md

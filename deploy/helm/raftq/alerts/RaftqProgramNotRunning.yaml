@@ -1,5 +1,6 @@
 alert: RaftqProgramNotRunning
-# Only the leader of the agents has this metric. The second part bridges elections, which would restart `for`.
+# Only the Raft leader exports this metric. `last_over_time` fills the gap during a Raft election, which would otherwise
+# reset the `for` timer.
 expr: |
   (
     max by (namespace, cluster, election) (raftq_election_held{$release})
@@ -10,6 +11,7 @@ for: 2m
 labels:
   severity: critical
 annotations:
-  summary: The program of the election {{ $labels.election }} runs nowhere
-  description: Its last pod is gone without a word, or no pod that waits can start it.
+  summary: Singleton {{ $labels.election }} is not running
+  description: No pod is running the singleton, or the agents have lost contact with the pod that ran it and no standby
+    has taken over. Run `raftq elections` to see the cause.
   runbook_url: docs/runbooks/RaftqProgramNotRunning.md

@@ -1,5 +1,6 @@
 alert: RaftqProposalsFailing
-# Not raftq_proposals_total: it also counts what clients cause, such as conditions that do not hold.
+# Does not use raftq_proposals_total, because that metric also counts failures that clients cause, such as conditional
+# writes whose condition is false.
 expr: |
   sum by (namespace, cluster) (rate(raftq_http_requests_total{
     $release,route=~"/v1/(data|transactions).*",method!~"GET|HEAD",code=~"429|5.."
@@ -11,6 +12,6 @@ for: 5m
 labels:
   severity: warning
 annotations:
-  summary: Writes to {{ $labels.namespace }}/{{ $labels.cluster }} fail
-  description: More than one write in twenty fails for a reason that is not the client's.
+  summary: Writes to raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} are failing
+  description: More than 5% of the write requests fail with HTTP status 429 or 5xx.
   runbook_url: docs/runbooks/RaftqProposalsFailing.md

@@ -1,5 +1,6 @@
 alert: RaftqQuorumLost
-# `connected` counts the other voters. Without the first part, a single member that is cut off would raise the alert.
+# `connected` counts only the other voters, so the expression adds 1. The first condition prevents a single isolated
+# member from firing the alert.
 expr: |
   min by (namespace, cluster) (raftq_leaderless_seconds{$release}) > 0
   and
@@ -9,7 +10,7 @@ for: 1m
 labels:
   severity: critical
 annotations:
-  summary: '{{ $labels.namespace }}/{{ $labels.cluster }} has lost its quorum'
-  description: Fewer than a majority of the voters are connected, so there can be no leader. Nothing is lost, and writes
-    continue when enough members are back.
+  summary: The raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} has lost its quorum
+  description: The connected voters are not a majority, so they cannot elect a leader. Committed data is safe, and
+    writes resume when enough members have returned.
   runbook_url: docs/runbooks/RaftqQuorumLost.md

@@ -6,7 +6,7 @@ for: 10m
 labels:
   severity: warning
 annotations:
-  summary: Writes to the disks of {{ $labels.namespace }}/{{ $labels.cluster }} are slow
-  description: One in a hundred takes {{ $value | humanizeDuration }} or longer, more than a tenth of the election
-    timeout. Clients' writes wait for the disks of a quorum, and elections take longer.
+  summary: Disk writes of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} are slow
+  description: The 99th percentile of the disk write latency is {{ $value | humanizeDuration }}, which is more than 10%
+    of the minimum election timeout. Slow disks delay client writes and Raft elections.
   runbook_url: docs/runbooks/RaftqSlowDisk.md

@@ -1,5 +1,6 @@
 alert: RaftqSlowNetwork
-# Only the leader has this metric. The average of the last minutes bridges elections, which would restart `for`.
+# Only the Raft leader exports this metric. `avg_over_time` fills the gap during a Raft election, which would otherwise
+# reset the `for` timer.
 expr: |
   max by (namespace, cluster) (avg_over_time(raftq_heartbeat_rtt_seconds{$release}[5m]))
     > 0.8 * min by (namespace, cluster) (raftq_heartbeat_interval_seconds{$release})
@@ -7,7 +8,8 @@ for: 10m
 labels:
   severity: warning
 annotations:
-  summary: Heartbeats of {{ $labels.namespace }}/{{ $labels.cluster }} are slow
-  description: A member answers after {{ $value | humanizeDuration }}, nearly the time between two heartbeats. If it gets
-    much slower, members start elections although the leader is well.
+  summary: Heartbeats in raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} are slow
+  description: A member takes {{ $value | humanizeDuration }} on average to answer a heartbeat, which is more than 80%
+    of the heartbeat interval. If the delay grows much further, members may start elections although the leader is
+    healthy.
   runbook_url: docs/runbooks/RaftqSlowNetwork.md

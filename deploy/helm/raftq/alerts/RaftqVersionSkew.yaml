@@ -5,6 +5,7 @@ for: 1h
 labels:
   severity: info
 annotations:
-  summary: '{{ $labels.namespace }}/{{ $labels.cluster }} runs {{ $value }} releases'
-  description: An upgrade has not ended after an hour. It may wait for a pod that does not become ready.
+  summary: The raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} runs {{ $value }} different versions
+  description: The members have run different versions of raftq for an hour. An upgrade is probably waiting for a pod
+    that does not become Ready.
   runbook_url: docs/runbooks/RaftqVersionSkew.md

@@ -4,7 +4,8 @@ for: 15m
 labels:
   severity: warning
 annotations:
-  summary: A volume of {{ $labels.namespace }}/{{ $labels.cluster }} will be full within four hours
-  description: It is, if it fills as fast as in the last two hours. When the volumes of a quorum are full, writes are
-    rejected.
+  summary: A volume of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} is predicted to be full within 4
+    hours
+  description: The prediction is based on the free space in the last 2 hours. If the voters that still have free space
+    do not form a quorum, writes are rejected.
   runbook_url: docs/runbooks/RaftqVolumeFillingUp.md

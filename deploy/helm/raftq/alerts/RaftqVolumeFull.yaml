@@ -4,6 +4,7 @@ for: 1m
 labels:
   severity: critical
 annotations:
-  summary: A volume of {{ $labels.namespace }}/{{ $labels.cluster }} is full
-  description: Its member still votes, on a small reserve. When the volumes of a quorum are full, writes are rejected.
+  summary: A volume of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} is full
+  description: The affected member can still vote, because it has a small reserve of disk space. If the voters that
+    still have free space do not form a quorum, writes are rejected.
   runbook_url: docs/runbooks/RaftqVolumeFull.md
