@@ -1,10 +1,10 @@
 name: Bug report
-description: Something does not do what its documentation says
+description: Report behaviour that differs from the documentation
 labels: [bug]
 body:
   - type: markdown
     attributes:
-      value: Please report vulnerabilities as SECURITY.md describes, not here.
+      value: Please do not report security vulnerabilities here. Follow the instructions in SECURITY.md instead.
   - type: textarea
     id: what
     attributes:
@@ -15,21 +15,23 @@ body:
     id: reproduce
     attributes:
       label: Steps to reproduce
-      description: Commands, chart values or a short program. For a simulator violation, its replay file.
+      description: |
+        Give the commands, chart values or a short program that cause the problem. If the simulator reported a violated
+        invariant, attach the replay file that it saved.
     validations:
       required: true
   - type: textarea
     id: report
     attributes:
-      label: Report
+      label: Diagnostic report
       description: |
-        Attach the archive that `raftq report` writes, after you have read it: names and addresses are in it. If a process
-        crashed, add its log (`kubectl logs --previous POD`).
+        Attach the archive that `raftq report` writes. Review the archive first, because it contains names and addresses
+        from your cluster. If a process crashed, also attach its log (`kubectl logs --previous POD`).
   - type: input
     id: version
     attributes:
       label: Versions
-      description: raftq, Python, and Kubernetes if it runs there
+      description: Give your versions of raftq and Python, and of Kubernetes if you use it.
       placeholder: raftq 0.3.0 (1a2b3c4), Python 3.13, Kubernetes 1.33
     validations:
       required: true

@@ -1,16 +1,16 @@
 name: Feature request
-description: Something that is missing
+description: Suggest a new feature
 labels: [enhancement]
 body:
   - type: textarea
     id: problem
     attributes:
       label: What do you want to achieve?
-      description: The task, not the solution. How do you do it today?
+      description: Describe your task rather than a solution, and explain how you do that task now.
     validations:
       required: true
   - type: textarea
     id: proposal
     attributes:
-      label: What would it look like?
-      description: A command, a setting or a call, if you have one in mind
+      label: How should the feature work?
+      description: If you have a command, a setting or an API call in mind, describe it here.
