@@ -1,8 +1,9 @@
-"""Faults, and the plan of a simulation: what fails, when, and for how long. The plan is complete before anything runs.
+"""The kinds of faults, and the plan of a simulation, which specifies what fails, when, and for how long.
 
-The plan of a seed is a *swarm* (Groce and others, "Swarm testing", 2012): each seed has only some kinds of faults, each
-of them rare or frequent, so that some histories are full of crashes without any partition, and others the reverse. A
-plan is data: it can be written to a file, replayed, and made smaller by leaving faults out.
+The plan is generated from a seed before the simulation starts. It uses *swarm testing* (Groce and others, "Swarm
+testing", 2012): each seed selects only some kinds of faults, and makes each kind rare or frequent. Some runs therefore
+have many crashes and no partitions, and others the reverse. A plan is plain data, so it can be saved to a file,
+replayed, and reduced by removing faults.
 """
 
 import msgspec
@@ -19,20 +20,20 @@ class Fault(msgspec.Struct, frozen=True, omit_defaults=True):
     duration: Milliseconds = 0.0
     node: int = 0
     others: tuple[int, ...] = ()
-    """Other nodes concerned: the far side of a partition, or the other end of a connection."""
+    """Other nodes that the fault involves, such as those on the same side of a partition, or a connection's peer."""
     amount: float = 0.0
-    """A rate, factor, probability or step, as the kind requires."""
+    """Parameter whose meaning depends on the kind of fault, such as a clock rate, slowdown factor or probability."""
 
 
 class FaultPlan(msgspec.Struct, frozen=True):
     seed: int
     configs: tuple[RaftConfig, ...]
-    """One for each machine: the initial members, then those that may join later."""
+    """Raft configuration of each machine: first the initial members, then the machines that may join later."""
     initial_members: int
     bootstrapped: bool
     """Whether the cluster exists at the start. Otherwise the initial members bootstrap it."""
     stream: bool
-    """Whether connections keep the order of messages."""
+    """Whether connections preserve the order of messages."""
     latency: tuple[Milliseconds, Milliseconds]
     disk_latency: tuple[Milliseconds, Milliseconds]
     clients: int
@@ -42,44 +43,44 @@ class FaultPlan(msgspec.Struct, frozen=True):
     retries: bool
     snapshots: SnapshotBounds
     duration: Milliseconds
-    """Time in which faults happen. Afterwards they end, and the cluster has to recover."""
+    """Length of the period in which faults are injected. Afterwards, all faults stop and the cluster must recover."""
     faults: tuple[Fault, ...]
     candidates: int = 0
-    """Containers that would run the program of one election."""
+    """Number of containers that compete to run one singleton."""
 
 
 FAULT_KINDS = {
-    "crash": "a process is killed, or its machine dies; data that was not synced is lost",
-    "crash-all": "all processes are killed at once",
-    "freeze": "a process is frozen for up to 30 s while its clock continues",
-    "pause": "a process is frozen for a fraction of a second",
-    "drift": "a clock runs up to 4 % too fast or too slow, and changes its rate again and again",
-    "partition": "the members split into two sides; connections between them break at once, or time out",
-    "one-way": "one direction between two members is cut",
-    "bridge": "two members cannot reach each other, while all others can",
-    "flap": "a pair of members is cut and reconnected again and again",
-    "break": "a connection breaks, and both sides notice",
-    "refuse": "connections to a member break, and dials to it, or (amount 1) also its own, are refused",
-    "lossy": "messages are lost, duplicated and reordered",
-    "slow-network": "all messages take longer",
-    "slow-disk": "a disk takes up to 400 times as long",
-    "full-disk": "writes to a disk fail; the process ends, and cannot start until there is free space",
-    "wipe": "a volume is lost; its member returns as another incarnation, and asks to join",
-    "corrupt": "a volume is damaged and cannot be opened",
-    "observe-term": "a member observes a higher term outside of Raft",
-    "transfer": "the leader transfers its leadership to that member, or (amount 1) to the best candidate",
-    "join": "a process that was no member starts, and asks to join",
-    "leave": "a member leaves the cluster for good; later its machine returns with an empty volume, and asks to join",
-    "replace-voters": "the set of voters is replaced by one joint configuration change",
+    "crash": "A process is killed or its machine fails, and data that was not synced is lost",
+    "crash-all": "All processes are killed simultaneously",
+    "freeze": "A process is frozen for up to 30 s while its clock keeps running",
+    "pause": "A process is frozen for a fraction of a second",
+    "drift": "A member's clock runs up to 4% too fast or too slow, and its rate changes repeatedly",
+    "partition": "The network splits into two sides, and connections between them break immediately or time out",
+    "one-way": "Messages between two members are dropped in one direction",
+    "bridge": "Two members cannot reach each other, but both can reach all other members",
+    "flap": "Two members are repeatedly disconnected and reconnected",
+    "break": "A connection between two members breaks, and both members notice",
+    "refuse": "Connections to a member break and new ones are refused (in both directions if `amount` is 1)",
+    "lossy": "Messages are lost, duplicated and reordered",
+    "slow-network": "All messages are delayed",
+    "slow-disk": "A member's disk becomes up to 400 times slower",
+    "full-disk": "A member's disk writes fail, so its process exits and cannot start until space is available",
+    "wipe": "A member's volume is lost, and the member asks to rejoin as a new incarnation",
+    "corrupt": "A member's volume is damaged and cannot be opened",
+    "observe-term": "A member learns of a higher term from a source outside of Raft",
+    "transfer": "The leader transfers its leadership to a random member (to the best candidate if `amount` is 1)",
+    "join": "A new process starts and asks to join the cluster",
+    "leave": "A member is removed from the cluster, and later asks to rejoin with an empty volume",
+    "replace-voters": "The set of voters is replaced in one joint configuration change",
 }
 
 SCRIPTED_KINDS = {
-    "rolled-back": "an old copy replaces a volume; the first peer that its process reaches can tell",
-    "twin": "a second process starts on a copy of a volume; the first peer that the older one reaches can tell",
-    "scarce": "the disk of the leader has only its reserve left for a while, or (amount over 1500) every disk",
-    "programs": "three containers would run a program that runs once; they are killed, frozen and cut off, too",
+    "rolled-back": "A member's volume is replaced with an old copy, which the first peer that it reaches can detect",
+    "twin": "A second process starts on a copy of a member's volume, and the first process later resumes",
+    "scarce": "The leader's disk is temporarily full except for its reserve (all disks if `amount` is over 1500)",
+    "programs": "Three containers compete to run a singleton, and are themselves killed, frozen and disconnected",
 }
-"""They run on their own, never with others in a swarm."""
+"""Scripted scenarios. Each has its own plan, and cannot be selected together with the kinds in `FAULT_KINDS`."""
 
 _FAULTS_PER_MINUTE = {
     "wipe": 4.0,
@@ -105,7 +106,7 @@ PROFILES = (
 def swarm_plan(
     seed: int, kinds: tuple[str, ...] = tuple(FAULT_KINDS), duration: Milliseconds = 20_000.0, frequency: float = 1.0
 ) -> FaultPlan:
-    """The swarm of a seed, chosen from `kinds`. `frequency` multiplies the usual rate of faults."""
+    """Return the plan for a seed, with a random subset of `kinds`. `frequency` multiplies the rate of faults."""
     rng = SimulationRng(seed, 1)
     size = rng.choice((3, 3, 3, 3, 5, 5, 4, 2, 1))
     chosen = [kind for kind in kinds if rng.chance(0.5)] or list(kinds)
@@ -139,7 +140,7 @@ def swarm_plan(
 
 
 def _clustered(faults: list[Fault], rng: SimulationRng) -> list[Fault]:
-    """In some seeds, all faults of two seconds happen almost at once."""
+    """Return the faults, in 40% of the seeds moved so that those of each two-second interval nearly coincide."""
     if rng.chance(0.6):
         return faults
     return [
@@ -148,7 +149,7 @@ def _clustered(faults: list[Fault], rng: SimulationRng) -> list[Fault]:
 
 
 def election_plan(seed: int, duration: Milliseconds = 20_000.0) -> FaultPlan:
-    """A swarm of faults that end no member for good, with programs that run once."""
+    """Return a plan with three candidates for a singleton, and with faults that remove no member permanently."""
     kinds = ("crash", "crash-all", "freeze", "pause", "drift", "partition", "one-way", "lossy", "transfer", "slow-disk")
     plan = swarm_plan(seed, kinds, duration)
     configs = tuple(
@@ -159,7 +160,7 @@ def election_plan(seed: int, duration: Milliseconds = 20_000.0) -> FaultPlan:
 
 
 def scripted_plan(seed: int, kind: str, duration: Milliseconds = 20_000.0) -> FaultPlan:
-    """One scripted fault, among others that end no process and break no quorum."""
+    """Return a plan with one scripted fault, plus random faults that neither kill a process nor break the quorum."""
     rng = SimulationRng(seed, 8)
     plan = swarm_plan(seed, ("pause", "transfer", "lossy", "slow-network", "break"), duration, frequency=0.5)
     size = rng.choice((3, 3, 5))
@@ -177,7 +178,7 @@ def scripted_plan(seed: int, kind: str, duration: Milliseconds = 20_000.0) -> Fa
 
 
 def plan_for_seed(seed: int, kinds: tuple[str, ...], duration: Milliseconds) -> FaultPlan:
-    """A swarm of these kinds, or one scripted fault where they are scripted."""
+    """Return a plan with random faults of `kinds`, or with one scripted scenario if all `kinds` are scripted."""
     if all(kind in SCRIPTED_KINDS for kind in kinds):
         kind = kinds[seed % len(kinds)]
         return election_plan(seed, duration) if kind == "programs" else scripted_plan(seed, kind, duration)
@@ -187,7 +188,7 @@ def plan_for_seed(seed: int, kinds: tuple[str, ...], duration: Milliseconds) -> 
 def calm_plan(
     seed: int, size: int = 3, clients: int = 0, session_clients: int = 0, duration: Milliseconds = 60_000.0
 ) -> FaultPlan:
-    """A plan without faults."""
+    """Return a plan without faults."""
     return FaultPlan(
         seed=seed,
         configs=(RaftConfig(lease_reads=True),) * size,
@@ -208,7 +209,7 @@ def calm_plan(
 
 
 def _snapshots(rng: SimulationRng) -> SnapshotBounds:
-    """Bounds so small that every history has snapshots."""
+    """Return snapshot thresholds that are so low that every run takes snapshots."""
     return SnapshotBounds(
         after_bytes=rng.choice((300, 2000, 1 << 20)),
         after_entries=rng.choice((5, 20, 100)),
@@ -305,7 +306,7 @@ def _duration(rng: SimulationRng) -> Milliseconds:
 
 
 def describe_fault(fault: Fault) -> str:
-    """The fault as one line of a report."""
+    """Format the fault as one line of a violation report."""
     node = "" if fault.kind in ("crash-all", "lossy", "slow-network") else f" n{fault.node}"
     others = "".join(f" n{other}" for other in fault.others)
     duration = f" for {fault.duration / 1000:.3f} s" if fault.duration else ""

@@ -1,55 +1,56 @@
-"""The invariants that every simulated history must keep, and the exception for a broken one.
+"""The invariants that must hold in every simulation, and the exception that reports a violation.
 
-The modules `*_checks.py` and `observer.py` check 1 to 6 and 8 to 10 after every step; `workload.py` checks
-linearizability and `cluster.py` liveness at the end of a history.
+The modules `*_checks.py` and `observer.py` check invariants 1 to 6, 8 to 10 and 12 after every step, and `election.py`
+checks invariant 13. At the end of a run, `workload.py` checks linearizability and `cluster.py` checks liveness.
 """
 
 from enum import StrEnum
 
 
 class Invariant(StrEnum):
-    """Number and name, as reports and `simulator/README.md` write them."""
+    """An invariant. Its value is the number and name that appear in violation reports and `simulator/README.md`."""
 
     ELECTION_SAFETY = "1 election safety"
-    """One leader per term over the whole history; a vote of a term never changes, restarts included."""
+    """Each term has at most one leader. A member never changes its vote within a term, even after a restart."""
     LEADER_APPEND_ONLY = "2 leader append-only"
-    """No leader overwrites an entry of its log."""
+    """A leader never overwrites an entry in its own log."""
     LOG_MATCHING = "3 log matching"
-    """Each entry ever written has, by index and term, one content and one predecessor."""
+    """All log entries with the same index and term have the same content and the same preceding entry."""
     LEADER_COMPLETENESS = "4 leader completeness"
-    """An elected leader holds everything committed in earlier terms; only entries of its own term are committed by
-    counting."""
+    """A newly elected leader has every entry that was committed in earlier terms. A leader commits an entry by counting
+    replicas only if the entry is from its own term."""
     STATE_MACHINE_SAFETY = "5 state-machine safety"
-    """Commands are applied in order, exactly once, with the same result everywhere; snapshots of one index are equal to
-    the byte; term and commit index never go back."""
+    """Every member applies the commands in order, exactly once, and with the same results. Snapshots at the same index
+    are byte-for-byte identical. A member's term and commit index never decrease."""
     DURABLE_BEFORE_REPLY = "6 durable before reply"
-    """Votes, acknowledgements, vote refusal periods and terms leave after they are synced; what a client is told is on
-    the disks of a quorum."""
+    """A member syncs each vote, acknowledged entry, vote refusal period and term to disk before it reports them to a
+    peer. A client receives the result of a write only after a quorum has the write on disk."""
     LINEARIZABILITY = "7 linearizability"
-    """For each key, an order of all writes and reads explains every answer."""
+    """The reads and writes of each key can be put in one order that agrees with their timing and with every
+    response."""
     MEMBERSHIP_SAFETY = "8 membership safety"
-    """Any two quorums of successive configurations intersect; one change is uncommitted at a time; removed members
-    never return; no version is in force that a member does not support."""
+    """Any two quorums of successive configurations overlap. At most one membership change is uncommitted at a time. A
+    removed incarnation never rejoins. Every member supports the cluster version that is in use."""
     EXACTLY_ONCE = "9 exactly once"
-    """A refused command is never committed; every client gets one answer, in time. In a session, a command takes effect
-    at most once, however often it is sent."""
+    """A rejected command is never committed, and every client request gets exactly one response before its deadline. A
+    command in a client session takes effect at most once, no matter how often the client sends it."""
     ONE_LEASE_HOLDER = "10 one lease holder"
-    """No leader is elected while another one holds a lease, in global time, with clocks up to 4 % wrong; fencing tokens
-    only grow; a leader without a quorum steps down in time."""
+    """No leader is elected while another leader holds a leader lease, even if clocks run up to 4% too fast or too slow.
+    Fencing tokens only increase. A leader that loses contact with its quorum steps down on time."""
     LIVENESS = "11 liveness"
-    """After the faults, a leader is established within ten maximum election timeouts, or replicates without a pause
-    until it is; soon all members agree."""
+    """After the faults stop, a leader is established within 10 maximum election timeouts, or keeps making progress with
+    replication until it is established. All members then converge on the same state."""
     QUORUM_CONTACT = "12 quorum contact"
-    """Nobody was elected in a later term earlier than one vote refusal period before the moment until which an
-    established leader counts on its quorum. The application lease rests on that."""
+    """If an established leader relies on its quorum until time T, then no leader of a later term was elected before T
+    minus one vote refusal period. The application lease depends on this invariant."""
     ONE_PROGRAM = "13 one program"
-    """Of the programs of one election, one runs at a time, in global time."""
+    """At most one instance of a singleton runs at any moment."""
     NO_EXCEPTION = "no exception"
-    """The simulated code raised an exception that nothing handles."""
+    """The simulated code never raises an unhandled exception."""
 
 
 class Violation(Exception):
-    """An invariant is broken; the simulation stops there."""
+    """Raised when an invariant is violated, which stops the simulation."""
 
     def __init__(self, invariant: Invariant, description: str) -> None:
         super().__init__(f"{invariant}: {description}")
