@@ -87,7 +87,9 @@ class SettingInfo(msgspec.Struct, frozen=True):
         bounds = next(
             (part for part in _parts(self.type) if isinstance(part, msgspec.Meta) and part.ge is not None), None
         )
-        return number if bounds is None else f"{number} from {bounds.ge} to {bounds.le}"
+        if bounds is None:
+            return number
+        return f"{number} of at least {bounds.ge}" if bounds.le is None else f"{number} from {bounds.ge} to {bounds.le}"
 
 
 @cache

@@ -588,7 +588,7 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
         body=_body(_struct(ApplicationReport), required=False),
     ),
     ("GET", "/livez"): Operation("Liveness probe", {200: _PLAIN}),
-    ("GET", "/startupz"): Operation("Startup probe", {200: _PLAIN}),
+    ("GET", "/startupz"): Operation("Startup probe", {200: _PLAIN}, {503: "the volume is not open yet"}),
     ("GET", "/readyz"): Operation(
         "Readiness probe", {200: _PLAIN}, {503: "the member is not ready; `detail` gives the reason"}
     ),
@@ -620,7 +620,10 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
     ),
     ("GET", "/ui"): Operation("Get the web UI, which shows the state of the whole cluster", {200: _HTML}),
     ("GET", "/ui/files/{name}"): Operation(
-        "Get a script or style sheet of the web UI", {200: _HTML}, {404: "the file does not exist"}, (_FILE,)
+        "Get a script or style sheet of the web UI",
+        {200: _response(_TEXT, content_type="*/*")},
+        {404: "the file does not exist"},
+        (_FILE,),
     ),
     ("GET", "/ui/workloads"): Operation(
         "List the singletons and leader Services (used by the web UI)", {200: _response(_struct(Workloads))}

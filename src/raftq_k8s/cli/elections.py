@@ -119,7 +119,8 @@ async def release(
     The command is rejected while the agents still receive heartbeats from the
     program's pod.
     """
-    found = [each for each in (await client.elections()).elections if each.name == name]
+    elections = (await client.elections()).elections
+    found = [each for each in elections if each.name == name and namespace in (None, each.namespace)]
     facts = [f"{each.full_name}: {each.holder or 'no pod'}, no heartbeat for {_silence(each)}" for each in found]
     consequence = "A standby will start. If the program is still running, two instances will run at the same time."
     if (refused := confirm(facts, consequence, is_confirmed=yes)) is not None:

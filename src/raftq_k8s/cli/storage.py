@@ -139,7 +139,8 @@ def _summarize(contents: _Contents) -> dict[str, object]:
 
 def _print_contents(path: Path, contents: _Contents) -> None:
     summary = _summarize(contents)
-    keys = "not a JSON object" if summary["keys"] is None else f"{summary['keys']} keys"
+    count = summary["keys"]
+    keys = "not a JSON object" if count is None else "1 key" if count == 1 else f"{count} keys"
     size = format_bytes(contents.state.document.size_bytes)
     facts = {
         "cluster": summary["cluster"],

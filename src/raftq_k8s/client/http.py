@@ -200,7 +200,7 @@ def describe_error(server: str, error: BaseException) -> str:
         case aiohttp.ServerDisconnectedError() | aiohttp.ClientConnectorError(errno=None):  # the latter during TLS
             return f"{server} closed the connection without a response"
         case _:
-            return f"{server}: {error or type(error).__name__}"
+            return f"{server}: {str(error) or type(error).__name__}"
 
 
 class ServerSentEvent(NamedTuple):

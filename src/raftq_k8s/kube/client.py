@@ -597,7 +597,7 @@ class KubeClient:
         except TimeoutError:
             raise KubeTimeout(f"{method} {url}: timed out waiting for a response") from None
         except (aiohttp.ClientError, OSError) as error:
-            raise KubeUnreachable(f"{method} {url}: {error or type(error).__name__}") from None
+            raise KubeUnreachable(f"{method} {url}: {str(error) or type(error).__name__}") from None
         finally:
             self.requests[method, code] += 1
 

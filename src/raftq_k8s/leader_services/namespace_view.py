@@ -10,7 +10,16 @@ from collections.abc import Awaitable, Callable
 from typing import Final, TypeAlias, TypeVar
 
 from raftq_k8s.control_loop import ControlLoop
-from raftq_k8s.kube.client import MANAGER_LABEL, EndpointSlice, KubeClient, KubeError, KubeForbidden, Lease, Service
+from raftq_k8s.kube.client import (
+    MANAGER_LABEL,
+    EndpointSlice,
+    KubeClient,
+    KubeError,
+    KubeForbidden,
+    KubeRejected,
+    Lease,
+    Service,
+)
 from raftq_k8s.kube.slice_writes import MANAGER
 from raftq_k8s.leader_services.decision import LatestRoute
 from raftq_k8s.leader_services.definition import FOLLOW_ANNOTATION, SOURCE_LABEL, followed_lease
@@ -248,6 +257,8 @@ def describe(error: KubeError, namespace: str) -> str:
             "leaderServices.namespaces. If it is already listed, the namespace has probably been deleted: create it, "
             "and apply the chart again"
         )
+    if isinstance(error, KubeRejected):
+        return f"the Kubernetes API rejected a request of the agents: {error}"
     return "the Kubernetes API is unavailable"
 
 

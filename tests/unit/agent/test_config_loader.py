@@ -31,6 +31,10 @@ def test_defaults():
     assert load_config([], {}) == AgentConfig()
 
 
+def test_setting_without_an_upper_bound_is_described_by_its_lower_bound():
+    assert all_settings()["max_voters"].expects == "a whole number of at least 1"
+
+
 def test_option_overrides_variable_and_variable_overrides_file(config):
     path = config('raft_port = 1\nhttp_port = 2\nprofile = "steady"')
     settings = load_config(["--config", path, "--raft-port", "5"], {"RAFTQ_RAFT_PORT": "4", "RAFTQ_HTTP_PORT": "3"})

@@ -3,11 +3,13 @@
 import io
 import re
 import time
+from unittest.mock import AsyncMock, Mock
 
 from msgspec.structs import replace
 from rich.console import Console
 
 from raftq_k8s.cli.elections import draw
+from raftq_k8s.client import Client
 from raftq_k8s.programs.election_status import ElectionList, ElectionStatus
 from raftq_k8s.timestamp import rfc3339
 
@@ -53,3 +55,12 @@ def test_empty_list_says_how_to_begin():
 
 def test_earlier_wrappers_stand_below_the_table():
     assert "jobs-a, jobs-b" in picture(replace(JOBS, earlier_wrappers=("jobs-b", "jobs-a")))
+
+
+def test_release_asks_only_about_the_election_in_the_given_namespace(raftq, monkeypatch):
+    found = ElectionList((JOBS, replace(JOBS, namespace="other")))
+    monkeypatch.setattr(Client, "elections", AsyncMock(return_value=found))
+    monkeypatch.setattr("raftq_k8s.cli.elections.confirm", refuse := Mock(return_value=1))
+    raftq("elections", "release", "jobs", "--namespace", "shop")
+    (fact,) = refuse.call_args.args[0]
+    assert fact.startswith("shop/jobs:")

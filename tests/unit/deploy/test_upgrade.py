@@ -114,7 +114,7 @@ def test_upgrade_does_not_fight_with_kubectl_scale(deployment: Deployment, snaps
     objects[0]["metadata"]["managedFields"] = [{"manager": "helm", "fieldsV1": {"f:spec": {}}}, owned]
     said = refusal(deployment, objects, replicaCount=3)
     snapshot(said)
-    assert "kubectl scale statefulset raftq --replicas=3" in said
+    assert "kubectl scale statefulset raftq --replicas=3 --namespace here" in said
     assert refusal(deployment, objects, replicaCount=5) == ""
     assert refusal(deployment, objects, externalScaling=True) == ""
 
@@ -136,7 +136,7 @@ def test_upgrade_that_would_stop_one_of_a_bare_quorum_is_refused(
     deployment: Deployment, ready: str, unready: int, stopped: int
 ) -> None:
     said = refusal(deployment, installed(deployment, ready=ready), replicaCount=len(ready))
-    assert f"kubectl describe pod raftq-{unready}" in said
+    assert f"kubectl describe pod raftq-{unready} --namespace here" in said
     assert set(re.findall(r"raftq-\d", said)) == {f"raftq-{unready}", f"raftq-{stopped}"}
 
 

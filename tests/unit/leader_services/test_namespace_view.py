@@ -4,8 +4,8 @@ import contextlib
 import msgspec
 import pytest
 
-from raftq_k8s.kube.client import KubeClient, KubeClientConfig
-from raftq_k8s.leader_services.namespace_view import NamespaceView
+from raftq_k8s.kube.client import KubeClient, KubeClientConfig, KubeUnauthorized
+from raftq_k8s.leader_services.namespace_view import NamespaceView, describe
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.workload import pod, service, slice_of
 
@@ -136,3 +136,7 @@ async def test_missing_right_is_named_until_it_is_granted(namespace, monkeypatch
         assert "leaderServices.namespaces" in namespace.view.problem
         namespace.api.refuse = lambda request: None
         await namespace.api.until(lambda: namespace.view.problem is None)
+
+
+def test_rejected_request_is_reported_with_its_cause():
+    assert "the token has expired" in describe(KubeUnauthorized("the token has expired"), "shop")

@@ -80,6 +80,6 @@ the rollout would split the cluster in two. Arguments: context, running Stateful
 {{- $name := (index . 1).metadata.name -}}
 {{- $old := printf "%s-peers" $name -}}
 {{- if and (include "raftq.mountsSecret" (list (index . 1) $old)) (ne (index . 0).Values.peers.secretName $old) -}}
-{{- fail (printf "peers.secretName: the running members authenticate each other with the Secret %s, and would reject new pods that do not use it. Set peers.secretName=%[1]s. Alternatively, stop all members before the upgrade with `kubectl delete statefulset %[2]s`, which keeps their data" $old $name) -}}
+{{- fail (printf "peers.secretName: the running members authenticate each other with the Secret %s, and would reject new pods that do not use it. Set peers.secretName=%[1]s. Alternatively, stop all members before the upgrade with `kubectl delete statefulset %[2]s --namespace %[3]s`, which keeps their data" $old $name (index . 0).Release.Namespace) -}}
 {{- end -}}
 {{- end -}}

@@ -34,7 +34,7 @@ context, running StatefulSet.
 {{- $running := int (index . 1).spec.replicas -}}
 {{- range (index . 1).metadata.managedFields -}}
 {{- if and (ne $wanted $running) (eq "scale" (dig "subresource" "" .)) (hasKey (dig "fieldsV1" "f:spec" dict .) "f:replicas") -}}
-{{- fail (printf "replicaCount is %d, but `kubectl scale` or an autoscaler has scaled the StatefulSet to %d. To keep the current number of pods, set externalScaling=true. To change it, run `kubectl scale statefulset %s --replicas=%[1]d` and repeat this upgrade" $wanted $running $name) -}}
+{{- fail (printf "replicaCount is %d, but `kubectl scale` or an autoscaler has scaled the StatefulSet to %d. To keep the current number of pods, set externalScaling=true. To change it, run `kubectl scale statefulset %s --replicas=%[1]d --namespace %[4]s` and repeat this upgrade" $wanted $running $name (index . 0).Release.Namespace) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -68,7 +68,7 @@ objects. Arguments: context, running StatefulSet.
 {{- fail (printf "persistence.size is %s, but the volumes were created with %s and cannot shrink. Set persistence.size=%[2]s. To get smaller volumes, install another Helm release and restore a backup there" $wanted $size) -}}
 {{- else if $growth -}}
 {{- $patch := printf `{"spec": {"resources": {"requests": {"storage": %q}}}}` $wanted -}}
-{{- fail (printf "persistence.size is %s, but the volumes were created with %s, and an upgrade does not resize them. %s. Resize each PVC as in this example: kubectl patch pvc data-%s-0 --patch '%s'" $wanted $size $steps $name $patch) -}}
+{{- fail (printf "persistence.size is %s, but the volumes were created with %s, and an upgrade does not resize them. %s. Resize each PVC as in this example: kubectl patch pvc data-%s-0 --namespace %s --patch '%s'" $wanted $size $steps $name (index . 0).Release.Namespace $patch) -}}
 {{- end -}}
 {{- if ne $class ($values.storageClass | default "") -}}
 {{- fail (printf "persistence.storageClass is %q, but the volumes were created with %q, and existing volumes cannot change their StorageClass. To use the new StorageClass for new volumes only, run `kubectl delete statefulset %s --cascade=orphan --namespace %s`, which leaves the pods running, and repeat this upgrade. If the PVCs are still Pending, they hold no data, so also delete those PVCs and their pods" ($values.storageClass | default "") $class $name (index . 0).Release.Namespace) -}}
@@ -117,7 +117,7 @@ does not wait, so the check applies to all versions before 1.37. Arguments: cont
 {{- end -}}
 {{- end -}}
 {{- if $stopped -}}
-{{- fail (printf "the pod %s is not ready, and this upgrade would restart %s without waiting for it, so the members would lose their quorum. Repair %[1]s first (`kubectl describe pod %[1]s` shows its state). If this upgrade is the repair, set updateStrategy.type=OnDelete, upgrade, and then delete the pods one at a time, beginning with %[1]s" $unready $stopped) -}}
+{{- fail (printf "the pod %s is not ready, and this upgrade would restart %s without waiting for it, so the members would lose their quorum. Repair %[1]s first (`kubectl describe pod %[1]s --namespace %[3]s` shows its state). If this upgrade is the repair, set updateStrategy.type=OnDelete, upgrade, and then delete the pods one at a time, beginning with %[1]s" $unready $stopped $root.Release.Namespace) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

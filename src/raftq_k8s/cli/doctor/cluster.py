@@ -232,6 +232,8 @@ def _check_labels(cluster: ClusterView, label: LabelReport) -> Finding:
             f"if the pod {cluster.leader} contains an application, it may not have started: read the application's "
             "log, and request GET /v1/application from that pod's agent"
         )
-    if label.labelled_leaders not in (1, None):
+    if label.labelled_leaders is None:
+        return Finding.ok("label", "the agent has not yet counted the pods that have the leader label")
+    if label.labelled_leaders != 1:
         return Finding.error("label", f"{label.labelled_leaders} pods have the leader label", advice)
     return Finding.ok("label", "one pod has the leader label")

@@ -84,6 +84,14 @@ def test_slow_disk_is_named_with_its_duration():
     assert re.search(r"raftq-1.*300 ms.*raftq-2.*1\.2 s", disks.found)
 
 
+def test_labels_that_were_not_counted_are_not_reported_as_one_leader():
+    def found(count):
+        findings = check_members(cluster(label=LabelReport(labelled_leaders=count)), reports())
+        return next(each.found for each in findings if each.check == "label")
+
+    assert found(None) != found(1)
+
+
 def test_missing_label_is_explained_by_the_application(snapshot):
     findings = {each.check: each for each in check_members(cluster(label=LabelReport(labelled_leaders=0)), reports())}
     snapshot(findings["label"].advice)
