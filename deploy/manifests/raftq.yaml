@@ -1,11 +1,11 @@
-# Generated from deploy/helm/raftq by deploy/manifests/render.sh; change the chart instead. Install with
+# Generated from deploy/helm/raftq by deploy/manifests/render.sh; change the chart instead of this file.
+# Set the image and the namespace in kustomization.yaml or in your own overlay, and then install raftq:
 #
 #     kubectl create namespace raftq
 #     kubectl apply --kustomize deploy/manifests
-#
-# after setting image and namespace in kustomization.yaml or in an overlay of your own.
 ---
-# Only members reach the Raft port. A policy cannot forbid a port, so it lists all others.
+# Only members can connect to the Raft port 7400. A NetworkPolicy cannot deny a single port, so this one allows traffic
+# from anywhere to all other ports. NetworkPolicies are additive, so it defeats stricter policies for the same pods.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -30,7 +30,7 @@ spec:
       ports:
         - port: 7400
     - ports:
-        - port: 7480 # also named alone: some network plugins ignore endPort
+        - port: 7480 # listed separately, because some network plugins ignore endPort
         - port: 1
           endPort: 7399
         - port: 7401
@@ -43,7 +43,7 @@ spec:
           endPort: 65535
 
 ---
-# Selects all pods: a budget for the leader alone would block every drain of its node.
+# The budget selects all of the agents' pods. A budget for only the leader would block every drain of the leader's node.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -71,12 +71,13 @@ metadata:
     app.kubernetes.io/name: raftq
     app.kubernetes.io/instance: "raftq"
     app.kubernetes.io/version: "0.3.0"
-# The pods of the StatefulSet mount a token explicitly; other pods with this account get none by default.
+# The agents' pods mount a service account token explicitly. Other pods that use this ServiceAccount get no token by
+# default.
 automountServiceAccountToken: false
 
 ---
-# Shared secret of the members and token of the clients. Rendered without data: the agents write it, and an upgrade must
-# not reset it.
+# Holds the members' shared secret and the API token. It is rendered without data, so that an upgrade does not reset
+# what the agents have written.
 apiVersion: v1
 kind: Secret
 metadata:
@@ -89,7 +90,8 @@ metadata:
 type: Opaque
 
 ---
-# Bootstrap record of the cluster. Rendered without data: the agents write it, and an upgrade must not reset it.
+# The bootstrap record, in which the agents note that they have created a raftq cluster. It is rendered without data, so
+# that an upgrade does not reset what the agents have written.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -100,7 +102,8 @@ metadata:
     app.kubernetes.io/instance: "raftq"
     app.kubernetes.io/version: "0.3.0"
 ---
-# Members that bootstrap a new cluster. Not in the pods' template, because another number of pods must not restart them.
+# The members that bootstrap a new raftq cluster. This is not in the pod template, because scaling must not restart the
+# pods.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -128,7 +131,7 @@ rules:
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch]
-  # Role label and annotations, only on pods that can be members of this cluster.
+  # To set the role label and annotations. This is limited to the pods that can be members of this raftq cluster.
   - apiGroups: [""]
     resources: [pods]
     verbs: [patch]
@@ -197,29 +200,29 @@ rules:
       - "raftq-61"
       - "raftq-62"
       - "raftq-63"
-  # Number of members: those whose pods were scaled away are removed.
+  # To read the number of replicas, so that members are removed after a scale-down.
   - apiGroups: [apps]
     resources: [statefulsets]
     verbs: [get]
     resourceNames:
       - "raftq"
-  # Bootstrap record.
+  # To read and write the bootstrap record.
   - apiGroups: [""]
     resources: [configmaps]
     verbs: [get, patch]
     resourceNames:
       - "raftq-bootstrap"
-  # Shared secret of the members and token of the clients.
+  # To read and write the members' shared secret and the API token.
   - apiGroups: [""]
     resources: [secrets]
     verbs: [get, patch]
     resourceNames:
       - "raftq-auth"
-  # To see whether the Services route to the next leader, before the previous one ends.
+  # To check that the Services route to the new leader before the previous leader exits.
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
     verbs: [list]
-  # Changes of leader, for `kubectl describe pod`.
+  # To report leader changes as Events, which `kubectl describe pod` shows.
   - apiGroups: [""]
     resources: [events]
     verbs: [create]
@@ -234,8 +237,8 @@ metadata:
     app.kubernetes.io/instance: "raftq"
     app.kubernetes.io/version: "0.3.0"
 rules:
-  # `delete`: some clusters allow only to those who may delete an object to change its owner. `restricted`: OpenShift
-  # asks for it.
+  # The agents need `delete` because some clusters require it to change an object's owner. OpenShift requires
+  # `endpointslices/restricted`.
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices, endpointslices/restricted]
     verbs: [create, patch, delete]
@@ -280,7 +283,8 @@ subjects:
     namespace: "raftq"
 
 ---
-# Discovery among the members. Includes pods that are not ready, because members become ready only after they found each other.
+# The members discover each other through this Service. It includes pods that are not ready, because members become
+# ready only after they have found each other.
 apiVersion: v1
 kind: Service
 metadata:
@@ -307,7 +311,7 @@ spec:
       targetPort: http
       appProtocol: http
 ---
-# Any ready pod: it answers, or forwards to the leader.
+# Routes to any ready pod. The agent in that pod handles the request or forwards it to the leader.
 apiVersion: v1
 kind: Service
 metadata:
@@ -330,7 +334,7 @@ spec:
       targetPort: http
       appProtocol: http
 ---
-# The leader's pod: a new leader removes the label from all other pods before it labels its own.
+# Routes to the leader's pod. A new leader removes the leader label from all other pods before it labels its own.
 apiVersion: v1
 kind: Service
 metadata:
@@ -354,7 +358,7 @@ spec:
       targetPort: http
       appProtocol: http
 ---
-# The followers, for reads.
+# Routes to the followers, which can serve reads.
 apiVersion: v1
 kind: Service
 metadata:
@@ -378,7 +382,8 @@ spec:
       targetPort: http
       appProtocol: http
 ---
-# The leader's pod, which writes its address into an EndpointSlice of its own: no pod has the labels of this selector.
+# The direct route to the leader's pod. The selector deliberately matches no pod, because the leader writes its own
+# address into an EndpointSlice of this Service.
 apiVersion: v1
 kind: Service
 metadata:
@@ -413,7 +418,7 @@ metadata:
 spec:
   replicas: 3
   serviceName: "raftq-headless"
-  # Members are ready only when a quorum runs, so no pod may wait for another one to be ready.
+  # Members become ready only when a quorum is running, so the pods must start without waiting for each other.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
@@ -433,7 +438,8 @@ spec:
         kubectl.kubernetes.io/default-container: agent
     spec:
       serviceAccountName: "raftq"
-      # The agent mounts a token of its own. Other containers get none, except in a release that 8fbebe1 installed.
+      # The agent's container mounts its service account token explicitly. Other containers get no token, except after
+      # an upgrade from the first 0.1.0 release.
       automountServiceAccountToken: false
       enableServiceLinks: false
       terminationGracePeriodSeconds: 56
@@ -494,7 +500,7 @@ spec:
                 configMapKeyRef:
                   name: "raftq-initial-cluster"
                   key: first-ordinal
-            # From the pod's own label, which kustomize may change.
+            # Read from the pod's own label, because Kustomize may change that label.
             - name: INSTANCE
               valueFrom:
                 fieldRef:
@@ -602,13 +608,13 @@ spec:
           secret:
             secretName: "raftq-auth"
             defaultMode: 292 # 0444
-            optional: true # the agent waits for the values, or has copies of them
+            optional: true # the agent waits for the Secret's data, or uses the copies on its volume
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
       metadata:
         name: data
-        # Without the chart version: a claim template cannot be changed by an upgrade.
+        # These labels omit the chart version, because an upgrade cannot change a claim template.
         labels:
           app.kubernetes.io/name: raftq
           app.kubernetes.io/instance: "raftq"

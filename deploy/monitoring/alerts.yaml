@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raftq for the release raftq in the namespace raftq. For another one:
+# Generated from deploy/helm/raftq for the Helm release raftq in the namespace raftq. For another release, run:
 #
 #     deploy/monitoring/without_operator.py --release NAME --namespace NAMESPACE --output FOLDER
 groups:
@@ -6,20 +6,20 @@ groups:
   rules:
   - alert: RaftqApplicationHookFailing
     annotations:
-      description: In 15 minutes {{ $value | printf "%.0f" }} calls failed. The application may not run where the
-        leader is.
+      description: Hooks that start or stop the application failed {{ $value | printf "%.0f" }} times in the last
+        15 minutes. The application may not be running in the leader's pod.
       runbook_url: docs/runbooks/RaftqApplicationHookFailing.md
-      summary: Hooks of the application in {{ $labels.namespace }}/{{ $labels.cluster }} fail
+      summary: Application hooks are failing in raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }}
     expr: |
       sum by (namespace, cluster) (increase(raftq_application_hooks_total{namespace="raftq",cluster="raftq",outcome="failed"}[15m])) >= 2
     labels:
       severity: warning
   - alert: RaftqCertificateExpiring
     annotations:
-      description: It expires in {{ $value | humanizeDuration }}. Then members reject new connections from each
-        other, and each restart takes one away.
+      description: A member's certificate expires in {{ $value | humanizeDuration }}. After that, the other members
+        reject its new connections, so it cannot rejoin the cluster after a restart.
       runbook_url: docs/runbooks/RaftqCertificateExpiring.md
-      summary: A certificate of {{ $labels.namespace }}/{{ $labels.cluster }} expires soon
+      summary: A TLS certificate of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} expires soon
     expr: |
       min by (namespace, cluster) (raftq_certificate_expiry_timestamp_seconds{namespace="raftq",cluster="raftq"}) - time() < 7 * 86400
     for: 10m
@@ -27,10 +27,11 @@ groups:
       severity: warning
   - alert: RaftqEventLoopStalls
     annotations:
-      description: It does not run for a quarter of the election timeout, {{ $value | printf "%.0f" }} times a minute.
-        A leader that stalls a little longer is replaced. Usually its CPU is throttled, or its memory swapped out.
+      description: The agent's event loop stalls {{ $value | printf "%.0f" }} times per minute for more than 25%
+        of the minimum election timeout. A leader that stalls for a whole election timeout is replaced. The usual
+        causes are CPU throttling and swapping.
       runbook_url: docs/runbooks/RaftqEventLoopStalls.md
-      summary: An agent of {{ $labels.namespace }}/{{ $labels.cluster }} keeps stalling
+      summary: An agent of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} keeps stalling
     expr: 60 * max by (namespace, cluster) (rate(raftq_event_loop_stalls_total{namespace="raftq",cluster="raftq"}[5m]))
       >= 1
     for: 10m
@@ -38,39 +39,43 @@ groups:
       severity: warning
   - alert: RaftqFrequentLeaderChanges
     annotations:
-      description: It changed {{ $value | printf "%.0f" }} times in 15 minutes. Each change delays writes.
+      description: The leader changed {{ $value | printf "%.0f" }} times in the last 15 minutes. Each change delays
+        writes, and open connections stay on the former leader.
       runbook_url: docs/runbooks/RaftqFrequentLeaderChanges.md
-      summary: The leader of {{ $labels.namespace }}/{{ $labels.cluster }} keeps changing
+      summary: The leader of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} keeps changing
     expr: max by (namespace, cluster) (increase(raftq_leader_changes_total{namespace="raftq",cluster="raftq"}[15m]))
       >= 4
     labels:
       severity: warning
   - alert: RaftqKubernetesApiUnreachable
     annotations:
-      description: Its last successful request was {{ $value | humanizeDuration }} ago. Elections and writes continue,
-        but labels and routes do not follow a new leader.
+      description: The member's last successful request to the Kubernetes API was {{ $value | humanizeDuration }}
+        ago. Raft elections and writes continue, but if this member becomes the leader, it cannot update the leader
+        label or the Services.
       runbook_url: docs/runbooks/RaftqKubernetesApiUnreachable.md
-      summary: A member of {{ $labels.namespace }}/{{ $labels.cluster }} does not reach the Kubernetes API
+      summary: A member of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} cannot use the Kubernetes
+        API
     expr: time() - min by (namespace, cluster) (raftq_api_last_success_timestamp_seconds{namespace="raftq",cluster="raftq"})
       > 120
     labels:
       severity: warning
   - alert: RaftqLabelPending
     annotations:
-      description: The Kubernetes API does not answer or rejects the label, so the Service of the leader may lead
-        to the previous one.
+      description: The Kubernetes API is not responding or is rejecting the update. Services that select the leader
+        label may route to the former leader, or to no pod.
       runbook_url: docs/runbooks/RaftqLabelPending.md
-      summary: The leader label of {{ $labels.namespace }}/{{ $labels.cluster }} is not written
+      summary: The role labels of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} cannot be updated
     expr: max by (namespace, cluster) (raftq_label_pending{namespace="raftq",cluster="raftq"}) == 1
     for: 1m
     labels:
       severity: warning
   - alert: RaftqLabelledLeadersNotOne
     annotations:
-      description: It must be exactly one. The Service of the leader leads nowhere, or also to a pod that does not
-        lead.
+      description: Exactly one pod should have the leader label. Services that select the label have no endpoint,
+        or send some of their traffic to a follower.
       runbook_url: docs/runbooks/RaftqLabelledLeadersNotOne.md
-      summary: '{{ $value }} pods of {{ $labels.namespace }}/{{ $labels.cluster }} have the leader label'
+      summary: '{{ $value }} pods of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} have the leader
+        label'
     expr: |
       max by (namespace, cluster) (
         raftq_labelled_leaders{namespace="raftq",cluster="raftq"} != 1
@@ -82,11 +87,10 @@ groups:
       severity: critical
   - alert: RaftqLeaderPodNotReady
     annotations:
-      description: For more than one of the last three minutes, the leader's pod was not Ready or its application
-        failed the health check. Leadership has not moved to a pod that stays healthy, and `raftq status` shows
-        why.
+      description: For more than 1 of the last 3 minutes, the leader's pod was not Ready or its application failed
+        the health check. Leadership has not moved to a pod that stays healthy. Run `raftq status` to see why.
       runbook_url: docs/runbooks/RaftqLeaderPodNotReady.md
-      summary: The leader's pod of {{ $labels.namespace }}/{{ $labels.cluster }} is not ready
+      summary: The leader's pod of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} is not ready
     expr: |
       count_over_time(
         max by (namespace, cluster) (
@@ -103,19 +107,20 @@ groups:
       severity: warning
   - alert: RaftqLeaderServiceFlapping
     annotations:
-      description: It moved {{ $value | printf "%.0f" }} times in 15 minutes. Open connections stay with the previous
-        pods.
+      description: The Service switched to another pod {{ $value | printf "%.0f" }} times in the last 15 minutes.
+        Each time, open connections stay on the previous pod.
       runbook_url: docs/runbooks/RaftqLeaderServiceFlapping.md
-      summary: The leader Service {{ $labels.leader_service }} keeps moving from pod to pod
+      summary: Leader Service {{ $labels.leader_service }} keeps switching between pods
     expr: |
       sum by (namespace, cluster, leader_service) (increase(raftq_leader_service_changes_total{namespace="raftq",cluster="raftq"}[15m])) >= 4
     labels:
       severity: warning
   - alert: RaftqLeaderServiceNoLeader
     annotations:
-      description: Its clients are refused. No pod of its workload works.
+      description: Connections to the Service fail. Its workload has no healthy pod that can become active, or the
+        Service is misconfigured. Run `raftq services` to see the cause.
       runbook_url: docs/runbooks/RaftqLeaderServiceNoLeader.md
-      summary: The leader Service {{ $labels.leader_service }} leads to no working pod
+      summary: Leader Service {{ $labels.leader_service }} does not route to a healthy pod
     expr: |
       (
         max by (namespace, cluster, leader_service) (raftq_leader_service_led{namespace="raftq",cluster="raftq"})
@@ -127,9 +132,10 @@ groups:
       severity: critical
   - alert: RaftqLeaderServiceNoSpare
     annotations:
-      description: If the pod fails to which it leads, clients are refused until another one is ready.
+      description: If the active pod fails, connections to the Service fail until another pod of the workload is
+        Ready.
       runbook_url: docs/runbooks/RaftqLeaderServiceNoSpare.md
-      summary: No pod can take over the leader Service {{ $labels.leader_service }}
+      summary: Leader Service {{ $labels.leader_service }} has no standby pod
     expr: |
       (
         max by (namespace, cluster, leader_service) (raftq_leader_service_spares{namespace="raftq",cluster="raftq"})
@@ -141,10 +147,10 @@ groups:
       severity: warning
   - alert: RaftqLeasesRunOut
     annotations:
-      description: '{{ $value | printf "%.0f" }} times in a day, its next holder had to wait, because nothing proved
-        the end of the last one.'
+      description: The next holder had to wait for the Lease to expire {{ $value | printf "%.0f" }} times in the
+        last 24 hours, because the agents could not prove that the previous holder had exited.
       runbook_url: docs/runbooks/RaftqLeasesRunOut.md
-      summary: The Lease {{ $labels.lease }} mostly runs out instead of being released
+      summary: Kubernetes Lease {{ $labels.lease }} usually expires before raftq can release it
     expr: |
       sum by (namespace, cluster, lease) (increase(raftq_leases_ran_out_total{namespace="raftq",cluster="raftq"}[1d])) > 2
       and
@@ -154,10 +160,10 @@ groups:
       severity: info
   - alert: RaftqMemberDown
     annotations:
-      description: For ten minutes at least one member has had no connection to another voter. `raftq status` names
-        it.
+      description: For 10 minutes, at least one member has had no connection to one of the voters. Run `raftq status`
+        to see which member is affected.
       runbook_url: docs/runbooks/RaftqMemberDown.md
-      summary: A voter of {{ $labels.namespace }}/{{ $labels.cluster }} is away
+      summary: A voting member of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} is unreachable
     expr: |
       min by (namespace, cluster) (raftq_members{namespace="raftq",cluster="raftq",kind="connected"}) + 1
         < max by (namespace, cluster) (raftq_members{namespace="raftq",cluster="raftq",kind="voter"})
@@ -166,9 +172,10 @@ groups:
       severity: warning
   - alert: RaftqMetricsAbsent
     annotations:
-      description: Prometheus does not get the metrics of all members, so the other alerts may be wrong or silent.
+      description: Prometheus cannot scrape some or all of the members, so the other raftq alerts may fire wrongly
+        or fail to fire.
       runbook_url: docs/runbooks/RaftqMetricsAbsent.md
-      summary: Metrics of {{ $labels.namespace }}/{{ $labels.cluster }} are missing
+      summary: Metrics of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} are missing
     expr: |
       count by (namespace, cluster) (raftq_term{namespace="raftq",cluster="raftq"})
         < max by (namespace, cluster) (raftq_members{namespace="raftq",cluster="raftq",kind="connected"}) + 1
@@ -179,9 +186,10 @@ groups:
       severity: warning
   - alert: RaftqNoFaultTolerance
     annotations:
-      description: All is well now, but if one more voter fails, the quorum is lost and writes are rejected.
+      description: The cluster has a quorum, but needs every remaining voter for it. If one more voter fails, the
+        cluster loses its leader and rejects writes.
       runbook_url: docs/runbooks/RaftqNoFaultTolerance.md
-      summary: '{{ $labels.namespace }}/{{ $labels.cluster }} tolerates no further failure'
+      summary: The raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} cannot tolerate another failure
     expr: min by (namespace, cluster) (last_over_time(raftq_tolerable_failures{namespace="raftq",cluster="raftq"}[2m]))
       == 0
     for: 10m
@@ -189,9 +197,10 @@ groups:
       severity: warning
   - alert: RaftqNoLeader
     annotations:
-      description: Writes are rejected, and the Service of the leader leads nowhere.
+      description: No member has a leader, or Prometheus cannot scrape any member. Without a leader, writes are
+        rejected and Services that select the leader label have no leader to route to.
       runbook_url: docs/runbooks/RaftqNoLeader.md
-      summary: '{{ $labels.namespace }}/{{ $labels.cluster }} has no leader'
+      summary: The raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} has no leader
     expr: |
       min by (namespace, cluster) (raftq_leaderless_seconds{namespace="raftq",cluster="raftq"}) > 10
       or
@@ -201,10 +210,11 @@ groups:
       severity: critical
   - alert: RaftqNoLeaderEndpoint
     annotations:
-      description: The pod with the leader label was not Ready for more than one of the last three minutes. New
-        connections through these Services fail.
+      description: The pod with the leader label was not Ready for more than 1 of the last 3 minutes. New connections
+        to Services that select the label fail.
       runbook_url: docs/runbooks/RaftqNoLeaderEndpoint.md
-      summary: Services that select the leader of {{ $labels.namespace }}/{{ $labels.cluster }} have no endpoint
+      summary: Services that select the leader of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} have
+        no endpoint
     expr: |
       count_over_time(
         max by (namespace, cluster) (
@@ -219,19 +229,20 @@ groups:
       severity: critical
   - alert: RaftqPausedTooLong
     annotations:
-      description: Meanwhile the cluster promotes and removes no members, and leadership does not return to the
-        preferred one.
+      description: While the cluster is paused, it does not promote or remove members or transfer leadership automatically.
+        Run `raftq resume` if the maintenance is over.
       runbook_url: docs/runbooks/RaftqPausedTooLong.md
-      summary: '{{ $labels.namespace }}/{{ $labels.cluster }} has been paused for two hours'
+      summary: The raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} has been paused for 2 hours
     expr: max by (namespace, cluster) (raftq_paused{namespace="raftq",cluster="raftq"}) == 1
     for: 2h
     labels:
       severity: info
   - alert: RaftqProgramNoSpare
     annotations:
-      description: If its pod fails, the program runs again only when Kubernetes has started another pod.
+      description: If the singleton's pod fails, the singleton is down until Kubernetes has restarted or replaced
+        that pod.
       runbook_url: docs/runbooks/RaftqProgramNoSpare.md
-      summary: No pod waits to run the program of the election {{ $labels.election }}
+      summary: Singleton {{ $labels.election }} has no standby pod
     expr: |
       (
         max by (namespace, cluster, election) (raftq_election_waiting{namespace="raftq",cluster="raftq"})
@@ -243,9 +254,10 @@ groups:
       severity: warning
   - alert: RaftqProgramNotRunning
     annotations:
-      description: Its last pod is gone without a word, or no pod that waits can start it.
+      description: No pod is running the singleton, or the agents have lost contact with the pod that ran it and
+        no standby has taken over. Run `raftq elections` to see the cause.
       runbook_url: docs/runbooks/RaftqProgramNotRunning.md
-      summary: The program of the election {{ $labels.election }} runs nowhere
+      summary: Singleton {{ $labels.election }} is not running
     expr: |
       (
         max by (namespace, cluster, election) (raftq_election_held{namespace="raftq",cluster="raftq"})
@@ -257,9 +269,9 @@ groups:
       severity: critical
   - alert: RaftqProposalsFailing
     annotations:
-      description: More than one write in twenty fails for a reason that is not the client's.
+      description: More than 5% of the write requests fail with HTTP status 429 or 5xx.
       runbook_url: docs/runbooks/RaftqProposalsFailing.md
-      summary: Writes to {{ $labels.namespace }}/{{ $labels.cluster }} fail
+      summary: Writes to raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} are failing
     expr: |
       sum by (namespace, cluster) (rate(raftq_http_requests_total{
         namespace="raftq",cluster="raftq",route=~"/v1/(data|transactions).*",method!~"GET|HEAD",code=~"429|5.."
@@ -272,10 +284,10 @@ groups:
       severity: warning
   - alert: RaftqQuorumLost
     annotations:
-      description: Fewer than a majority of the voters are connected, so there can be no leader. Nothing is lost,
-        and writes continue when enough members are back.
+      description: The connected voters are not a majority, so they cannot elect a leader. Committed data is safe,
+        and writes resume when enough members have returned.
       runbook_url: docs/runbooks/RaftqQuorumLost.md
-      summary: '{{ $labels.namespace }}/{{ $labels.cluster }} has lost its quorum'
+      summary: The raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} has lost its quorum
     expr: |
       min by (namespace, cluster) (raftq_leaderless_seconds{namespace="raftq",cluster="raftq"}) > 0
       and
@@ -286,10 +298,10 @@ groups:
       severity: critical
   - alert: RaftqSlowDisk
     annotations:
-      description: One in a hundred takes {{ $value | humanizeDuration }} or longer, more than a tenth of the election
-        timeout. Clients' writes wait for the disks of a quorum, and elections take longer.
+      description: The 99th percentile of the disk write latency is {{ $value | humanizeDuration }}, which is more
+        than 10% of the minimum election timeout. Slow disks delay client writes and Raft elections.
       runbook_url: docs/runbooks/RaftqSlowDisk.md
-      summary: Writes to the disks of {{ $labels.namespace }}/{{ $labels.cluster }} are slow
+      summary: Disk writes of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} are slow
     expr: |
       histogram_quantile(0.99, sum by (namespace, cluster, le) (rate(raftq_persist_seconds_bucket{namespace="raftq",cluster="raftq"}[5m])))
         > 0.1 * min by (namespace, cluster) (raftq_minimum_election_timeout_seconds{namespace="raftq",cluster="raftq"})
@@ -298,10 +310,11 @@ groups:
       severity: warning
   - alert: RaftqSlowNetwork
     annotations:
-      description: A member answers after {{ $value | humanizeDuration }}, nearly the time between two heartbeats.
-        If it gets much slower, members start elections although the leader is well.
+      description: A member takes {{ $value | humanizeDuration }} on average to answer a heartbeat, which is more
+        than 80% of the heartbeat interval. If the delay grows much further, members may start elections although
+        the leader is healthy.
       runbook_url: docs/runbooks/RaftqSlowNetwork.md
-      summary: Heartbeats of {{ $labels.namespace }}/{{ $labels.cluster }} are slow
+      summary: Heartbeats in raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} are slow
     expr: |
       max by (namespace, cluster) (avg_over_time(raftq_heartbeat_rtt_seconds{namespace="raftq",cluster="raftq"}[5m]))
         > 0.8 * min by (namespace, cluster) (raftq_heartbeat_interval_seconds{namespace="raftq",cluster="raftq"})
@@ -310,9 +323,10 @@ groups:
       severity: warning
   - alert: RaftqVersionSkew
     annotations:
-      description: An upgrade has not ended after an hour. It may wait for a pod that does not become ready.
+      description: The members have run different versions of raftq for an hour. An upgrade is probably waiting
+        for a pod that does not become Ready.
       runbook_url: docs/runbooks/RaftqVersionSkew.md
-      summary: '{{ $labels.namespace }}/{{ $labels.cluster }} runs {{ $value }} releases'
+      summary: The raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} runs {{ $value }} different versions
     expr: |
       count by (namespace, cluster) (count by (namespace, cluster, version) (raftq_build_info{namespace="raftq",cluster="raftq"})) > 1
     for: 1h
@@ -320,10 +334,11 @@ groups:
       severity: info
   - alert: RaftqVolumeFillingUp
     annotations:
-      description: It is, if it fills as fast as in the last two hours. When the volumes of a quorum are full, writes
-        are rejected.
+      description: The prediction is based on the free space in the last 2 hours. If the voters that still have
+        free space do not form a quorum, writes are rejected.
       runbook_url: docs/runbooks/RaftqVolumeFillingUp.md
-      summary: A volume of {{ $labels.namespace }}/{{ $labels.cluster }} will be full within four hours
+      summary: A volume of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} is predicted to be full within
+        4 hours
     expr: min by (namespace, cluster) (predict_linear(raftq_volume_bytes{namespace="raftq",cluster="raftq",kind="free"}[2h],
       4 * 3600)) < 0
     for: 15m
@@ -331,10 +346,10 @@ groups:
       severity: warning
   - alert: RaftqVolumeFull
     annotations:
-      description: Its member still votes, on a small reserve. When the volumes of a quorum are full, writes are
-        rejected.
+      description: The affected member can still vote, because it has a small reserve of disk space. If the voters
+        that still have free space do not form a quorum, writes are rejected.
       runbook_url: docs/runbooks/RaftqVolumeFull.md
-      summary: A volume of {{ $labels.namespace }}/{{ $labels.cluster }} is full
+      summary: A volume of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} is full
     expr: max by (namespace, cluster) (raftq_volume_full{namespace="raftq",cluster="raftq"}) == 1
     for: 1m
     labels:

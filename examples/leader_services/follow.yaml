@@ -11,8 +11,8 @@ metadata:
   annotations: {raftq.io/follow: lease/controller}
 spec: {selector: {raftq.io/direct: written-by-the-leader}, ports: [{port: 80}]}
 ---
-# For PostgreSQL with Patroni, whose API responds to /primary with status 200 only on the primary. The existing Service
-# `postgres` also needs a port with targetPort 8008. For Vault, use the annotation value http:8200/v1/sys/health.
+# For PostgreSQL with Patroni, whose API responds to /primary with status 200 only on the primary. For Vault, use the
+# annotation value http:8200/v1/sys/health.
 apiVersion: v1
 kind: Service
 metadata:

@@ -19,12 +19,18 @@ PAGE, IMAGE = "docs/backup.md", f"localhost/raftq:{VERSION}"
 FIRST, SECOND, _ = MEMBERS
 
 
+def _commands_with(words: str) -> str:
+    """Return the page's only block of kubectl commands that contains these words."""
+    (commands,) = (each.commands for each in blocks() if each.matches((PAGE, "kubectl")) and words in each.commands)
+    return commands
+
+
 class Manual:
     """The commands of the page for Kubernetes, in the namespace of a release."""
 
     def __init__(self, release: Release, image: Image, folder: Path) -> None:
         self._namespace, self._folder = release.namespace, folder
-        self.save, self.stop, self.restore = (each.commands for each in blocks() if each.matches((PAGE, "kubectl")))
+        self.save, self.stop, self.restore = map(_commands_with, ("snapshot save", "--replicas=0", "snapshot restore"))
         (pod,) = (each.text for each in blocks() if each.page == PAGE and each.language == "yaml")
         assert IMAGE in pod
         self._pod = pod.replace(IMAGE, image.name)

@@ -66,16 +66,7 @@ PREPARED = {
     "docs/storage.md": "raftq snapshot save backup && raftq snapshot restore backup --data /data --name raftq-0",
 }
 """What must be there before the commands of a page run."""
-OPEN_SESSION = 'curl -H "$AUTH" -X POST http://raftq:7480/v1/sessions'
-EXAMPLES = {
-    "docs/data.md": {
-        """'If-Match: "17"'""": '''"If-Match: \\"$(revision colour)\\""''',
-        """"owner", "revision": 17""": """"owner", "revision": '$(revision owner)'""",
-        OPEN_SESSION: f"SESSION=$({OPEN_SESSION})",
-        "'Idempotency-Key: 20/1'": """"Idempotency-Key: $(grep -o '[0-9]*' <<< "$SESSION" | head -1)/1\"""",
-    },
-    "docs/http.md": {"after=17": "after='$(revision locks/b)'"},
-}
+EXAMPLES = {"docs/http.md": {"after=17": "after='$(revision locks/b)'"}}
 """Numbers that are only examples, and what has their value here."""
 
 
@@ -95,7 +86,7 @@ async def cluster(tmp_path_factory):
 @pytest.mark.parametrize("page", SCRIPTS)
 async def test_commands_of_the_page_work(page, cluster, tmp_path):
     ports = {7480: cluster.agents[0].http_port}
-    if page == "docs/install.md":  # starts agents of its own
+    if page == "docs/without-kubernetes.md":  # starts agents of its own
         ports = dict(zip((7400, 7401, 7402, 7480, 7481, 7482), free_ports(6), strict=True))
     for name in (".venv", "examples", "deploy"):
         (tmp_path / name).symlink_to(REPOSITORY / name)

@@ -29,7 +29,7 @@ def slack_s() -> float:
 
 
 class Promise(NamedTuple):
-    """When the next program runs, as `docs/singletons.md` says."""
+    """When the next program runs, as `docs/failures.md` says."""
 
     words: str
     seconds: float

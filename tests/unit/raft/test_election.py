@@ -1,4 +1,4 @@
-"""Elections. The numbers in the names are those of the scenarios in `docs/consensus.md`."""
+"""Elections. The numbers in the names are those of the scenarios in `tests/scenarios.md`."""
 
 from itertools import pairwise
 

@@ -1,4 +1,4 @@
-"""Reads. The numbers in the names are those of the scenarios in `docs/consensus.md`."""
+"""Reads. The numbers in the names are those of the scenarios in `tests/scenarios.md`."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Membership changes. The numbers in the names are those of the scenarios in `docs/consensus.md`."""
+"""Membership changes. The numbers in the names are those of the scenarios in `tests/scenarios.md`."""
 
 from collections.abc import Callable
 

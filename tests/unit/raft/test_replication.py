@@ -1,4 +1,4 @@
-"""Replication. The numbers in the names are those of the scenarios in `docs/consensus.md`."""
+"""Replication. The numbers in the names are those of the scenarios in `tests/scenarios.md`."""
 
 import pytest
 

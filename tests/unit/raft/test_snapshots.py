@@ -1,4 +1,4 @@
-"""Snapshots and compaction. The numbers in the names are those of the scenarios in `docs/consensus.md`."""
+"""Snapshots and compaction. The numbers in the names are those of the scenarios in `tests/scenarios.md`."""
 
 from collections.abc import Callable
 from zlib import crc32
