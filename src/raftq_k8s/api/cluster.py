@@ -57,7 +57,7 @@ class LeaderStatus(msgspec.Struct, frozen=True):
     id: MemberId | None
     """Name of the leader. `None` in an event that reports that no leader is known."""
     address: str | None
-    """`host:port` of the leader's HTTP API, or `None` if this node does not know it."""
+    """`host:port` of the leader's HTTP API, or `None` if this member does not know it."""
     term: Term
     """Term in which the leader was elected. It serves as the fencing token."""
     is_me: bool
@@ -71,7 +71,7 @@ class LeaderStatus(msgspec.Struct, frozen=True):
 
 
 class MemberReport(MemberStatus, frozen=True, kw_only=True):
-    """One member, as this node sees it."""
+    """One member, as seen by the agent that responds."""
 
     heard_ms: Annotated[
         Milliseconds | None,

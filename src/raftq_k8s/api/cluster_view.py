@@ -45,7 +45,7 @@ class StatusReport(NodeStatus, frozen=True):
     """A member's response to `/v1/status`. Fields that its release does not send keep their defaults."""
 
     version: str | None = None
-    """raftq version that the member runs, such as `0.2.0`."""
+    """raftq version that the member runs, such as `0.3.0`."""
     commit: str | None = None
     """Git commit from which that version was built."""
     node: str | None = None

@@ -154,8 +154,8 @@ async def resume(client: Client, as_json: bool) -> None:
 
 
 _RECOVER_CONSEQUENCE = """This agent will become the only member of a new cluster, with the data it has now.
- Committed writes that it has not received will be lost. The other members can rejoin only with
- empty volumes. Make sure that they are stopped, and keep them stopped until their volumes are empty."""
+ Committed writes that it has not received will be lost. Make sure that the other members are
+ stopped. They can rejoin later, but only after their volumes have been archived or emptied."""
 _JOIN_CONSEQUENCE = """This agent will archive the contents of its volume and join the cluster with an empty volume.
  Data that exists only on this volume will not be copied to that cluster."""
 

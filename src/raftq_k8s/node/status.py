@@ -54,28 +54,28 @@ class NodeStatus(msgspec.Struct, frozen=True):
 
     member: MemberId
     cluster: ClusterId | None = None
-    """Id of the node's cluster. `None` before bootstrap."""
+    """ID of this member's cluster. `None` before bootstrap."""
     waiting_for: str | None = None
-    """Human-readable reason why this node does not take part in a cluster. `None` while it takes part."""
+    """Human-readable reason why this member does not take part in a cluster. `None` while it takes part."""
     role: RaftRole = RaftRole.FOLLOWER
-    """Raft role of this node: 1 for candidate, 2 for follower, 3 for leader."""
+    """Raft role of this member: 1 for candidate, 2 for follower, 3 for leader."""
     term: Term = NO_TERM
     leader: MemberId | None = None
-    """Name of the leader. `None` if this node knows no leader."""
+    """Name of the leader. `None` if this member knows no leader."""
     established: bool = False
-    """Whether this node leads and an entry of its own term is committed."""
+    """Whether this member leads and an entry of its own term is committed."""
     transferring: bool = False
-    """Whether this node is the leader and is transferring its leadership."""
+    """Whether this member is the leader and is transferring its leadership."""
     leader_http: str | None = None
     """HTTP address of the leader, `host:port`. `None` if it is unknown."""
     caught_up: bool = False
-    """Whether this node has, at least once since it started, applied all entries that a leader had committed."""
+    """Whether this member has, at least once since it started, applied all entries that a leader had committed."""
     leaderless_ms: Milliseconds = 0.0
-    """Time for which this node has known no leader. 0 while it knows one."""
+    """Time for which this member has known no leader. 0 while it knows one."""
     quorum_left_ms: Milliseconds = 0.0
-    """Time until this leader steps down unless it hears from a quorum again. 0 if this node does not lead."""
+    """Time until this leader steps down unless it hears from a quorum again. 0 if this member does not lead."""
     lease_left_ms: Milliseconds = 0.0
-    """Time until the leader lease expires. 0 if this node holds no leader lease."""
+    """Time until the leader lease expires. 0 if this member holds no leader lease."""
     commit_index: Index = NO_INDEX
     applied_index: Index = NO_INDEX
     last_index: Index = NO_INDEX
@@ -84,21 +84,21 @@ class NodeStatus(msgspec.Struct, frozen=True):
     learners: tuple[MemberId, ...] = ()
     """Non-voting members."""
     connected: tuple[MemberId, ...] = ()
-    """Voters to which this node has an open connection."""
+    """Voters to which this member has an open connection."""
     elections: dict[str, int] = msgspec.field(default_factory=dict)
-    """Number of this node's election campaigns by outcome: `won`, `lost` or `pre-vote-lost`."""
+    """Number of this member's election campaigns by outcome: `won`, `lost` or `pre-vote-lost`."""
     leader_changes: int = 0
-    """Number of leader changes that this node has seen."""
+    """Number of leader changes that this member has seen."""
     ignored_messages: dict[str, int] = msgspec.field(default_factory=dict)
     """Number of ignored messages and rejected handshakes, by kind. Some are normal, such as `late-vote` after an
     election.
     """
     proposals: dict[str, int] = msgspec.field(default_factory=dict)
-    """Number of commands submitted on this node, by outcome: `applied`, `rejected` (had no effect) or `unknown`."""
+    """Number of commands submitted on this member, by outcome: `applied`, `rejected` (had no effect) or `unknown`."""
     base_index: Index = NO_INDEX
-    """Index after which this node's log starts."""
+    """Index after which this member's log starts."""
     snapshot_index: Index = NO_INDEX
-    """Index of the last entry that this node's latest snapshot covers."""
+    """Index of the last entry that this member's latest snapshot covers."""
     snapshot_bytes: int = 0
     """Size of the latest snapshot."""
     snapshot_age_ms: Milliseconds | None = None
@@ -106,7 +106,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     log_bytes: int = 0
     """Size of the log entries that were applied since the latest snapshot."""
     incarnation: Incarnation | None = None
-    """Incarnation of this node's volume."""
+    """Incarnation of this member's volume."""
     fenced: str | None = None
     """Why this process no longer takes part in the cluster: `removed`, `rolled-back`, `stale-process` or `version`.
     `None` while it takes part.
@@ -125,9 +125,10 @@ UNSTARTED = NodeStatus(MemberId(""), waiting_for="waiting for serviceStarted to 
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
-    """One member, as this node sees it.
+    """One member, as seen by the member that reports the status.
 
-    `match_index`, `lag`, `rtt_ms` and `last_seen_ms` are `None` unless this node leads, and in the leader's own entry.
+    `match_index`, `lag`, `rtt_ms` and `last_seen_ms` are `None` unless the reporting member leads, and in the
+    leader's own entry.
     """
 
     name: MemberId
@@ -135,7 +136,7 @@ class MemberStatus(msgspec.Struct, frozen=True):
     kind: str
     """Kind of member: `voter` or `learner`."""
     connected: bool
-    """Whether this node has an open connection to the member. Always true for this node itself."""
+    """Whether the reporting member has an open connection to the listed member. Always true in its own entry."""
     match_index: Index | None
     """Index up to which the member has the leader's log on stable storage."""
     lag: int | None
@@ -183,7 +184,7 @@ class Failover(msgspec.Struct, frozen=True, rename={"from_": "from"}):
     """A change of leader."""
 
     at: float
-    """Time at which this node learned of the new leader, in seconds since the epoch."""
+    """Time at which this member learned of the new leader, in seconds since the epoch."""
     from_: MemberId | None
     """Previous leader. `None` if this process has not seen one."""
     to: MemberId
@@ -191,12 +192,12 @@ class Failover(msgspec.Struct, frozen=True, rename={"from_": "from"}):
     reason: str
     """Why the leader changed. `first`: this process knew no earlier leader. `transfer`: leadership was transferred.
     `connection-lost`: the connection to the previous leader broke. `silent`: the previous leader stopped sending
-    messages. `quorum-lost`: this node was the leader and lost contact with a quorum. `deposed`: this node was the
+    messages. `quorum-lost`: this member was the leader and lost contact with a quorum. `deposed`: this member was the
     leader and saw a higher term.
     """
     duration_ms: Milliseconds
     """Time from the last contact with the previous leader until the new leader was known. For the first leader, it
-    counts from the start of this node.
+    counts from the start of this member.
     """
     cause: str | None = None
     """Why leadership was transferred: `requested`, `shutdown`, `pod-not-ready`, `application-unhealthy`, `preference`

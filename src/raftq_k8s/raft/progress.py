@@ -1,4 +1,6 @@
-"""State of each role, and what a leader tracks per peer. Data only: the rules are in the modules named below.
+"""State of each role, and what a leader tracks per peer.
+
+This module holds only data. The rules are in the modules that the list names.
 
 - `Follower`, `PreCandidate`, `Candidate`, `Leader`: state that is dropped when the role changes (`election`, `lease`);
 - `Progress`: replication to one peer (`replication`), with an `OutgoingSnapshot` while the peer needs one

@@ -31,10 +31,11 @@ context, running StatefulSet.
 {{- define "raftq.validateReplicas" -}}
 {{- $wanted := include "raftq.replicas" (index . 0) | int -}}
 {{- $name := (index . 1).metadata.name -}}
+{{- $namespace := (index . 0).Release.Namespace -}}
 {{- $running := int (index . 1).spec.replicas -}}
 {{- range (index . 1).metadata.managedFields -}}
 {{- if and (ne $wanted $running) (eq "scale" (dig "subresource" "" .)) (hasKey (dig "fieldsV1" "f:spec" dict .) "f:replicas") -}}
-{{- fail (printf "replicaCount is %d, but `kubectl scale` or an autoscaler has scaled the StatefulSet to %d. To keep the current number of pods, set externalScaling=true. To change it, run `kubectl scale statefulset %s --replicas=%[1]d --namespace %[4]s` and repeat this upgrade" $wanted $running $name (index . 0).Release.Namespace) -}}
+{{- fail (printf "replicaCount is %d, but `kubectl scale` or an autoscaler has scaled the StatefulSet to %d. To keep the current number of pods, set externalScaling=true. To change it, run `kubectl scale statefulset %s --replicas=%[1]d --namespace %[4]s` and repeat this upgrade" $wanted $running $name $namespace) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
