@@ -6,6 +6,7 @@ site_dir: build/site
 exclude_docs: |
   /*.py
   /__pycache__/
+  !/.github/
 hooks: [docs/site_links.py]
 theme:
   name: material
