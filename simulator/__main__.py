@@ -1,9 +1,8 @@
-"""`python -m simulator`: simulate clusters from seeds, test the simulator with deliberate bugs, or replay a violation
-or a trace.
+"""The command `python -m simulator`, which runs simulations, checks mutations, or replays a violation or a trace.
 
-A terminal shows a progress bar; a pipe gets plain lines; `--json` prints one JSON object and nothing else. The exit
-code is 1 if an invariant is broken, a mutation is not caught or a replayed trace differs, and 2 for an argument or file
-that cannot be used.
+The command shows a progress bar in a terminal, and prints plain lines to a pipe. With `--json`, the standard output is
+one JSON object. The exit code is 1 if an invariant is violated, a mutation is not detected or a replay differs from its
+trace, and 2 if an argument or a file is invalid.
 """
 
 import argparse
@@ -36,20 +35,20 @@ from simulator.simulation import FoundViolation, SimulationResult, simulate
 DEFAULT_SEEDS = 200
 DEFAULT_SECONDS = 20.0
 MAX_REPORTS = 3
-"""Violations whose plans are shrunk, which takes a while for each."""
+"""Maximum number of violations that are reduced and saved, because reducing a fault plan is slow."""
 PLAIN_PROGRESS_INTERVAL_S = 5.0
 MAX_ARGUMENT_LENGTH = 500
-"""Characters shown of a call's arguments, which may contain long commands."""
+"""Maximum number of characters to print of a call's arguments or result, which may contain long commands."""
 
 _ENDINGS = {
-    TraceEnding.STOPPED: "the node stopped",
-    TraceEnding.FULL: "the file reached its maximum size, and the node continued",
-    TraceEnding.TORN: "the process died there, or still runs",
+    TraceEnding.STOPPED: "the trace ends because the node was stopped",
+    TraceEnding.FULL: "the trace ends because the file reached its maximum size, but the node kept running",
+    TraceEnding.TORN: "the recorded process was killed or is still running",
 }
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Returns the exit code."""
+    """Run the command, and return its exit code."""
     parser = _parser()
     options = parser.parse_args(arguments)
     if options.replay is not None:
@@ -63,31 +62,47 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m simulator",
-        description="Run whole clusters in one thread, from seeds, through crashes, partitions and slow disks, and "
-        "check the invariants of Raft after every step. A violation is printed with the smallest plan of faults that "
-        "reproduces it.",
+        description="Simulate Raft clusters under random faults, such as crashes, partitions and slow disks, and "
+        "check Raft's invariants. Each run is determined entirely by a number called its seed. If a run violates an "
+        "invariant, the simulator prints a reduced list of faults that reproduces the violation.",
     )
     parser.add_argument(
-        "--seeds", type=_positive, default=DEFAULT_SEEDS, metavar="N", help=f"number of seeds [{DEFAULT_SEEDS}]"
+        "--seeds",
+        type=_positive,
+        default=DEFAULT_SEEDS,
+        metavar="N",
+        help=f"number of consecutive seeds to run (default: {DEFAULT_SEEDS})",
     )
     parser.add_argument(
-        "--seed", type=_seed, metavar="N", help="first seed [random; with --mutations, one that exposes the bug]"
+        "--seed",
+        type=_seed,
+        metavar="N",
+        help="first seed to run (default: a random seed; with --mutations, a seed known to expose each bug)",
     )
     parser.add_argument(
-        "--faults", type=fault_kinds, default=tuple(FAULT_KINDS), metavar="KIND,KIND", help="kinds of faults [all]"
+        "--faults",
+        type=fault_kinds,
+        default=tuple(FAULT_KINDS),
+        metavar="KIND,KIND",
+        help="kinds of faults to inject, as listed in simulator/README.md (default: all except the scripted scenarios)",
     )
     parser.add_argument(
         "--seconds",
         type=_seconds,
         default=DEFAULT_SECONDS,
         metavar="S",
-        help=f"simulated time with faults, for each seed [{DEFAULT_SECONDS:g}]",
+        help=f"simulated seconds during which each run injects faults (default: {DEFAULT_SECONDS:g})",
     )
-    parser.add_argument("--mutations", action="store_true", help="check that deliberate bugs are caught")
     parser.add_argument(
-        "--replay", type=Path, metavar="FILE", help="replay a saved violation, or the trace of an agent"
+        "--mutations", action="store_true", help="check that the simulator detects each of its deliberate bugs"
     )
-    parser.add_argument("--json", action="store_true", help="print one JSON object at the end, and nothing else")
+    parser.add_argument(
+        "--replay",
+        type=Path,
+        metavar="FILE",
+        help="replay a saved violation, or a trace recorded with raftq agent --trace",
+    )
+    parser.add_argument("--json", action="store_true", help="print the results as one JSON object at the end")
     return parser
 
 
@@ -110,14 +125,19 @@ def _seconds(text: str) -> float:
 
 
 def fault_kinds(names: str) -> tuple[str, ...]:
-    """The kinds of faults in a comma-separated list; all of them if it is empty. Raises `ArgumentTypeError`."""
+    """Parse a comma-separated list of fault kinds, or raise `ArgumentTypeError`.
+
+    An empty list selects all kinds except the scripted scenarios.
+    """
     kinds = tuple(name.strip() for name in names.split(",") if name.strip())
     unknown = [kind for kind in kinds if kind not in {**FAULT_KINDS, **SCRIPTED_KINDS}]
     if unknown:
         known = ", ".join([*FAULT_KINDS, *SCRIPTED_KINDS])
         raise argparse.ArgumentTypeError(f"unknown fault: {', '.join(unknown)} (choose from {known})")
     if len({kind in SCRIPTED_KINDS for kind in kinds}) > 1:
-        raise argparse.ArgumentTypeError(f"{', '.join(SCRIPTED_KINDS)} run on their own, without other faults")
+        raise argparse.ArgumentTypeError(
+            f"the scripted scenarios ({', '.join(SCRIPTED_KINDS)}) cannot be combined with other faults"
+        )
     return kinds or tuple(FAULT_KINDS)
 
 
@@ -170,7 +190,7 @@ def _with_progress(
             elections += result.elections
             violations += result.violation is not None
             rate = _rate(done / (time.monotonic() - began))
-            # A narrow terminal cuts off the end.
+            # The violations come first, because a narrow terminal truncates the line.
             description = f"{violations} violations · {rate} · {faults} faults · {elections} elections"
             progress.update(task, advance=1, description=description)
             yield result
@@ -192,14 +212,14 @@ def _rate(per_second: float) -> str:
 
 def _print_summary(summary: SimulationSummary, took_s: float, first_seed: int, console: Console) -> None:
     faults = ", ".join(f"{kind} {count}" for kind, count in sorted(summary.faults.items()))
-    seeds = f"seed {first_seed}" if summary.seeds == 1 else f"{summary.seeds} seeds from {first_seed}"
+    seeds = f"seed {first_seed}" if summary.seeds == 1 else f"{summary.seeds} seeds starting at {first_seed}"
     _print(
         console,
         f"{seeds}: {summary.simulated_ms / 60_000:.1f} simulated minutes in {took_s:.1f} s",
         f"{summary.steps} steps, {summary.elections} elections, {summary.commits} commits, {summary.reads} reads, "
         f"{summary.lease_reads} lease reads, {summary.snapshots} snapshots, "
         f"{summary.installed_snapshots} snapshots installed",
-        f"faults: {faults or 'none'}",
+        f"faults injected: {faults or 'none'}",
         f"violations: {len(summary.violations)}",
     )
 
@@ -218,8 +238,8 @@ def _print_report(
     _print_plan(report.plan, report.smallest, console)
     _print(
         console,
-        f"replay this plan:  python -m simulator --replay {file}",
-        f"the whole history: python -m simulator --seed {found.seed} --seeds 1{faults}{lasting}",
+        f"to replay the reduced run:  python -m simulator --replay {file}",
+        f"to repeat the original run: python -m simulator --seed {found.seed} --seeds 1{faults}{lasting}",
     )
 
 
@@ -227,7 +247,8 @@ def _print_plan(plan: FaultPlan, found: FoundViolation, console: Console) -> Non
     style = "stream" if plan.stream else "datagram"
     _print(
         console,
-        f"{len(plan.configs)} members, {plan.clients} clients, {style} transport, {len(plan.faults)} faults:",
+        f"reduced run with {len(plan.configs)} members, {plan.clients} clients, {style} transport and "
+        f"{len(plan.faults)} faults:",
         *(f"  {describe_fault(fault)}" for fault in plan.faults),
         f"  step {found.step}, at {found.at_ms / 1000:.3f} s: {found.invariant}: {found.what}",
     )
@@ -299,7 +320,7 @@ def replay(file: Path, as_json: bool) -> int:
     except TraceUnreadable as error:
         return _cannot_replay(file, str(error))
     except msgspec.DecodeError as error:
-        return _cannot_replay(file, f"it is neither the trace of an agent nor a saved violation: {error}")
+        return _cannot_replay(file, f"the file is neither the trace of an agent nor a saved violation: {error}")
     return _replay_violation(report, console, as_json)
 
 
@@ -315,7 +336,11 @@ def _replay_violation(report: ViolationReport, console: Console, as_json: bool) 
         summary.add(result)
         print(json.dumps(_summary_json(summary, [], [])))
     elif result.violation is None:
-        _print(console, f"no violation in {result.steps} steps; the saved one was: {report.smallest.invariant}")
+        _print(
+            console,
+            f"no violation in {result.steps} steps, although the saved run violated this invariant: "
+            f"{report.smallest.invariant}",
+        )
     else:
         _print_plan(report.plan, result.violation, console)
     return 1 if result.violation is not None else 0
@@ -339,19 +364,24 @@ def _replay_trace(trace: TraceReader, console: Console, as_json: bool) -> int:
         print(json.dumps(found))
     else:
         took_s = (replayed.now - trace.start.now) / 1000
-        _print(console, f"{member}, release {release}: {replayed.calls} calls in {took_s:.3f} s")
+        _print(console, f"replayed {replayed.calls} calls ({took_s:.3f} s) that {member} recorded with raftq {release}")
         _print(
             console,
-            *([f"all outputs are equal; {_ENDINGS[trace.ending]}"] if difference is None else _lines(difference)),
+            *(
+                [f"all outputs are equal to the recorded outputs; {_ENDINGS[trace.ending]}"]
+                if difference is None
+                else _lines(difference)
+            ),
         )
     return 0 if difference is None else 1
 
 
 def _lines(difference: ReplayDifference) -> list[str]:
     return [
-        f"the outputs differ at call {difference.call}, {difference.after_ms / 1000:.3f} s after the start:",
+        f"the replay differs from the trace at call {difference.call}, {difference.after_ms / 1000:.3f} s after the "
+        "start:",
         f"  {difference.method}{_shortened(difference.arguments)}",
-        f"  returns here {_shortened(difference.outcome)}",
+        f"  result in the replay: {_shortened(difference.outcome)}",
     ]
 
 

@@ -1,9 +1,10 @@
-"""Programs that run once: wrappers in their containers, and what the members do for them.
+"""Simulates the candidates of a singleton's election, and the members' handling of their requests.
 
-Desks, wrappers and watchdogs are the real ones. The rest stands for the HTTP API and `programs/election_controller.py`:
-requests and answers arrive late, in any order, or not at all. A container is killed and started again, its wrapper
-freezes, or is cut off; its watchdog never freezes. `election.py` lets them meet simulated members, and
-`tests/unit/programs/test_election_histories.py` a model of consensus that is much faster.
+The election coordinator (`Desk`), the wrapper and the watchdog are the real code. The rest of this module replaces the
+HTTP API and `programs/election_controller.py`: requests and responses arrive late, in any order, or not at all. A
+container can be killed and restarted, and its wrapper can be frozen or disconnected. The watchdog never freezes.
+`election.py` connects these candidates to simulated members, and `tests/unit/programs/test_election_histories.py`
+connects them to a much faster model of consensus.
 """
 
 from collections.abc import Callable, Mapping
@@ -46,7 +47,7 @@ class Rng(Protocol):
 
 
 class Member(Protocol):
-    """What the desk of a member is told of it."""
+    """The interface through which an election coordinator reads its member's state and proposes commands."""
 
     def look(self) -> RaftView: ...
 
@@ -68,7 +69,7 @@ class _Open(NamedTuple):
 
 
 class SimulatedDesk:
-    """Carries out what the desk of one member decides, until its process ends."""
+    """Carries out the decisions of one member's election coordinator, for the lifetime of the member's process."""
 
     def __init__(self, member: Member, rng: Rng, vote_refusal_period: Milliseconds) -> None:
         self.desk = Desk(vote_refusal_period)
@@ -84,7 +85,7 @@ class SimulatedDesk:
         return raft
 
     def receive(self, request: Request, respond: Callable[[Answer], None], is_open: Callable[[], bool]) -> None:
-        """A member that does not lead has no answer."""
+        """Handle a wrapper's request. If the coordinator cannot answer it, as on a follower, no response is sent."""
         raft, table, body = self._look(), self._member.table(), request.body
         if request.action == "renew":
             renewal = self.desk.renew(raft, table, ELECTION, body["token"], _digest(body["key"]))
@@ -139,7 +140,7 @@ class SimulatedDesk:
             self.desk.settled(ELECTION, start)
 
     def _disturb(self, raft: RaftView, table: ElectionTable) -> None:
-        """A person moves the program, or the hourly clean-up comes."""
+        """Simulate either a request to move the singleton or the hourly clean-up."""
         if raft.leads and self._rng.uniform(0.0, 1.0) < 0.5:
             with suppress(Refused):
                 self.desk.move(table, ELECTION, None)
@@ -170,8 +171,11 @@ class SimulatedContainer:
         now: Callable[[], Instant],
         send: Callable[[Request, Callable[[Answer], None], Callable[[], bool]], None],
     ) -> None:
-        """`name`: empty if the next instance proves nothing. `send(request, respond, is_open)` has a member handle a
-        request, perhaps."""
+        """Create a container.
+
+        `name` is empty if a restart of the container does not prove that its program has exited. `send(request,
+        respond, is_open)` delivers a request to a member, or loses it.
+        """
         self.name = name
         self.starts = 0
         self.cut_until: Instant = 0.0
@@ -182,8 +186,10 @@ class SimulatedContainer:
         self._create_instance()
 
     def start_instance(self) -> None:
-        """The kernel has ended everything of the previous one, and its termination log names the start of its program
-        (`programs/program_end.py`)."""
+        """Restart the container, which kills all of its processes.
+
+        The termination log of the previous instance identifies the program that it ran (see `programs/program_end.py`).
+        """
         if self.name and (key := self._wrapper.unreported_key) is not None:
             self._send(Request("recorded", {"key": key}, 0.0), lambda answer: None, lambda: False)
         self._create_instance()
@@ -205,14 +211,14 @@ class SimulatedContainer:
 
     @property
     def token(self) -> int:
-        """That of the program that runs."""
+        """The fencing token of the running program."""
         return self._token
 
     def _clock(self) -> Instant:
         return self._now() * self._rate
 
     def watch(self) -> None:
-        """Let the watchdog look at the time."""
+        """Let the watchdog check its deadlines and act on them."""
         match self._watchdog.next_action(self._clock()):
             case "start":
                 self._token = int(self._watchdog.started().environment["RAFTQ_TERM"])
@@ -233,7 +239,7 @@ class SimulatedContainer:
         self._reports.append({"start": start, "running": False, "asked": asked})
 
     def act(self) -> None:
-        """Let the wrapper hear its watchdog, and ask what it has to ask."""
+        """Pass the watchdog's reports to the wrapper, and send the wrapper's next request."""
         while self._reports:
             if self._wrapper.ends_start(self._reports.pop(0)):
                 self._change(self._wrapper.ended)

@@ -1,12 +1,12 @@
-"""Simulated clients: they write and read a few keys on any node, and record when they asked and what they were told.
+"""Simulated clients, which read and write a few keys on random nodes and record each request and response.
 
-A client waits for its answer until its node dies or `CLIENT_TIMEOUT` passes; then the outcome is unknown to it. Clients
-without a session never repeat such a command, but may repeat one that was refused, which provably had no effect.
-Clients with a session repeat every command until it is answered, and some that were answered; `session_checks.py` says
-what must hold for each attempt.
+A client waits for a response until the node crashes or `CLIENT_TIMEOUT` passes. After that, the outcome is unknown.
+Clients without a session never retry a command with an unknown outcome, but may retry a rejected command, which is
+known to have had no effect. Clients with a session retry every command until they get a response, and also repeat some
+commands that succeeded. `session_checks.py` checks each attempt.
 
-Linearizable reads are asked of any node, followers included. Lease reads are answered by a leader alone. Both are
-compared with all writes, in global time.
+Clients send linearizable reads to any node, including followers. A leader answers lease reads without contacting other
+members. Both kinds of reads are checked against all writes, using the simulation's global time.
 """
 
 from collections.abc import Callable
@@ -38,7 +38,7 @@ CLIENT_TIMEOUT: Milliseconds = 6000.0
 REQUEST_TIMEOUT: tuple[Milliseconds, Milliseconds] = (500.0, 3000.0)
 """Timeout that a request gives the node."""
 BURST_SIZES = (1, 1, 1, 1, 8)
-"""Commands that a client sends at once; it continues when the first of them is answered."""
+"""Possible numbers of commands that a client sends together. The client waits only for the first response."""
 SESSION_BURST_SIZES = (1, 1, 1, 5)
 
 CommandCallback = Callable[[ProposalOutcome], None]
@@ -76,7 +76,7 @@ class SimulatedReaders:
     def resolved(self, machine: SimulatedMachine, token: Token, outcome: ReadOutcome) -> None:
         read = self._pending.pop(token, None)
         if read is None:
-            raise Violation(Invariant.EXACTLY_ONCE, f"{machine.name} answers a read that is not pending")
+            raise Violation(Invariant.EXACTLY_ONCE, f"{machine.name} responds to a read that is not pending")
         if not isinstance(outcome, ProposalRejected):
             self.reads += 1
             self._record(read.key, machine, read.sent_at)
@@ -103,7 +103,7 @@ class SimulatedReaders:
     def check_all_answered(self) -> None:
         for read in self._pending.values():
             if read.machine.had_time_to_answer(read.deadline):
-                raise Violation(Invariant.EXACTLY_ONCE, f"{read.machine.name} has never answered a read")
+                raise Violation(Invariant.EXACTLY_ONCE, f"{read.machine.name} never responded to a read")
 
 
 class PendingCommand:
@@ -193,7 +193,7 @@ class SimulatedClients:
     def resolved(self, machine: SimulatedMachine, token: Token, outcome: ProposalOutcome) -> None:
         pending = self._pending.pop(token, None)
         if pending is None:
-            raise Violation(Invariant.EXACTLY_ONCE, f"{machine.name} answers a command that is not pending")
+            raise Violation(Invariant.EXACTLY_ONCE, f"{machine.name} responds to a command that is not pending")
         self._observer.check_answer(pending.command, outcome)
         pending.callback(outcome)
 
@@ -208,7 +208,7 @@ class SimulatedClients:
             case ProposalUnknown():
                 pass
             case _:
-                raise Violation(Invariant.EXACTLY_ONCE, f"no command of a client can end as {outcome}")
+                raise Violation(Invariant.EXACTLY_ONCE, f"a client's command has the unexpected outcome {outcome}")
         if not command.detached:
             command.detached = True
             self.schedule(client)
@@ -238,7 +238,8 @@ class SimulatedClients:
         for pending in self._pending.values():
             if pending.machine.had_time_to_answer(pending.deadline):
                 raise Violation(
-                    Invariant.EXACTLY_ONCE, f"{pending.machine.name} has never answered a command of {pending.client}"
+                    Invariant.EXACTLY_ONCE,
+                    f"{pending.machine.name} never responded to a command from client {pending.client}",
                 )
 
 

@@ -1,5 +1,4 @@
-"""A simulated cluster: its nodes, network and clients, and the check that it recovers when all faults are over
-(invariant 11)."""
+"""A simulated cluster of nodes and clients, and the check that it recovers when the faults stop (invariant 11)."""
 
 from raftq_k8s.raft.bootstrap import BootstrapRule, lowest_name_rule
 from raftq_k8s.raft.election import MAX_DISK_ALLOWANCE
@@ -124,18 +123,24 @@ class SimulatedCluster:
         longest = max(config.maximum_election_timeout for config in self.plan.configs)
         replace_after = max(config.replace_incarnation_after for config in self.plan.configs)
         if not self.events.run_until(self.events.now + SILENCE_TIMEOUT[1] + RECONNECT_TIME, self._all_connected):
-            raise Violation(Invariant.LIVENESS, f"members do not reconnect after the faults: {self._describe_nodes()}")
+            raise Violation(
+                Invariant.LIVENESS, f"the members do not reconnect after the faults stop: {self._describe_nodes()}"
+            )
         self._wait_for_leader(ELECTION_TIMEOUTS * longest + self._disk_allowance())
         timeout = ELECTION_TIMEOUTS * longest + len(self.nodes) * (replace_after + RECONNECT_TIME)
         if not self.events.run_until(self.events.now + timeout, self._all_converged):
             raise Violation(
-                Invariant.LIVENESS, f"members do not converge within {timeout / 1000:.0f} s: {self._describe_nodes()}"
+                Invariant.LIVENESS,
+                f"the members do not converge on the same state within {timeout / 1000:.0f} s: "
+                f"{self._describe_nodes()}",
             )
         if len({node.state.serialized() for node in self._members}) != 1:
-            raise Violation(Invariant.STATE_MACHINE_SAFETY, "states differ after all members have applied the same log")
+            raise Violation(
+                Invariant.STATE_MACHINE_SAFETY, "the members' states differ, although all have applied the same log"
+            )
 
     def _disk_allowance(self) -> Milliseconds:
-        """Longest time that a candidate gives the disks. It remembers how slow they were during the faults."""
+        """Return the longest extra time that a candidate allows for slow disks, based on the most recent sync times."""
         slowest = max(
             (raft.outbox.last_sync_time for node in self.nodes if (raft := node.raft) is not None), default=0.0
         )
@@ -159,7 +164,8 @@ class SimulatedCluster:
             if term is None or (previous_term is not None and (term != previous_term or progress <= previous_progress)):
                 raise Violation(
                     Invariant.LIVENESS,
-                    f"no leader is established within {ELECTION_TIMEOUTS} maximum election timeouts after the faults",
+                    f"no leader is established within {ELECTION_TIMEOUTS} maximum election timeouts after the faults "
+                    "stop",
                 )
             previous_term, previous_progress = term, progress
 
@@ -191,7 +197,8 @@ class SimulatedCluster:
 
     def _describe_nodes(self) -> str:
         return "; ".join(
-            f"{node.name} {raft.leadership.role} {raft.term} {raft.commit}/{raft.log.last_index}"
+            f"{node.name} {raft.leadership.role} in term {raft.term}, commit index {raft.commit}, last index "
+            f"{raft.log.last_index}"
             if (raft := node.raft) is not None
             else f"{node.name} {'not bootstrapped' if node.up else 'down'}"
             for node in self.nodes

@@ -1,9 +1,9 @@
-"""A simulated volume that keeps the storage contract, and promises nothing beyond it.
+"""A simulated volume that provides the guarantees of the storage contract, and no others.
 
-Writes and loads complete later, in the order in which they were given; each write completes as a whole or not at all. A
-crash loses what had not completed, except that a prefix of it may have reached the disk. A full disk fails a write,
-which is final for the process. A wiped volume comes back empty, as another incarnation; a corrupt one cannot be opened.
-Of a long log only the tail is in memory after a start.
+Writes and reads complete asynchronously, in the order in which they were submitted, and each write is atomic. A crash
+loses the pending writes, except that the oldest of them may have reached the disk. A write to a full disk fails, which
+terminates the process. A wiped volume is empty and has a new incarnation, and a corrupt volume cannot be opened. After
+a start, only the tail of a long log is in memory.
 """
 
 from collections import deque
@@ -19,7 +19,7 @@ from simulator.determinism import EventQueue, SimulationRng
 
 
 class DiskOwner(Protocol):
-    """The process that uses the disk. `boot` is the number of its start that asked."""
+    """The process that uses the disk. `boot` identifies the start of the process that submitted the operation."""
 
     def written(self, boot: int, written: WriteReceipt) -> None: ...
 
@@ -65,7 +65,7 @@ class SimulatedDisk:
         return Incarnation(f"{self.member}-volume{self.wipes}")
 
     def holds(self, entry: Entry, incarnation: Incarnation) -> bool:
-        """Whether the volume of that incarnation holds the entry, or held it when it was lost: it acknowledged it."""
+        """Return whether that incarnation's volume contains the entry, or contained it when the volume was lost."""
         volumes = [*self._lost.get(incarnation, ()), *([self.contents] if incarnation == self.incarnation else ())]
         return any(_holds(contents, entry) for contents in volumes)
 
@@ -87,7 +87,7 @@ class SimulatedDisk:
     # ----------------------------------------------------------------------------------------------------------- faults
 
     def crash(self) -> None:
-        """A prefix of the pending operations reaches the disk."""
+        """Simulate a crash: a random number of the oldest pending operations complete, and the rest are lost."""
         for _ in range(self._rng.integer_below(len(self._pending) + 1)):
             self._complete(self._pending.popleft())
         self._pending.clear()
@@ -107,7 +107,7 @@ class SimulatedDisk:
         self.is_old_copy = True
 
     def repair(self) -> None:
-        """End a slow or full disk, for pending operations too."""
+        """Restore the disk's normal speed and free space, including for pending operations."""
         self.slowdown, self.full = 1.0, False
         if self._syncing:
             self._begin_sync()

@@ -1,4 +1,4 @@
-"""An election among containers whose members are those of a simulated cluster (invariant 13)."""
+"""Runs a singleton's election on a simulated cluster, and checks that at most one instance runs (invariant 13)."""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -31,7 +31,11 @@ class _Member:
     def __init__(
         self, machine: SimulatedMachine, clients: SimulatedClients, rng: SimulationRng, *, has_run_programs: bool
     ) -> None:
-        """`has_run_programs`: whether the cluster did before, so that no leader waits for others that it may lack."""
+        """Wrap a machine's current process.
+
+        `has_run_programs` is whether the cluster has run singletons before. If so, a leader does not wait for
+        singletons that an earlier cluster may have started.
+        """
         self._machine, self._clients, self._rng = machine, clients, rng
         self._has_run_programs = has_run_programs
 
@@ -55,7 +59,7 @@ class _Member:
             if not isinstance(outcome, ProposalRejected | ProposalUnknown):
                 committed()
 
-        # The last field is a mark (`marked_commands`): one end may be reported several times.
+        # The last field is a mark (see `marked_commands`), because the same exit may be reported several times.
         marked = [*msgspec.msgpack.decode(msgspec.msgpack.encode(proposal.command)), next(_marks)]
         self._clients.send(
             "election", msgspec.msgpack.encode(marked), self._machine, self._rng, resolved, proposal.term
@@ -103,9 +107,9 @@ class SimulatedElection:
         self._events.after(rng.uniform(*_TICK), self._tick)
 
     def _check(self) -> None:
-        running = [container.name or "a container without a name" for container in self.containers if container.runs]
+        running = [container.name or "an unnamed container" for container in self.containers if container.runs]
         if len(running) > 1:
-            raise Violation(Invariant.ONE_PROGRAM, f"the program of one election runs in {' and '.join(running)}")
+            raise Violation(Invariant.ONE_PROGRAM, f"the singleton runs simultaneously in {' and '.join(running)}")
 
     def _desk(self, machine: SimulatedMachine) -> SimulatedDesk:
         process = machine.name, machine.boot

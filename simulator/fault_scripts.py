@@ -1,12 +1,13 @@
-"""Faults that run as scripts, because a random one would be either undetectable or without effect.
+"""Faults that follow a script, because at a random time they would be undetectable or have no effect.
 
-An *old copy of a volume* under the same incarnation has forgotten what the member said since, and of *two processes on
-one volume* each does not know what the other says. No protocol can make these safe by itself. A peer that has met the
-newer state can tell, and rejects the member, which then takes no part any more. So in these scripts such a peer is the
-first one that the member reaches. If the member reaches other peers first, it may vote twice and nothing in the cluster
-can tell: `simulator/README.md` lists this as a limit.
+A member that starts from an *old copy of its volume* has forgotten the votes and acknowledgements that it sent after
+the copy was made. If *two processes use copies of one volume*, neither knows what the other sends. No protocol can make
+these cases safe in general. However, a peer that has seen the newer state can detect the problem and reject the
+outdated process, which then stops participating. The scripts therefore make the process reach such a peer first. If it
+reached other peers first, it could vote twice without being detected. `simulator/README.md` lists this limit.
 
-A *full disk* is harmless; its script waits for a leader, and checks that it transfers its leadership.
+A *full disk* does not endanger safety. Its script waits for a leader, fills the leader's disk, and checks that the
+leader transfers its leadership.
 """
 
 from copy import deepcopy
@@ -64,7 +65,8 @@ class _RejectedProcess:
         elif self._events.now > deadline:
             raise Violation(
                 Invariant.MEMBERSHIP_SAFETY,
-                f"{self._node.host} runs {description}, has met a peer that can tell, and still takes part",
+                f"{self._node.host} runs {description}, and still participates after reaching a peer that should have "
+                "rejected it",
             )
         else:
             self._events.after(POLL_INTERVAL, self._wait_until_rejected, deadline, description)
@@ -98,7 +100,7 @@ class _RolledBackVolume(_RejectedProcess):
         self._cut = self._directions_except({leader.host})
         self._network.cut(self._cut)
         self._node.start()
-        self._wait_until_rejected(self._events.now + REJECTION_TIMEOUT, "an old copy of its volume")
+        self._wait_until_rejected(self._events.now + REJECTION_TIMEOUT, "on an old copy of its volume")
 
     def _leader_that_can_tell(self) -> SimulatedNode | None:
         """A leader to which the member has acknowledged, in its term, entries that the copy lacks."""
@@ -150,7 +152,9 @@ class _SecondProcess(_RejectedProcess):
         self._network.restore([direction for direction in self._cut if direction not in unmet])
         self._cut = unmet
         self._node.thaw(self._node.freezes)
-        self._wait_until_rejected(self._events.now + REJECTION_TIMEOUT, "beside a younger process")
+        self._wait_until_rejected(
+            self._events.now + REJECTION_TIMEOUT, "at the same time as a newer process of the same member"
+        )
 
 
 class _DiskFull:
@@ -177,7 +181,7 @@ class _DiskFull:
             return
         if self._events.now > deadline and len(leader.driver.status(leader.clock).connected) > 1:
             raise Violation(
-                Invariant.LIVENESS, f"the disk of {leader.host} is full, and it has not transferred its leadership"
+                Invariant.LIVENESS, f"the leader {leader.host} has a full disk, but has not transferred its leadership"
             )
         self._events.after(POLL_INTERVAL, self._wait_until_transferred, leader, deadline)
 

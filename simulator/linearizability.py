@@ -1,13 +1,13 @@
-"""Linearizability of the operations on one key: does an order exist that explains every answer and agrees with real
-time?
+"""Checks whether the operations on one key are linearizable.
 
-The checker is Wing and Gong's search ("Testing and verifying concurrent objects", 1993) with Lowe's cache of visited
-configurations (2017): take any operation that began before every other open one returned, see whether a register would
-give the answer that the client received, continue, and backtrack from dead ends. Keys are independent, so each has a
-history of its own. An operation without an answer may take effect at any time after it began, or never.
+Operations are linearizable if they can be put in one order that agrees with their timing and with every response. The
+checker uses Wing and Gong's search ("Testing and verifying concurrent objects", 1993) with Lowe's cache of visited
+configurations (2017). It picks an operation that began before any remaining operation returned, checks that a register
+would give the response that the client received, and continues, backtracking from dead ends. Keys are independent, so
+each key has its own history. An operation without a response may take effect at any time after it began, or never.
 
-The search is exponential in the number of concurrent operations. So the order of the log is tried first: one pass shows
-whether it explains every answer, and it mostly does.
+The search takes time exponential in the number of concurrent operations. The order of the Raft log is therefore tried
+first, which takes one pass and usually succeeds.
 """
 
 from collections.abc import Sequence

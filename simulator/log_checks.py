@@ -1,9 +1,9 @@
-"""Checks of every log that was ever written, and of everything that was ever committed or applied (invariants 2 to 6).
+"""Checks every log write, commit and applied command (invariants 2 to 6).
 
-An entry is compared once with its first appearance anywhere: the entry itself and the term before it. So two logs that
-hold the same entry hold the same entries before it, and index and term stand for an entry and all that precedes it.
-That also covers compacted logs: a snapshot covers committed entries only and ends with the right term, and replicas
-that have applied the same commands write the same snapshot.
+Each written entry, together with the term of the preceding entry, is compared with the first entry that any member
+wrote at the same index and term. By induction, two logs that contain the same entry also contain the same preceding
+entries. Compacted logs are covered too: a snapshot must contain only committed entries and end with the correct term,
+and replicas that have applied the same commands must write identical snapshots.
 """
 
 from bisect import bisect_left, bisect_right
@@ -72,20 +72,23 @@ class LogChecks:
         self._check_committed_end(machine, snapshot.index, snapshot.term)
         if snapshot.membership != self._memberships.at(snapshot.index):
             raise Violation(
-                Invariant.LOG_MATCHING, f"the snapshot of {machine.name} at {snapshot.index} has another configuration"
+                Invariant.LOG_MATCHING,
+                f"the snapshot of {machine.name} at index {snapshot.index} does not contain the configuration that was "
+                "committed at that index",
             )
         checksum = snapshot.size, snapshot.checksum
         if self._snapshot_sums.setdefault(self.command_count(snapshot.index), checksum) != checksum:
             raise Violation(
                 Invariant.STATE_MACHINE_SAFETY,
-                f"the snapshot of {machine.name} at {snapshot.index} differs from that of another member",
+                f"the snapshot of {machine.name} at index {snapshot.index} differs from an earlier snapshot of the "
+                "same commands",
             )
 
     def _check_committed_end(self, machine: SimulatedMachine, index: Index, term: Term) -> None:
         if index > len(self.committed) or self.committed[index - 1].term != term:
             raise Violation(
                 Invariant.LOG_MATCHING,
-                f"{machine.name} compacts its log to {index} of term {term}, which is not committed",
+                f"{machine.name} compacts its log up to entry {index} of term {term}, which is not committed",
             )
 
     def _check_compaction(self, machine: SimulatedMachine, compaction: Compaction, write: Write) -> None:
@@ -98,7 +101,8 @@ class LogChecks:
             goes_back = compaction.index + len(write.entries) < history.commit
         if goes_back:
             raise Violation(
-                Invariant.STATE_MACHINE_SAFETY, f"{machine.name} goes back to a snapshot at {compaction.index}"
+                Invariant.STATE_MACHINE_SAFETY,
+                f"{machine.name} reverts to an older snapshot at index {compaction.index}",
             )
         history.terms = history.terms[compaction.index - history.base :] if compaction.keep_rest else []
         history.base, history.base_term = compaction.index, compaction.term
@@ -114,14 +118,15 @@ class LogChecks:
         if raft is not None and type(role) is Leader:
             if history.role_at_write is role and first_index <= history.last_written:
                 raise Violation(
-                    Invariant.LEADER_APPEND_ONLY, f"{machine.name} leads and overwrites its own entry {first_index}"
+                    Invariant.LEADER_APPEND_ONLY, f"the leader {machine.name} overwrites its own entry {first_index}"
                 )
             new_leader_term = raft.term if raft.term not in self._committed_terms else None
         history.role_at_write, history.last_written = role, entries[-1].index
         if not history.base < first_index <= history.last_index + 1:
             raise Violation(
                 Invariant.LOG_MATCHING,
-                f"{machine.name} writes {first_index} to a log that ends at {history.last_index}",
+                f"{machine.name} writes entry {first_index} outside of its log, which ends at index "
+                f"{history.last_index}",
             )
         before = history.term_before(first_index)
         del history.terms[first_index - history.base - 1 :]
@@ -130,7 +135,8 @@ class LogChecks:
             if first != entry or first_before != before:
                 raise Violation(
                     Invariant.LOG_MATCHING,
-                    f"{machine.name} holds another entry {entry.index} of term {entry.term}, or another before it",
+                    f"{machine.name} writes entry {entry.index} of term {entry.term} with different content, or after "
+                    "a different entry, than when it was first written",
                 )
             before = entry.term
             history.terms.append(before)
@@ -142,14 +148,18 @@ class LogChecks:
         """Check a commit index that has moved."""
         history, log, commit, known = machine.history, raft.log, raft.commit, len(self.committed)
         if commit < history.commit:
-            raise Violation(Invariant.STATE_MACHINE_SAFETY, f"the commit index of {machine.name} goes back to {commit}")
+            raise Violation(Invariant.STATE_MACHINE_SAFETY, f"the commit index of {machine.name} decreases to {commit}")
         if commit > log.last_index:
-            raise Violation(Invariant.STATE_MACHINE_SAFETY, f"{machine.name} commits {commit}, past the end of its log")
+            raise Violation(
+                Invariant.STATE_MACHINE_SAFETY,
+                f"{machine.name} commits index {commit}, which is past the end of its log",
+            )
         term = log.term_at(commit)
         if commit <= known and term != self.committed[commit - 1].term:
             raise Violation(
                 Invariant.STATE_MACHINE_SAFETY,
-                f"{machine.name} commits {commit} of term {term}, not {self.committed[commit - 1].term}",
+                f"{machine.name} commits entry {commit} of term {term}, but an entry of term "
+                f"{self.committed[commit - 1].term} is already committed at that index",
             )
         if commit > known:
             for entry in _entries(machine, raft, Index(known + 1), commit):
@@ -158,7 +168,8 @@ class LogChecks:
         if type(raft.role) is Leader and term != raft.term:
             raise Violation(
                 Invariant.LEADER_COMPLETENESS,
-                f"{machine.name} leads term {raft.term} and commits {commit} of term {term} by counting",
+                f"{machine.name}, the leader of term {raft.term}, commits entry {commit} of the earlier term {term} by "
+                "counting replicas",
             )
         history.commit = commit
 
@@ -175,15 +186,20 @@ class LogChecks:
             if not isinstance(
                 commands.decode(entry.command), AdvanceTime
             ):  # the only command that leaders propose themselves
-                raise Violation(Invariant.EXACTLY_ONCE, f"no client has sent the command at {entry.index}")
+                raise Violation(
+                    Invariant.EXACTLY_ONCE, f"no client sent the command that is committed at index {entry.index}"
+                )
             return
         earlier = self._index_of.setdefault(entry.command, entry.index)
         if earlier != entry.index:
             raise Violation(
-                Invariant.EXACTLY_ONCE, f"one command is in the log at {earlier} and again at {entry.index}"
+                Invariant.EXACTLY_ONCE,
+                f"the same command is committed at index {earlier} and again at index {entry.index}",
             )
         if self.outcomes[entry.command] == "refused":
-            raise Violation(Invariant.EXACTLY_ONCE, f"the command at {entry.index} is committed after it was refused")
+            raise Violation(
+                Invariant.EXACTLY_ONCE, f"the command at index {entry.index} is committed after it was rejected"
+            )
 
     def _check_version(self, membership: Membership) -> None:
         for each in membership.members:
@@ -191,7 +207,7 @@ class LogChecks:
             if machine is not None and machine.config.supported_versions.newest < membership.cluster_version:
                 raise Violation(
                     Invariant.MEMBERSHIP_SAFETY,
-                    f"cluster version {membership.cluster_version} is in force, and {each.name} does not support it",
+                    f"cluster version {membership.cluster_version} is in use, but {each.name} does not support it",
                 )
 
     def _check_quorum_holds(self, machine: SimulatedMachine, memberships: list[Membership], entry: Entry) -> None:
@@ -202,8 +218,8 @@ class LogChecks:
             held = [voter.name for voter in memberships[-1].members if holds(voter)]
             raise Violation(
                 Invariant.DURABLE_BEFORE_REPLY,
-                f"{machine.name} commits {entry.index} of term {entry.term}, which only the disks of {held} hold: no "
-                f"quorum of {memberships[-1]}",
+                f"{machine.name} commits entry {entry.index} of term {entry.term}, but only {held} have it on disk, "
+                f"and they are not a quorum of {memberships[-1]}",
             )
 
     def check_elected(self, machine: SimulatedMachine, raft: RaftState) -> None:
@@ -213,8 +229,8 @@ class LogChecks:
             if last.index >= raft.log.base and raft.log.term_at(last.index) != last.term:
                 raise Violation(
                     Invariant.LEADER_COMPLETENESS,
-                    f"{machine.name} leads term {raft.term} without entry {last.index} of term {last.term}, committed "
-                    f"in term {self._committed_in[before - 1]}",
+                    f"{machine.name} is elected in term {raft.term} without entry {last.index} of term {last.term}, "
+                    f"which was committed in term {self._committed_in[before - 1]}",
                 )
 
     # --------------------------------------------------------------------------------------------------------- applying
@@ -225,17 +241,22 @@ class LogChecks:
         """Check the command that a replica applied as its `position`-th. `changed`: whether its document changed."""
         if position >= len(self._commands) or self._commands[position].index != index:
             raise Violation(
-                Invariant.STATE_MACHINE_SAFETY, f"{name} applies {index} as its command number {position + 1}"
+                Invariant.STATE_MACHINE_SAFETY,
+                f"{name} applies entry {index} out of order, as command number {position + 1}",
             )
         if self._commands[position].command != command:
-            raise Violation(Invariant.STATE_MACHINE_SAFETY, f"{name} applies another command at {index}")
+            raise Violation(
+                Invariant.STATE_MACHINE_SAFETY,
+                f"{name} applies a command that differs from the one committed at index {index}",
+            )
         if position == len(self._results):
             self._results.append(result)
             self._sessions.check_applied(index, command, result, changed)
         elif self._results[position] != result:
             raise Violation(
                 Invariant.STATE_MACHINE_SAFETY,
-                f"the result of {index} is {result} on {name}, and was {self._results[position]}",
+                f"entry {index} has the result {result} on {name}, but had the result {self._results[position]} when "
+                "it was first applied",
             )
 
     def check_restored(self, name: MemberId, applied: int, index: Index, size: int, checksum: int) -> int:
@@ -245,10 +266,13 @@ class LogChecks:
         """
         count = self.command_count(index)
         if count < applied:
-            raise Violation(Invariant.STATE_MACHINE_SAFETY, f"the state of {name} goes back to {index}")
+            raise Violation(
+                Invariant.STATE_MACHINE_SAFETY, f"the state of {name} reverts to an older snapshot at index {index}"
+            )
         if self._snapshot_sums.get(count) != (size, checksum):
             raise Violation(
-                Invariant.STATE_MACHINE_SAFETY, f"the state of {name} at {index} is not that of any snapshot"
+                Invariant.STATE_MACHINE_SAFETY,
+                f"the state that {name} restored at index {index} does not match the snapshot for that index",
             )
         return count
 
@@ -270,7 +294,7 @@ def _entries(machine: SimulatedMachine, raft: RaftState, first: Index, last: Ind
     if first <= max(log.base, NO_INDEX):
         raise Violation(
             Invariant.STATE_MACHINE_SAFETY,
-            f"{machine.name} has a snapshot of entries that were never committed: {log.base}",
+            f"{machine.name} has a snapshot up to index {log.base}, which includes entries that were never committed",
         )
     on_disk = contents.entries[first - contents.base - 1 : max(0, log.first_cached - contents.base - 1)]
     return [*on_disk, *log.entries_between(max(first, log.first_cached), last)]

@@ -1,7 +1,7 @@
-"""A simulated machine: its clock, its disk, the inputs of the process on it, and what an observer has seen of it.
+"""A simulated machine: its clock, its disk, the inputs to its process, and the history that the observer keeps.
 
-This is what the network, the clients and the checks know of a node. `node.py` adds the process that runs the real
-driver.
+The network, the clients and the checks access a node only through this interface. `node.py` adds the process that runs
+the real driver.
 """
 
 import math
@@ -96,11 +96,12 @@ class MachineHistory:
         """Configurations in the log, taken from the machine's writes; the first is that of the bootstrap record or the
         snapshot."""
         self.refusals: dict[Identity | None, Instant] = {}
-        """Until when it refuses votes, on its own clock, by what it acknowledged to each leader's process. A restart
-        does not end that: everything from before it is under `None`."""
+        """End of the machine's vote refusal period, on its own clock, for each leader process that it acknowledged.
+
+        A restart does not end these periods. Those from before the last restart are stored under `None`.
+        """
         self.refuses_all_votes_until: Instant = NEVER
-        """End of the period in which not even the votes of a transfer are granted: what it acknowledged before its last
-        start."""
+        """End of the refusal period from before the last restart, which applies even to leadership transfers."""
         self.reset_process()
 
     def reset_process(self) -> None:
@@ -117,7 +118,7 @@ class MachineHistory:
         self.leader_last_index = NO_INDEX
         self.leader_last_term = NO_TERM
         self.cancelled_transfer: tuple[Term, TransferId] = (NO_TERM, NO_TRANSFER)
-        """The last transfer of whose cancellation this process has acknowledged to know."""
+        """The last transfer whose cancellation this process has acknowledged."""
         self.refuses_all_votes_until = self.refuses_votes_until
         self.refusals = {None: self.refuses_votes_until}
 
@@ -144,8 +145,10 @@ class MachineHistory:
 
 
 class SimulatedMachine(ABC):
-    """Inputs reach the driver at once, or after the thaw while the process is frozen. The clock has a rate of its own,
-    and never stops."""
+    """A machine that passes inputs to the driver immediately, or queues them while its process is frozen.
+
+    The machine's clock runs at its own rate, and never stops.
+    """
 
     def __init__(
         self, name: MemberId, number: int, config: RaftConfig, events: EventQueue, rng: SimulationRng, host: MemberId
@@ -163,7 +166,7 @@ class SimulatedMachine(ABC):
         self.enabled = True
         """Whether a process is to run here at all."""
         self.leaving = False
-        """Whether the member has been asked to leave the cluster for good."""
+        """Whether the member has been asked to leave the cluster permanently."""
         self.up = False
         self.frozen = False
         self.freezes = 0
@@ -222,7 +225,10 @@ class SimulatedMachine(ABC):
         self._handle(self.driver.peer_lost, peer)
 
     def receive_crash_evidence(self, process: Identity, refused: bool) -> None:
-        """`refused`: a dial was refused at the address where this process had answered. Nothing else is evidence."""
+        """Report to the driver that `process` has crashed.
+
+        `refused` is whether a connection was refused at that process's address. The checks accept no other evidence.
+        """
         self._handle(self._crash_evidence, process, refused)
 
     def _crash_evidence(self, process: Identity, refused: bool, now: Instant) -> None:

@@ -1,9 +1,9 @@
-"""Membership safety (invariant 8): who may vote, lead and change the members, by every log that was ever written.
+"""Checks membership safety (invariant 8): which members may vote, be the leader, and change the configuration.
 
-Any two quorums that decide must share a voter, whatever configurations they decide by. So the quorums of configurations
-that follow each other in a log must intersect, and no log may hold two uncommitted changes. A voter is a member under
-one incarnation. The checks read the configurations from each machine's writes, so a core that remembers a wrong
-configuration is caught by its decisions.
+Any two quorums that make a decision must share a voter, even if they use different configurations. Therefore the
+quorums of successive configurations in a log must intersect, and no log may contain two uncommitted changes. A voter is
+identified by its name and its incarnation. The checks read the configurations from each machine's disk writes, not from
+its memory, so they detect a consensus core that acts on the wrong configuration.
 """
 
 from collections.abc import Callable, Iterable
@@ -50,10 +50,10 @@ def latest_configuration(machine: SimulatedMachine) -> Membership:
 
 
 def configurations_of_turn(machine: SimulatedMachine, raft: RaftState) -> list[Membership]:
-    """All configurations by which the machine may have decided in this turn.
+    """Return all configurations that the machine may have used for a decision in this turn.
 
-    What a leader has appended in this turn is in force, but not written yet; what it committed earlier in the turn was
-    counted before.
+    A configuration that a leader appended in this turn is in effect, but has not been written yet. Entries that the
+    leader committed earlier in the turn were counted with the previous configuration.
     """
     memberships = [latest_configuration(machine)]
     for entry in raft.log.entries_between(
@@ -109,8 +109,11 @@ class MembershipChecks:
     def check_append(
         self, machine: SimulatedMachine, entries: tuple[Entry, ...], committed: int, new_leader_term: Term | None
     ) -> None:
-        """`committed`: highest committed index. `new_leader_term`: the term of a leader that has not committed an entry
-        of it yet."""
+        """Check and record the configuration changes among the entries that a machine appends.
+
+        `committed` is the highest committed index. `new_leader_term` is the machine's term if the machine is a leader
+        that has not yet committed an entry of that term.
+        """
         configurations = machine.history.configurations
         while configurations and configurations[-1][0] >= entries[0].index:
             configurations.pop()
@@ -120,13 +123,13 @@ class MembershipChecks:
             if configurations and configurations[-1][0] > committed:
                 raise Violation(
                     Invariant.MEMBERSHIP_SAFETY,
-                    f"{machine.name} writes a configuration change at {entry.index}, and the one before it, at "
-                    f"{configurations[-1][0]}, is not committed",
+                    f"{machine.name} writes a configuration change at index {entry.index} before the previous change, "
+                    f"at index {configurations[-1][0]}, is committed",
                 )
             if entry.term == new_leader_term:
                 raise Violation(
                     Invariant.MEMBERSHIP_SAFETY,
-                    f"{machine.name} changes the configuration at {entry.index} before an entry of its term "
+                    f"{machine.name} changes the configuration at index {entry.index} before an entry of its term "
                     f"{new_leader_term} is committed",
                 )
             self._add(machine, (entry,))
@@ -147,20 +150,24 @@ class MembershipChecks:
             return
         after = decode_membership(entry.command)
         if after is None or not after.is_valid:
-            raise Violation(Invariant.MEMBERSHIP_SAFETY, f"the configuration at {entry.index} is invalid")
+            raise Violation(Invariant.MEMBERSHIP_SAFETY, f"the configuration at index {entry.index} is invalid")
         before = self.latest
         if not quorums_intersect(before, after):
             raise Violation(
                 Invariant.MEMBERSHIP_SAFETY,
-                f"quorums before and after {entry.index} need not intersect: {before}, then {after}",
+                f"the configuration change at index {entry.index} allows two quorums with no voter in common: from "
+                f"{before} to {after}",
             )
         self._removed |= set(before.members) - set(after.members)
         if back := set(after.members) & self._removed:
-            raise Violation(Invariant.MEMBERSHIP_SAFETY, f"removed members return at {entry.index}: {_names(back)}")
+            raise Violation(
+                Invariant.MEMBERSHIP_SAFETY, f"removed members rejoin at index {entry.index}: {_names(back)}"
+            )
         if forgotten := self._removed - set(after.tombstones):
             raise Violation(
                 Invariant.MEMBERSHIP_SAFETY,
-                f"tombstones of removed members are missing at {entry.index}: {_names(forgotten)}",
+                f"the configuration at index {entry.index} lacks the tombstones of these removed members: "
+                f"{_names(forgotten)}",
             )
         self.committed.append((entry.index, after))
 
@@ -181,23 +188,28 @@ class MembershipChecks:
         if not is_quorum(membership, voted):
             raise Violation(
                 Invariant.MEMBERSHIP_SAFETY,
-                f"{machine.name} leads term {term} without the votes of a quorum of {membership}",
+                f"{machine.name} is elected in term {term} without the votes of a quorum of {membership}",
             )
 
     def check_candidate(self, machine: SimulatedMachine, term: Term, commit: Index) -> None:
-        """A candidate is a voter, or was one before a removal that it does not know to be committed: without it, an
-        election might be impossible (dissertation §4.2.2)."""
+        """Check that a candidate is a voter, or does not yet know that its removal is committed.
+
+        Without such a removed voter, an election might be impossible (Raft dissertation, §4.2.2).
+        """
         for index, membership in reversed(machine.history.configurations):
             if machine.member in (*membership.voters, *membership.outgoing):
                 return
             if index <= commit:
                 break
-        raise Violation(Invariant.MEMBERSHIP_SAFETY, f"{machine.name} campaigns in term {term} and is no voter")
+        raise Violation(
+            Invariant.MEMBERSHIP_SAFETY, f"{machine.name} is a candidate in term {term}, but is not a voter"
+        )
 
     def check_leader(self, machine: SimulatedMachine, term: Term, commit: Index) -> None:
         index, membership = machine.history.configurations[-1]
         if index <= commit and machine.member not in (*membership.voters, *membership.outgoing):
             raise Violation(
                 Invariant.MEMBERSHIP_SAFETY,
-                f"{machine.name} leads term {term}, and its removal is committed at {index}",
+                f"{machine.name} is still the leader of term {term}, although its removal is committed at index "
+                f"{index}",
             )

@@ -1,13 +1,14 @@
-"""Connections between simulated processes, with the failures of real ones.
+"""Simulated connections between processes, which fail in the same ways as real connections.
 
-A pair of processes is dialled until it is connected, and both send a hello. A side sends messages as soon as it has
-accepted the hello of the other; messages that arrive before that wait. Each side notices a dead connection for itself:
-at once when a process was killed, after seconds of silence when its machine died, the process is frozen, or packets are
-dropped. It then dials the lost process again: a refusal is evidence that it has crashed.
+Two processes keep dialling until they are connected, and then each sends a hello. Each side starts to send messages
+when it has accepted the other side's hello, and queues messages that arrive earlier. Each side detects a dead
+connection independently: immediately if the other process was killed, or after seconds of silence if the other machine
+failed, the other process is frozen, or packets are dropped. It then dials the lost process again, and treats a refused
+connection as evidence of a crash.
 
-In *stream* style, like a websocket, the messages of a connection arrive in order: late when packets were dropped
-meanwhile, and not at all when the connection dies. In *datagram* style, like an application's own transport, each
-message can be lost, duplicated and reordered.
+In *stream* mode, which resembles a WebSocket, the messages of a connection arrive in order. They are delayed while
+packets are dropped, and lost if the connection breaks. In *datagram* mode, which resembles an application's own
+transport, each message can be lost, duplicated and reordered.
 """
 
 from collections.abc import Sequence
@@ -39,7 +40,7 @@ class DialResult(Enum):
 
 
 def is_crash_evidence(result: DialResult) -> bool:
-    """What the transport takes for evidence. `transport/crash_detection.py` is the real one."""
+    """Return whether a dial result is evidence of a crash. This models `transport/crash_detection.py`."""
     return result is DialResult.REFUSED
 
 
@@ -269,7 +270,7 @@ class SimulatedNetwork:
                 self._break(end)
 
     def process_died(self, machine: SimulatedMachine, silently: bool) -> None:
-        """Peers notice at once if the machine still runs and reaches them, and else by silence."""
+        """Disconnect a dead process. Peers notice immediately if its machine is reachable, or else after a timeout."""
         if silently:
             self._dead_hosts.add(machine.host)
         for end in list(self._ends[machine.host]):

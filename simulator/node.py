@@ -1,8 +1,8 @@
-"""A simulated node: the real driver and state machine on a simulated machine, through starts, crashes and freezes.
+"""A simulated node, which runs the real driver and state machine on a machine that can crash, restart and freeze.
 
-It takes turns as `Raftq` does: first the inputs, then the time, then all actions that the driver asks for. While the
-process is frozen its clock goes on and its inputs wait; after the thaw some of them are handled before the time is
-looked at, and some after it.
+Like `Raftq`, the node works in turns: it handles its inputs, checks its timers, and then executes all actions that the
+driver requests. While the process is frozen, its clock keeps running and its inputs are queued. When the process
+resumes, it handles some of the queued inputs before it checks its timers, and the rest afterwards.
 """
 
 import math
@@ -92,7 +92,7 @@ class SimulatedNode(SimulatedMachine):
         return self._network.is_connected(self.host, peer)
 
     def crash(self, silently: bool) -> None:
-        """End the process. `silently`: the machine ends too, so that peers notice it by silence only."""
+        """Kill the process. With `silently`, the machine fails too, so peers notice the crash only after a timeout."""
         if not self.up:
             return
         self.up = self.frozen = False
@@ -110,10 +110,10 @@ class SimulatedNode(SimulatedMachine):
             self._events.after(RESTART_DELAY, self.start)
 
     def replace_volume(self, silently: bool) -> None:
-        """Replace the machine by one with an empty volume.
+        """Replace the machine with one that has an empty volume.
 
-        It does not bootstrap: where all members that it expects are blank it would, and no member could detect that
-        there was a cluster.
+        The new process never bootstraps a cluster. Otherwise it would do so if all the members that it expects had
+        empty volumes, and no member could detect that a cluster had existed before.
         """
         self.crash(silently)
         self.disk.wipe()

@@ -1,7 +1,7 @@
 """Checks the invariants after every step of a simulation.
 
-Each check looks at what the step changed on the one machine that took it, and costs the same however long the history
-is. The observer may do what no node can: it reads every disk, and remembers every commit, leader and answer.
+Each check examines only what the step changed on the machine that ran it, so the cost of a check does not grow with the
+length of the run. Unlike a node, the observer can read every disk, and remembers every commit, leader and response.
 """
 
 from collections.abc import Sequence
@@ -45,13 +45,13 @@ MAX_RATE_ERROR = 0.1
 
 
 class TransferChecks:
-    """Leadership transfers, as all messages show them."""
+    """Tracks leadership transfers through the messages of all members, and checks the vote requests that they cause."""
 
     __slots__ = ("_cancelled", "_requested", "forced")
 
     def __init__(self) -> None:
         self.forced: dict[tuple[Term, MemberId], TransferId] = {}
-        """The transfer by which a candidate of a term asks for votes within a refusal period."""
+        """For each term and candidate, the transfer that lets the candidate request votes during a refusal period."""
         self._requested: set[tuple[Term, MemberId, TransferId]] = set()
         self._cancelled: dict[Term, list[tuple[int, TransferId]]] = {}
         """By term, the first round that announces the cancellation of each transfer."""
@@ -65,7 +65,8 @@ class TransferChecks:
         if (request.term - 1, request.source, request.transfer_id) not in self._requested:
             raise Violation(
                 Invariant.ONE_LEASE_HOLDER,
-                f"{request.source} campaigns in term {request.term} for a transfer that no leader has requested",
+                f"{request.source} requests votes in term {request.term} for a leadership transfer that no leader "
+                "requested",
             )
         self.forced[request.term, request.source] = request.transfer_id
 
@@ -116,7 +117,7 @@ class ClusterObserver:
             if left > 0:
                 raise Violation(
                     Invariant.ONE_LEASE_HOLDER,
-                    f"{machine.name} starts, and forgets {left:.1f} ms of its vote refusal period",
+                    f"{machine.name} restarts and forgets the remaining {left:.1f} ms of its vote refusal period",
                 )
 
     def crashed(self, machine: SimulatedMachine) -> None:
@@ -138,7 +139,7 @@ class ClusterObserver:
             if term < history.term:
                 raise Violation(
                     Invariant.STATE_MACHINE_SAFETY,
-                    f"the term of {history.name} goes back from {history.term} to {term}",
+                    f"the term of {history.name} decreases from {history.term} to {term}",
                 )
             history.term, history.vote = term, None
         if raft.vote != history.vote:
@@ -197,7 +198,7 @@ class ClusterObserver:
     def _record_leader(self, term: Term, name: MemberId) -> None:
         first = self.leader_of.setdefault(term, name)
         if first != name:
-            raise Violation(Invariant.ELECTION_SAFETY, f"{first} and {name} both lead term {term}")
+            raise Violation(Invariant.ELECTION_SAFETY, f"{first} and {name} are both leaders in term {term}")
 
     def _check_leader(self, machine: SimulatedMachine, raft: RaftState, role: Leader, history: MachineHistory) -> None:
         last = raft.log.last_index
@@ -208,7 +209,8 @@ class ClusterObserver:
             ):
                 raise Violation(
                     Invariant.LEADER_APPEND_ONLY,
-                    f"{machine.name} leads term {raft.term} and changes its own log at {history.leader_last_index}",
+                    f"{machine.name}, the leader of term {raft.term}, changes its own log at index "
+                    f"{history.leader_last_index}",
                 )
             history.leader_last_index, history.leader_last_term = last, raft.log.last_term
         if not history.established and raft.commit >= role.first_index:
@@ -216,7 +218,8 @@ class ClusterObserver:
             if raft.term <= self._established_term:
                 raise Violation(
                     Invariant.ONE_LEASE_HOLDER,
-                    f"the fencing token of {machine.name}, {raft.term}, is issued after {self._established_term}",
+                    f"{machine.name} issues the fencing token {raft.term}, which is not higher than the earlier "
+                    f"fencing token {self._established_term}",
                 )
             self._established_term = raft.term
         self.memberships.check_leader(machine, raft.term, raft.commit)
@@ -226,10 +229,10 @@ class ClusterObserver:
             self._check_leases()
 
     def _check_quorum_contact(self, machine: SimulatedMachine, raft: RaftState, leader: Leader) -> None:
-        """Nobody was elected in a later term earlier than one vote refusal period before the leader's `quorum_until`.
+        """Check that no leader of a later term was elected before `quorum_until` minus one vote refusal period.
 
-        Not even by votes within a refusal period: a quorum acknowledged a round after that moment, and was still in the
-        leader's term. A clock that changes its rate moves the moment a little.
+        This holds even if votes were granted during a refusal period, because a quorum acknowledged a round after that
+        time and was still in the leader's term. The check allows a margin for clocks that change their rate.
         """
         period = machine.config.vote_refusal_period
         since = machine.to_global_time(quorum_until(raft, leader) - period) - MAX_RATE_ERROR * period
@@ -237,8 +240,8 @@ class ClusterObserver:
         if later[0] < since:
             raise Violation(
                 Invariant.QUORUM_CONTACT,
-                f"{machine.name} counts on a quorum of term {raft.term}, heard after {since:.1f} ms; the leader "
-                f"of term {later[1]} was elected at {later[0]:.1f} ms",
+                f"{machine.name}, the leader of term {raft.term}, assumes that a quorum still followed it at "
+                f"{since:.1f} ms, but the leader of term {later[1]} was elected at {later[0]:.1f} ms",
             )
 
     def _check_leases(self) -> None:
@@ -252,8 +255,8 @@ class ClusterObserver:
             if until > now:
                 raise Violation(
                     Invariant.ONE_LEASE_HOLDER,
-                    f"{machine.name} holds a lease of term {machine.history.term} for another {until - now:.1f} ms, "
-                    f"and {newest.name} leads term {newest.history.term}",
+                    f"{machine.name} holds the leader lease of term {machine.history.term} for another "
+                    f"{until - now:.1f} ms, but {newest.name} is already the leader of term {newest.history.term}",
                 )
 
     def timer_fired(self, machine: SimulatedMachine) -> None:
@@ -262,7 +265,8 @@ class ClusterObserver:
         if raft is not None and isinstance(raft.role, Leader) and quorum_until(raft, raft.role) <= machine.clock:
             raise Violation(
                 Invariant.ONE_LEASE_HOLDER,
-                f"{machine.name} leads term {raft.term} after its quorum was last heard in time",
+                f"{machine.name} is still the leader of term {raft.term}, although it has not heard from a quorum in "
+                "time",
             )
 
     # ------------------------------------------------------------------------------------------------- writes and sends
@@ -282,7 +286,8 @@ class ClusterObserver:
                     if message.term > synced:
                         raise Violation(
                             Invariant.DURABLE_BEFORE_REPLY,
-                            f"{machine.name} leads term {message.term}, and has synced term {synced}",
+                            f"{machine.name} acts as the leader of term {message.term}, but the term on its disk is "
+                            f"{synced}",
                         )
                 case AppendResponse():
                     self._check_append_response(machine, message, synced)
@@ -292,7 +297,8 @@ class ClusterObserver:
                     if message.term > synced:
                         raise Violation(
                             Invariant.DURABLE_BEFORE_REPLY,
-                            f"{machine.name} leads term {message.term}, and has synced term {synced}",
+                            f"{machine.name} acts as the leader of term {message.term}, but the term on its disk is "
+                            f"{synced}",
                         )
                 case SnapshotResponse():
                     self._check_snapshot_response(machine, message, synced)
@@ -308,15 +314,16 @@ class ClusterObserver:
                     if message.term > synced:
                         raise Violation(
                             Invariant.DURABLE_BEFORE_REPLY,
-                            f"{machine.name} is in term {message.term}, and has synced term {synced}",
+                            f"{machine.name} refuses a vote in term {message.term}, but the term on its disk is "
+                            f"{synced}",
                         )
                 case _:
                     pass
 
     def _check_candidacy(self, machine: SimulatedMachine, term: Term) -> None:
-        """Check a candidate's vote for itself by the refusal period of the moment in which it began to campaign.
+        """Check a candidate's vote for itself against the refusal period that applied when its candidacy began.
 
-        Only its vote request tells whether a leader has asked it to.
+        The check has to wait for the vote request, which shows whether a leadership transfer caused the candidacy.
         """
         decided_in, refusal = machine.history.candidacy
         if decided_in == term:
@@ -328,8 +335,8 @@ class ClusterObserver:
         if not voted and hard_state.term <= term:
             raise Violation(
                 Invariant.DURABLE_BEFORE_REPLY,
-                f"{machine.name} votes for {candidate} in term {term}; its disk holds a vote for {hard_state.vote} in "
-                f"term {hard_state.term}",
+                f"{machine.name} votes for {candidate} in term {term}, but its disk holds a vote for {hard_state.vote} "
+                f"in term {hard_state.term}",
             )
         self.memberships.record_vote(machine, term, candidate)
 
@@ -343,8 +350,8 @@ class ClusterObserver:
         if not held or (term and disk.contents.term_at(response.index) not in (None, term)):
             raise Violation(
                 Invariant.DURABLE_BEFORE_REPLY,
-                f"{machine.name} acknowledges {response.index}; its disk holds entries up to {disk.last_index}"
-                + (", and another one at that index" if held else ""),
+                f"{machine.name} acknowledges entry {response.index}, but its disk holds entries up to index "
+                f"{disk.last_index}" + (" with a different entry at the acknowledged index" if held else ""),
             )
 
     def _check_snapshot_response(self, machine: SimulatedMachine, response: SnapshotResponse, synced: Term) -> None:
@@ -355,16 +362,17 @@ class ClusterObserver:
         received = contents.incomplete_snapshot
         synced_enough = contents.last_index >= index
         if not response.installed:
-            # A snapshot of its own may have replaced the received part: then its log has everything.
+            # The member's own snapshot may have replaced the received chunks. Its log then has all the entries.
             is_superseded = synced_enough and raft is not None and raft.commit >= index
             is_received = response.offset == 0 or received is None or received >= (index, response.offset)
             synced_enough = is_superseded or is_received
         if not synced_enough:
             raise Violation(
                 Invariant.DURABLE_BEFORE_REPLY,
-                f"{machine.name} acknowledges {response.offset} bytes of the snapshot at {index}"
-                + (", all of it" if response.installed else "")
-                + f"; its disk holds (index, bytes) {received} and a log up to {contents.last_index}",
+                f"{machine.name} acknowledges {response.offset} bytes of the snapshot at index {index}"
+                + (" (the complete snapshot)" if response.installed else "")
+                + f", but its disk holds a log up to index {contents.last_index} and this partial snapshot "
+                f"(index, bytes): {received}",
             )
 
     def _record_promise(
@@ -374,13 +382,13 @@ class ClusterObserver:
         if response.term > synced:
             raise Violation(
                 Invariant.DURABLE_BEFORE_REPLY,
-                f"{machine.name} answers in term {response.term}, and has synced term {synced}",
+                f"{machine.name} responds in term {response.term}, but the term on its disk is {synced}",
             )
         if response.vote_refusal_period > disk.hard_state.longest_refusal_period:
             raise Violation(
                 Invariant.DURABLE_BEFORE_REPLY,
-                f"{machine.name} promises to refuse votes for {response.vote_refusal_period:g} ms, and has synced "
-                f"{disk.hard_state.longest_refusal_period:g} ms",
+                f"{machine.name} promises to refuse votes for {response.vote_refusal_period:g} ms, but the refusal "
+                f"period on its disk is {disk.hard_state.longest_refusal_period:g} ms",
             )
         raft = machine.raft
         if raft is not None and raft.refuse_votes_until > machine.history.refuses_votes_until:
@@ -395,7 +403,7 @@ class ClusterObserver:
             if index is not None:
                 raise Violation(
                     Invariant.EXACTLY_ONCE,
-                    f"a client is told that its command was refused, and it is committed at {index}",
+                    f"a client is told that its command was rejected, but the command is committed at index {index}",
                 )
             self.logs.outcomes[command] = "refused"
         elif isinstance(outcome, ProposalUnknown):
@@ -405,7 +413,9 @@ class ClusterObserver:
                 self.sessions.check_answer(command, index, outcome)
             elif index is None or index != _revision(outcome, index):
                 raise Violation(
-                    Invariant.DURABLE_BEFORE_REPLY, f"a client is told {outcome}; its command is in the log at {index}"
+                    Invariant.DURABLE_BEFORE_REPLY,
+                    f"a client receives {outcome}, which does not match the index at which its command is committed: "
+                    f"{index}",
                 )
             self.logs.outcomes[command] = "applied"
 

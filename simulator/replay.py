@@ -1,8 +1,8 @@
-"""Replays a trace of a node: bit for bit, or up to the first call whose outcome differs.
+"""Replays a node's trace until the trace ends or the result of a call differs from the recorded result.
 
-The driver of this release is given the recorded calls. A difference means that the code has changed, or that something
-has influenced the node which the trace does not contain; in both cases the replayed history proves nothing about the
-recorded one.
+The replay passes the recorded calls to the driver of this version of raftq. A difference means that the code has
+changed, or that the node was influenced by an input that the trace does not contain. In both cases, the replay is no
+evidence of what the recorded node did.
 """
 
 import inspect
@@ -45,10 +45,10 @@ class TraceReader:
         self.ending = TraceEnding.TORN
         """Valid after all calls have been read."""
         if file.read(len(MAGIC)) != MAGIC:
-            raise TraceUnreadable("it is not a trace, or has another format")
+            raise TraceUnreadable("the file is not a trace, or uses an unsupported trace format")
         start = self._next()
         if not isinstance(start, TraceStart):
-            raise TraceUnreadable("the arguments of the node are missing")
+            raise TraceUnreadable("the trace has no start record, so the arguments of the node are missing")
         self.start = start
 
     def calls(self) -> Iterator[TracedCall]:
@@ -61,10 +61,10 @@ class TraceReader:
                     self.ending = reason
                     return
                 case TraceStart():
-                    raise TraceUnreadable("it contains a second start")
+                    raise TraceUnreadable("the trace contains a second start record")
 
     def _next(self) -> TraceFrame | None:
-        """`None` at the end, or at a torn frame there: one that is cut short, or damaged and the last one."""
+        """Read the next frame. Return `None` at the end of the file, or if the last frame is truncated or damaged."""
         header = self._file.read(FRAME_HEADER.size)
         if len(header) < FRAME_HEADER.size:
             return None
@@ -74,7 +74,7 @@ class TraceReader:
             return None
         if zlib.crc32(payload) != checksum:
             if self._file.read(1):
-                raise TraceUnreadable("a frame is damaged")
+                raise TraceUnreadable("a frame is damaged (its checksum does not match)")
             return None
         try:
             return _decoder.decode(payload)
@@ -83,7 +83,7 @@ class TraceReader:
 
 
 class ReplayEvent(msgspec.Struct, frozen=True):
-    """A change worth reading: of leadership or commit index, an exception, or a log message of the node."""
+    """An event that the replay prints: a new leadership state or commit index, an exception, or a log message."""
 
     call: int
     """Number of the call, from 1."""
@@ -100,7 +100,7 @@ class ReplayDifference(msgspec.Struct, frozen=True):
     method: str
     arguments: str
     outcome: str
-    """Outcome of this release. The trace holds only a digest of the recorded one."""
+    """Result of the call in the replay. The trace contains only a digest of the recorded result."""
 
 
 class TraceReplay:
@@ -121,7 +121,7 @@ class TraceReplay:
         try:
             self.driver = Driver(start.config, state, self._is_connected, start.now)
         except Exception as error:  # a damaged trace can make it fail in any way
-            raise TraceUnreadable(f"no node can start from it: {error}") from error
+            raise TraceUnreadable(f"no node can start from the recorded configuration and state: {error}") from error
         self._committed = self._commit_index()
 
     def run(self) -> Iterator[ReplayEvent]:
@@ -150,7 +150,7 @@ class TraceReplay:
 
     def _decode_arguments(self, call: TracedCall) -> tuple[tuple[Any, ...], Instant | None]:
         if call.method not in self._decoders:
-            raise TraceUnreadable(f"this release has no method {call.method!r}")
+            raise TraceUnreadable(f"the driver of this raftq version has no method {call.method!r}")
         decoder, position_of_now = self._decoders[call.method]
         try:
             arguments = decoder.decode(call.arguments)
@@ -159,7 +159,7 @@ class TraceReplay:
         return arguments, None if position_of_now is None else arguments[position_of_now]
 
     def _is_connected(self, peer: MemberId) -> bool:
-        """The recorded answer. If the driver asks other questions than the recorded one, the digests differ."""
+        """Return the next recorded connection state. If the driver queries another peer, the digests differ."""
         _, answer = self._answers.pop(0) if self._answers else (peer, False)
         self._asked.append((peer, answer))
         return answer
@@ -198,7 +198,7 @@ def _describe_leadership(leadership: LeadershipState) -> str:
 
 
 def _argument_decoder(method: Callable[..., Any]) -> tuple["msgspec.msgpack.Decoder[tuple[Any, ...]]", int | None]:
-    """Decoder of the method's arguments, by its annotations, and the position of `now` among them."""
+    """Return a decoder for the method's annotated arguments, and the position of `now` among them."""
     names = list(inspect.signature(method).parameters)[1:]
     hints = get_type_hints(method)
     shape: Any = tuple.__class_getitem__(tuple(hints[name] for name in names))

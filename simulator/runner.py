@@ -1,4 +1,4 @@
-"""Runs many seeds on all cores, shrinks the plan of a violation, and tests that each mutation is caught."""
+"""Runs seeds in parallel, reduces the fault plan of a violation, and checks that each mutation is detected."""
 
 import os
 from collections.abc import Iterator, Sequence
@@ -26,9 +26,9 @@ class ViolationReport(msgspec.Struct, frozen=True):
     """A violation and the smallest plan found that reproduces it. A replay file holds it as JSON."""
 
     violation: FoundViolation
-    """From the plan of the seed."""
+    """The violation in the original run."""
     smallest: FoundViolation
-    """From the shrunk plan."""
+    """The violation in the run with the reduced plan."""
     plan: FaultPlan
 
 
@@ -72,7 +72,7 @@ class SimulationSummary:
 
 
 def run_seeds(seeds: Sequence[int], kinds: tuple[str, ...], duration: Milliseconds) -> Iterator[SimulationResult]:
-    """Results in the order of the seeds. A single seed runs in this process, so that patches and debuggers apply."""
+    """Yield each seed's result, in order. A single seed runs in this process, so that patches and debuggers work."""
     run = partial(_run_seed, kinds=kinds, duration=duration)
     if len(seeds) == 1:
         yield run(seeds[0])
@@ -87,7 +87,7 @@ def run_mutations(names: Sequence[str], first_seed: int | None = None) -> Iterat
 
 
 def run_mutation(name: str, first_seed: int | None = None, max_seeds: int = MAX_MUTATION_SEEDS) -> MutationResult:
-    """Find a seed that catches the mutation. By default the search begins at the one that last did."""
+    """Search for a seed that exposes the mutation, by default starting at the mutation's `seed`."""
     mutation = MUTATIONS[name]
     first = mutation.seed if first_seed is None else first_seed
     with apply_mutation(mutation):

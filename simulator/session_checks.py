@@ -1,8 +1,8 @@
-"""Exactly once (invariant 9) for commands in client sessions.
+"""Checks that each command in a client session takes effect at most once (invariant 9).
 
-A client may send one command many times. However often it is in the log, it takes effect at most once, all its replies
-equal the first one, and after the end of its session it does nothing. The attempts of one command differ in a trailing
-field that every release ignores.
+A client may send the same command many times. However often the command appears in the log, it takes effect at most
+once, and every reply equals the first reply. After its session has expired or been closed, the command has no effect.
+The simulator distinguishes the attempts by a trailing field that every version of raftq ignores.
 """
 
 from typing import Final
@@ -27,7 +27,7 @@ from simulator.invariants import Invariant, Violation
 MAX_SESSIONS: Final = 3
 SESSION_IDLE_MS: Final = 2_500
 SESSION_CLOCK_INTERVAL: Final[Milliseconds] = 250.0
-"""Sessions are few and short, so that simulated clients meet every way in which one ends."""
+"""The session limits are low, so that simulated clients encounter every way in which a session can be lost."""
 
 _MIN_SESSION_LIFETIME: Final[Milliseconds] = (SESSION_IDLE_MS - 2 * SESSION_CLOCK_INTERVAL) / 1.05
 """A session that was used within this time cannot have expired, however fast the leader's clock runs."""
@@ -69,7 +69,7 @@ class SessionChecks:
         self._attempts[command] = (request, self._events.now)
 
     def check_applied(self, index: Index, command: bytes, result: CommandResult, changed: bool) -> None:
-        """Check what the first replica that applied the command made of it. `changed`: whether the document changed."""
+        """Check the command's result on the first replica that applies it. `changed`: whether the document changed."""
         attempt = self._attempts.get(command)
         if attempt is None:
             return
@@ -86,31 +86,37 @@ class SessionChecks:
             ):
                 if session.expired:
                     raise Violation(
-                        Invariant.EXACTLY_ONCE, f"{request} is applied at {index} after its session has ended"
+                        Invariant.EXACTLY_ONCE,
+                        f"{request} is applied at index {index}, after the session expired or was closed",
                     )
                 if request.reply is None:
                     request.reply, request.took_effect_at = result, index
                 elif request.reply != result or changed:
                     raise Violation(
                         Invariant.EXACTLY_ONCE,
-                        f"{request} takes effect at {request.took_effect_at} and again at {index}",
+                        f"{request} takes effect at index {request.took_effect_at} and again at index {index}",
                     )
                 session.used_at = max(session.used_at, sent_at)
             case UnknownSession() | ReplyExpired() if changed:
                 raise Violation(
-                    Invariant.EXACTLY_ONCE, f"{request} is refused at {index}, and takes effect nevertheless"
+                    Invariant.EXACTLY_ONCE, f"{request} is rejected at index {index}, but changes the document"
                 )
             case UnknownSession():
                 self._check_expired(session)
             case ReplyExpired():
                 session.used_at = max(session.used_at, sent_at)
             case _:
-                raise Violation(Invariant.EXACTLY_ONCE, f"{request} ends as {result} at {index}, which it cannot")
+                raise Violation(
+                    Invariant.EXACTLY_ONCE, f"{request} has the unexpected result {result} at index {index}"
+                )
 
     def _check_expired(self, session: SimulatedSession) -> None:
         idle = self._events.now - session.used_at
         if not (session.expired or session.closed) and idle < _MIN_SESSION_LIFETIME:
-            raise Violation(Invariant.EXACTLY_ONCE, f"session {session.id} expired {idle:.0f} ms after it was used")
+            raise Violation(
+                Invariant.EXACTLY_ONCE,
+                f"session {session.id} expired too early, only {idle:.0f} ms after it was last used",
+            )
         session.expired = True
 
     def check_answer(self, command: bytes, index: Index | None, outcome: ProposalOutcome) -> None:
@@ -126,11 +132,13 @@ class SessionChecks:
                 | RevisionMismatch()
             ) if request.reply != outcome or index is None:
                 raise Violation(
-                    Invariant.EXACTLY_ONCE, f"a client is told {outcome} for {request}; its result was {request.reply}"
+                    Invariant.EXACTLY_ONCE,
+                    f"a client receives {outcome} for {request}, but either this attempt is not committed or the "
+                    f"result differs from the first result, {request.reply}",
                 )
             case UnknownSession() | ReplyExpired() if index is None:
                 raise Violation(
-                    Invariant.DURABLE_BEFORE_REPLY, f"a client is told {outcome} for {request}, which is in no log"
+                    Invariant.DURABLE_BEFORE_REPLY, f"a client receives {outcome} for {request}, which is not committed"
                 )
             case _:
                 pass

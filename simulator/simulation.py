@@ -1,4 +1,4 @@
-"""One simulation: run a plan on a cluster, inject its faults, and report the first invariant that breaks."""
+"""Runs one simulation: injects the faults of a plan into a cluster, and reports the first violated invariant."""
 
 import msgspec
 
@@ -238,10 +238,10 @@ class Simulation:
         )
 
     def _leave(self, node: SimulatedNode, fault: Fault) -> None:
-        """Let the member ask for its removal, or its owner ask the leader.
+        """Make the member request its own removal. If `fault.amount` is set, also request the removal from the leader.
 
-        Not just after the loss of a volume: the leader has not noticed that yet, and the removal could break the
-        quorum.
+        Do nothing shortly after a volume was lost, because the leader has not noticed the loss yet and the removal
+        could break the quorum.
         """
         if self._events.now < self._volume_lost_at + LOSS_DETECTION_TIME:
             return

@@ -1,7 +1,8 @@
-"""The commands of simulated clients, and the history of what each key's clients were told (invariant 7).
+"""Generates the commands of simulated clients, and checks that each key's history is linearizable (invariant 7).
 
-Each key has a history of its own; a command that changes two keys is in both. If it changed only one of them, no order
-would explain one of the histories. All commands differ, because each writes another value.
+Each key has its own history, and a command that changes two keys appears in both histories. If such a command changed
+only one key, the history of the other key would not be linearizable. Every command is unique, because each contains a
+different value.
 """
 
 from collections.abc import Iterator, Sequence
@@ -33,10 +34,11 @@ from simulator.observer import ClusterObserver
 
 @contextmanager
 def marked_commands() -> Iterator[None]:
-    """Let commands with a mark, one more field at the end, into the log.
+    """Allow commands with a *mark*, an extra field at the end that makes them unique, to enter the log.
 
-    Deletes of one key would be equal without it, and so would all attempts to send a session's command. Every release
-    ignores the mark when it applies a command, but leaders keep such commands out.
+    Without marks, two deletes of the same key would be identical, and so would all attempts to send a session's
+    command. Every version of raftq ignores the mark when it applies a command, but a leader normally rejects marked
+    commands.
     """
     may_enter_log = commands.may_enter_log
 
@@ -161,7 +163,10 @@ class OperationHistory:
         for key, operations in self._operations.items():
             relevant = [operation for operation in operations if self._may_have_effect(operation)]
             if not (is_explained_by_log_order(relevant) or is_linearizable(relevant)):
-                raise Violation(Invariant.LINEARIZABILITY, f"no order explains the answers to the operations on {key}")
+                raise Violation(
+                    Invariant.LINEARIZABILITY,
+                    f"no order of the operations on {key} agrees with their timing and their responses",
+                )
 
     def _may_have_effect(self, operation: KeyOperation) -> bool:
         """Whether the operation was answered, or is in the log. Others have had no effect."""

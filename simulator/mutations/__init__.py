@@ -1,7 +1,7 @@
-"""Deliberate bugs, which prove that the simulator finds such.
+"""Mutations: deliberate bugs that test whether the simulator detects real bugs.
 
-They are patches that last as long as a `with` block. They live beside the simulator: no setting can enable one in what
-ships.
+Each mutation is a patch that applies only inside a `with` block. The mutations are not part of the raftq package, so no
+setting can enable one in production.
 """
 
 from simulator.mutations import client_requests, elections, membership, programs, replication, snapshots

@@ -1,4 +1,4 @@
-"""Bugs in what clients are told: replies to commands, client sessions, transactions and reads."""
+"""Bugs in the handling of client requests: replies to commands, client sessions, transactions and reads."""
 
 from collections.abc import Callable
 from typing import Any
@@ -24,7 +24,7 @@ from simulator.mutations.registry import mutation
 @mutation(
     "answer-when-proposed",
     Invariant.LINEARIZABILITY,
-    "a client is told success before the command is committed",
+    "a client receives a success response before its command is committed",
     PendingProposals.proposed,
 )
 def _answer_at_once(self: PendingProposals, batch: Any, term: Term, first: Index) -> None:
@@ -35,7 +35,7 @@ def _answer_at_once(self: PendingProposals, batch: Any, term: Term, first: Index
 @mutation(
     "stale-leader-answers",
     Invariant.LINEARIZABILITY,
-    "a proposal is answered by any entry that commits at its index",
+    "a proposal gets the result of whichever entry is committed at its index",
     PendingProposals.committed,
     faults=("partition", "crash", "pause"),
     frequency=2.0,
@@ -62,7 +62,7 @@ def _admit_duplicates(self: PendingProposals, forward: ForwardRequest) -> None:
 @mutation(
     "lost-is-refused",
     Invariant.EXACTLY_ONCE,
-    "a lost connection counts as a refusal of the command",
+    "a forwarded command is reported as rejected when the connection to the leader is lost",
     PendingProposals.peer_lost,
     seed=6,
 )
@@ -74,7 +74,7 @@ def _refuse_lost(self: PendingProposals, peer: MemberId) -> None:
 @mutation(
     "never-answer",
     Invariant.EXACTLY_ONCE,
-    "commands are not answered at their deadline",
+    "a command gets no response when its deadline passes",
     PendingProposals.expire,
     faults=("lossy",),
     frequency=3.0,
@@ -101,7 +101,7 @@ def _no_reply(self: ClientSession, sequence: int) -> StoredReply | None:
 @mutation(
     "use-does-not-count",
     Invariant.EXACTLY_ONCE,
-    "a session expires although it is used",
+    "a client session expires although it is in use",
     SessionTable._touch,
     faults=("pause",),
 )
@@ -162,7 +162,7 @@ def _read_without_round(state: RaftState, leader: Leader, origin: ReadOrigin, no
 @mutation(
     "read-by-an-earlier-round",
     Invariant.LINEARIZABILITY,
-    "acknowledgements of a round before the read confirm it",
+    "a leader confirms a read with acknowledgements of heartbeats sent before the read",
     reads._add_pending_read,
     adjust_plan=deposed_unaware,
     seed=6,

@@ -26,7 +26,7 @@ from simulator.mutations.registry import Mutation, mutation, register
 # ------------------------------------------------------------------------------------------------------------ elections
 
 
-@mutation("half-is-enough", Invariant.ELECTION_SAFETY, "half of the voters are a quorum", quorum.majority)
+@mutation("half-is-enough", Invariant.ELECTION_SAFETY, "exactly half of the voters count as a quorum", quorum.majority)
 def _half_is_enough(voters: int) -> int:
     return (voters + 1) // 2
 
@@ -46,13 +46,23 @@ def _grant_again(state: RaftState, request: VoteRequest, now: Instant) -> bool:
 _consensus_init = consensus.Consensus.__init__
 
 
-@mutation("forget-the-vote", Invariant.ELECTION_SAFETY, "a restart forgets the vote", consensus.Consensus.__init__)
+@mutation(
+    "forget-the-vote",
+    Invariant.ELECTION_SAFETY,
+    "a member forgets its vote when it restarts",
+    consensus.Consensus.__init__,
+)
 def _forget_vote(self: consensus.Consensus, identity: Any, restored: Any, config: Any, seed: int, now: float) -> None:
     forgotten = msgspec.structs.replace(restored.hard_state, vote=None)
     _consensus_init(self, identity, msgspec.structs.replace(restored, hard_state=forgotten), config, seed, now)
 
 
-@mutation("forget-the-term", Invariant.LOG_MATCHING, "a restart begins in term 0", consensus.Consensus.__init__)
+@mutation(
+    "forget-the-term",
+    Invariant.LOG_MATCHING,
+    "a member forgets its term when it restarts",
+    consensus.Consensus.__init__,
+)
 def _forget_term(self: consensus.Consensus, identity: Any, restored: Any, config: Any, seed: int, now: float) -> None:
     forgotten = msgspec.structs.replace(restored.hard_state, term=Term(0), vote=None)
     _consensus_init(self, identity, msgspec.structs.replace(restored, hard_state=forgotten), config, seed, now)
@@ -61,7 +71,7 @@ def _forget_term(self: consensus.Consensus, identity: Any, restored: Any, config
 @mutation(
     "skip-log-comparison",
     Invariant.LEADER_COMPLETENESS,
-    "a voter votes for candidates with any log",
+    "a voter votes for a candidate whose log is out of date",
     Log.is_up_to_date,
     seed=9,
 )
@@ -143,7 +153,7 @@ def _never_step_down(state: RaftState, now: Instant) -> None:
 @mutation(
     "trust-a-timeout",
     Invariant.ONE_LEASE_HOLDER,
-    "a dial that times out counts as evidence that the leader crashed",
+    "a connection timeout counts as evidence that the leader crashed",
     network.is_crash_evidence,
     faults=("partition", "bridge"),
     seed=8,
@@ -155,7 +165,7 @@ def _trust_timeouts(result: network.DialResult) -> bool:
 @mutation(
     "evidence-about-anyone",
     Invariant.ONE_LEASE_HOLDER,
-    "evidence about any process ends the vote refusal period",
+    "evidence that any process crashed, not only the leader, ends the vote refusal period",
     crash_evidence.accept,
     faults=("crash", "refuse", "transfer"),
     frequency=3.0,
@@ -170,7 +180,7 @@ def _accept_any_evidence(state: RaftState, process: Identity, now: Instant) -> b
 @mutation(
     "evidence-ends-restart-refusal",
     Invariant.ONE_LEASE_HOLDER,
-    "evidence of a crash ends the refusal period after this voter's own start, too",
+    "evidence of a crash also ends the vote refusal period that follows a restart",
     crash_evidence.accept,
     adjust_plan=restart_before_crash,
     seed=21,
@@ -186,7 +196,7 @@ _accept_evidence = crash_evidence.accept
 @mutation(
     "lease-without-firm-refusals",
     Invariant.ONE_LEASE_HOLDER,
-    "the leader lease counts refusals that end with evidence of a crash",
+    "the leader lease relies on vote refusals that evidence of a crash can end early",
     lease._record_acknowledgement,
     faults=("refuse",),
     frequency=6.0,
@@ -205,7 +215,7 @@ _record_acknowledgement = lease._record_acknowledgement
 @mutation(
     "quorum-counted-too-long",
     Invariant.QUORUM_CONTACT,
-    "a leader counts on its quorum for three vote refusal periods",
+    "a leader relies on its quorum for three vote refusal periods instead of one",
     lease.quorum_until,
     faults=("partition", "refuse"),
     frequency=2.0,
@@ -220,7 +230,7 @@ _quorum_until = lease.quorum_until
 @mutation(
     "acknowledge-deposed-leader",
     Invariant.QUORUM_CONTACT,
-    "a voter of a later term still acknowledges the rounds of an earlier leader",
+    "a voter in a later term still acknowledges the heartbeats of an earlier leader",
     replication._reject,
     faults=("partition", "refuse", "transfer"),
     frequency=3.0,
@@ -249,7 +259,7 @@ def _acknowledge_anyway(state: RaftState, append: AppendEntries, hint_index: Ind
 @mutation(
     "cancelled-vote-forced",
     Invariant.ONE_LEASE_HOLDER,
-    "votes for a cancelled transfer still pass the vote refusal period",
+    "vote requests for a cancelled transfer still bypass the vote refusal period",
     transfer._is_cancelled,
     faults=("transfer",),
     frequency=3.0,
@@ -262,7 +272,7 @@ def _never_cancelled(state: RaftState, term: Term, id_: TransferId) -> bool:
 @mutation(
     "restarted-vote-forced",
     Invariant.ONE_LEASE_HOLDER,
-    "a restarted voter, which has forgotten cancelled transfers, grants their votes at once",
+    "a restarted voter immediately grants votes for transfers, which may have been cancelled",
     lease.restart_refusal_remaining,
     adjust_plan=restart_before_transfer,
 )
@@ -273,7 +283,7 @@ def _no_refusal_after_start(state: RaftState, now: Instant) -> Milliseconds:
 @mutation(
     "lease-kept-in-transfer",
     Invariant.ONE_LEASE_HOLDER,
-    "a leader keeps its lease when it starts a transfer",
+    "a leader keeps its leader lease when it starts a leadership transfer",
     lease.lease_until,
     faults=("transfer", "slow-network", "one-way", "pause"),
     frequency=3.0,
@@ -286,7 +296,7 @@ def _keep_lease_in_transfer(state: RaftState, leader: Leader) -> Instant:
 @mutation(
     "lease-of-old-rounds",
     Invariant.ONE_LEASE_HOLDER,
-    "after a cancelled transfer, the lease rests on acknowledgements of earlier rounds",
+    "after a cancelled transfer, the leader lease relies on earlier acknowledgements",
     lease.reset_lease,
     faults=("transfer",),
     frequency=3.0,

@@ -1,4 +1,4 @@
-"""Fault plans for bugs that need a coincidence: each makes frequent what a swarm would meet rarely."""
+"""Fault plans for bugs that need a rare combination of events. Each plan makes one such combination frequent."""
 
 from itertools import cycle
 
@@ -169,12 +169,12 @@ def second_process(plan: FaultPlan) -> FaultPlan:
 
 
 def without_lease_reads(plan: FaultPlan) -> FaultPlan:
-    """All voters heed evidence of a crash."""
+    """Disable lease reads, so that evidence of a crash ends the vote refusal period of every voter."""
     return _with_lease_reads(plan, (False,))
 
 
 def mixed_lease_reads(plan: FaultPlan) -> FaultPlan:
-    """Every second voter heeds evidence of a crash, and the others support the leader lease."""
+    """Enable lease reads on every second voter, so that only the other voters act on evidence of a crash."""
     return _with_lease_reads(plan, (True, False))
 
 

@@ -42,7 +42,7 @@ def _learners_vote(members: Membership) -> Configuration:
 @mutation(
     "one-half-only",
     Invariant.MEMBERSHIP_SAFETY,
-    "a joint configuration needs a quorum of its new half only",
+    "a joint configuration needs a majority of only the new voters",
     quorum.configuration_of,
     faults=("join", "leave", "replace-voters", "partition", "pause"),
     frequency=3.0,
@@ -56,7 +56,7 @@ def _new_half_only(members: Membership) -> Configuration:
 @mutation(
     "truncated-stays-in-force",
     Invariant.MEMBERSHIP_SAFETY,
-    "the configuration of a truncated entry stays in force",
+    "a configuration stays in effect after its log entry is truncated",
     ConfigurationHistory.truncate,
     adjust_plan=cut_off_during_change,
 )
@@ -99,7 +99,7 @@ _committed_index = quorum.committed_index
 @mutation(
     "removed-leader-counts-itself",
     Invariant.MEMBERSHIP_SAFETY,
-    "a leader that is no longer a voter counts itself",
+    "a leader that is no longer a voter counts itself towards the quorum",
     quorum.committed_index,
     faults=("leave", "join", "replace-voters", "slow-network"),
     frequency=4.0,

@@ -1,4 +1,4 @@
-"""Bugs that let two programs of one election run."""
+"""Bugs that let two instances of a singleton run at the same time."""
 
 from raftq_k8s.programs.desk import Desk, Renewal, Renewed
 from raftq_k8s.programs.lease import RaftView
@@ -16,7 +16,7 @@ def _with_programs(plan: FaultPlan) -> FaultPlan:
 @mutation(
     "next-program-does-not-wait",
     Invariant.ONE_PROGRAM,
-    "a leader lets the next program start while the last one may run",
+    "a leader starts a singleton while its previous instance may still be running",
     Desk.may_start_at,
     adjust_plan=_with_programs,
 )
@@ -29,7 +29,7 @@ def _start_at_once(
 @mutation(
     "everybody-is-renewed",
     Invariant.ONE_PROGRAM,
-    "a leader renews also what the log does not name",
+    "a leader renews a singleton's lease for a candidate that is not the holder",
     Desk.renew,
     adjust_plan=_with_programs,
 )

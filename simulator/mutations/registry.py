@@ -1,8 +1,8 @@
-"""What a mutation is: replacements of functions of the core, the state machine or the driver, and the plans that expose
-the bug soonest.
+"""Defines, registers and applies mutations.
 
-A mutation names the invariant that it is meant to break. Another one may catch it first, because broken rules break
-what rests on them.
+A mutation replaces functions or constants with faulty versions, and specifies the fault plans that expose the bug
+soonest. It also specifies the invariant that it is meant to violate. The invariants depend on each other, so a
+different invariant may detect the mutation first.
 """
 
 import sys
@@ -32,8 +32,10 @@ class Mutation(NamedTuple):
     frequency: float = 1.0
     adjust_plan: Callable[[FaultPlan], FaultPlan] = _unchanged
     seed: int = 0
-    """First one known to expose the bug: the search begins there. After a change of the protocol it may be a later one,
-    which the search reports."""
+    """First seed known to expose the bug, at which the search starts.
+
+    After a change to the protocol, the search may find and report a later seed.
+    """
 
     def plan(self, seed: int) -> FaultPlan:
         return self.adjust_plan(swarm_plan(seed, self.faults, frequency=self.frequency))

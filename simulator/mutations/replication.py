@@ -1,4 +1,4 @@
-"""Bugs in replication, in what waits for the disk, and in the order in which entries are applied."""
+"""Bugs in replication, in waiting for disk writes, and in the order in which entries are applied."""
 
 from typing import Any
 
@@ -32,7 +32,7 @@ def _commit_by_counting(state: RaftState, own: Index, only: Term | None) -> None
 @mutation(
     "rewrite-own-tail",
     Invariant.LEADER_APPEND_ONLY,
-    "a leader replaces its uncommitted entries by new commands",
+    "a leader replaces its uncommitted entries with new commands",
     replication.append_commands,
 )
 def _rewrite_own_tail(state: RaftState, leader: Leader, commands: Any) -> Index:
@@ -97,7 +97,12 @@ def _commit_past_agreed(state: RaftState, append: AppendEntries, now: Instant) -
         state.commit = max(state.commit, min(append.commit, state.log.last_index))
 
 
-@mutation("never-probe", Invariant.LIVENESS, "a leader does not follow up a rejected append", Progress.record_rejected)
+@mutation(
+    "never-probe",
+    Invariant.LIVENESS,
+    "a leader does not retry from an earlier index when a follower rejects an append",
+    Progress.record_rejected,
+)
 def _ignore_rejection(self: Progress, previous: Index, agreed_at_most: Index) -> bool:
     return True
 
@@ -125,7 +130,10 @@ def _skip_one(self: Driver) -> None:
 
 
 @mutation(
-    "persist-after-sending", Invariant.DURABLE_BEFORE_REPLY, "messages leave before the write has ended", RaftState.send
+    "persist-after-sending",
+    Invariant.DURABLE_BEFORE_REPLY,
+    "a member sends messages before the disk write that they depend on is synced",
+    RaftState.send,
 )
 def _send_at_once(self: RaftState, outgoing: Outgoing) -> None:
     self._release(outgoing)
@@ -147,7 +155,7 @@ _follow = RaftState.become_follower
 @mutation(
     "term-not-kept",
     Invariant.DURABLE_BEFORE_REPLY,
-    "a member adopts a higher term without writing it",
+    "a member adopts a higher term without writing it to disk",
     RaftState.become_follower,
 )
 def _adopt_without_writing(self: RaftState, term: Term, leader: MemberId | None, now: Instant) -> None:
@@ -169,7 +177,7 @@ def _commit_unsynced(state: RaftState, now: Instant) -> None:
 @mutation(
     "late-receipt-counts",
     Invariant.DURABLE_BEFORE_REPLY,
-    "receipts of writes that a truncation has made obsolete still count",
+    "a disk write of entries that were later truncated marks their replacements as synced",
     Log._invalidate_writes_after,
 )
 def _forget_nothing_unsynced(self: Log, keep: Index) -> None:
@@ -179,7 +187,7 @@ def _forget_nothing_unsynced(self: Log, keep: Index) -> None:
 @mutation(
     "truncate-always",
     Invariant.DURABLE_BEFORE_REPLY,
-    "an append that the log already holds truncates the entries after it",
+    "a follower that receives entries it already has truncates the entries after them",
     Log.count_matching,
     seed=6,
 )

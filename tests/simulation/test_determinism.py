@@ -1,4 +1,4 @@
-"""A seed gives the same history in every process, whatever the hash seed of its dictionaries and sets is."""
+"""Tests that a seed produces the same steps in every process, with any value of `PYTHONHASHSEED`."""
 
 import os
 import sys

@@ -1,5 +1,4 @@
-"""Old copies of volumes, two processes on one volume, and full disks: the member is rejected, or transfers its
-leadership."""
+"""Tests the scripted faults: a process with outdated state is rejected, and a leader with a full disk hands over."""
 
 import pytest
 

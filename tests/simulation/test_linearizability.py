@@ -1,4 +1,4 @@
-"""Histories that the checker accepts, and histories that it must not accept."""
+"""Tests that the linearizability checker accepts valid histories and rejects invalid ones."""
 
 from simulator.linearizability import KeyOperation, OperationKind, is_explained_by_log_order, is_linearizable
 

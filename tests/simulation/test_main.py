@@ -1,4 +1,4 @@
-"""`python -m simulator` from the outside: its output and its exit codes."""
+"""Tests the output and exit codes of `python -m simulator`."""
 
 import json
 from argparse import ArgumentTypeError
@@ -55,7 +55,7 @@ def test_unknown_fault_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
 def test_scripted_faults_run_on_their_own(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit, match="2"):
         main(["--faults", "crash,twin"])
-    assert "run on their own" in capsys.readouterr().err
+    assert "cannot be combined with other faults" in capsys.readouterr().err
     assert main(["--faults", "twin", "--seeds", "1", "--seed", "2", "--seconds", "8", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["faults"]["twin"] == 1
 
@@ -102,7 +102,7 @@ def test_trace_is_replayed_with_equal_outputs(trace: str, capsys: pytest.Capture
     output = capsys.readouterr().out
     assert "leader in term 1, leader raftq-0, established" in output
     assert "committed up to 1" in output
-    assert "all outputs are equal; the process died there" in output
+    assert "all outputs are equal to the recorded outputs; the recorded process was killed" in output
 
 
 def test_difference_is_reported_with_its_call(
@@ -111,7 +111,7 @@ def test_difference_is_reported_with_its_call(
     monkeypatch.setitem(progress.ROLE_NAMES, progress.Leader, "candidate")
     assert main(["--replay", trace]) == 1
     output = capsys.readouterr().out
-    assert "the outputs differ at call " in output
+    assert "the replay differs from the trace at call " in output
     assert "  next_actions(" in output
     assert "role='candidate', term=1, leader='raftq-0'" in output
 

@@ -1,4 +1,4 @@
-"""`quorums_intersect` compared with every pair of quorums."""
+"""Tests `quorums_intersect` against a comparison of every pair of quorums."""
 
 from itertools import chain, combinations
 

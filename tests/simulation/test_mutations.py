@@ -1,7 +1,7 @@
-"""Deliberate bugs are caught, and the plan that exposes one is shrunk. `python -m simulator --mutations` tests all of
-them.
+"""Tests that the simulator detects deliberate bugs, and reduces the fault plan that exposes a bug.
 
-Here each invariant has one mutation that its first seeds expose.
+For each invariant, these tests use at least one mutation that is exposed within a few seeds. `python -m simulator
+--mutations` checks all mutations.
 """
 
 import pytest
@@ -33,7 +33,7 @@ QUICK = (
 """At least one mutation for each invariant."""
 
 FIRST_SEED = 17
-"""First one known to expose the bug that is shrunk. After a change of the protocol it may be a later one."""
+"""First seed known to expose `two-votes-a-term`. After a change to the protocol, a later seed may be needed."""
 
 
 @pytest.mark.parametrize("name", QUICK)

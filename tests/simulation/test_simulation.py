@@ -1,4 +1,4 @@
-"""Histories with all kinds of faults, from known and from fresh seeds. `make soak` runs many more."""
+"""Runs simulations with all kinds of faults, from fixed and random seeds. `make soak` runs many more seeds."""
 
 import secrets
 from typing import Any
@@ -13,7 +13,7 @@ from simulator.simulation import simulate
 
 KNOWN_SEEDS = [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.long) for seed in (3, 4, 5))]
 SLOW_DISK_SEED = 268424734258
-"""After the faults, the only member that can win still allows for its disk, which was slow."""
+"""A seed in which the only electable member still uses a longer timeout after the faults, because its disk was slow."""
 
 
 def assert_no_violation(seed: int) -> None:
