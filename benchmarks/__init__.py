@@ -1,1 +1,1 @@
-"""All measurements of the project, and of etcd and PySyncObj in the same run: `python -m benchmarks`."""
+"""Benchmarks of raftq, including comparisons with etcd and PySyncObj. Run them with `python -m benchmarks`."""

@@ -1,6 +1,6 @@
-"""`python -m benchmarks [NAME…] [--json]`: all measurements, or those that are named.
+"""The command `python -m benchmarks [NAME…] [--json]`, which runs all or the given benchmarks on this machine.
 
-`python -m benchmarks cluster` measures on a Kubernetes cluster.
+`python -m benchmarks cluster` runs the benchmarks that need a Kubernetes cluster.
 """
 
 import argparse
@@ -27,7 +27,7 @@ from raftq_k8s.cli.bench import LoadFailed
 from raftq_k8s.cli.local_cluster import ClusterFailed
 
 _PIPE_WIDTH = 140
-_TEXT_COLUMNS = ("server", "member", "role", "profile", "workload", "load tool", "figure", "killed")
+_TEXT_COLUMNS = ("server", "member", "role", "profile", "workload", "load tool", "measurement", "killed")
 
 
 class _Measurement(NamedTuple):
@@ -39,18 +39,25 @@ class _Measurement(NamedTuple):
 _LOAD_COLUMNS = ("server", "clients", "per second", "p50 ms", "p99 ms", "failed", "load tool")
 _MEASUREMENTS = {
     "core": _Measurement(
-        "consensus core, in memory, all members on one core",
-        ("voters", "learners", "commands/s, batch 1", "batch 64", "heartbeat µs per peer: leader", "follower"),
+        "throughput and heartbeat cost of the consensus core (in memory, all members on one CPU core)",
+        (
+            "voters",
+            "learners",
+            "commands/s, unbatched",
+            "commands/s, batches of 64",
+            "leader µs per heartbeat and peer",
+            "follower µs per heartbeat",
+        ),
         lambda _: measure_core(),
     ),
     "log": _Measurement(
-        "log in memory",
-        ("entries", "term µs", "append µs", "truncate µs", "longest compaction ms", "trim ms"),
+        "cost of operations on the in-memory Raft log",
+        ("entries", "term lookup µs", "append µs", "truncate µs", "longest compaction ms", "longest trim ms"),
         lambda _: measure_log(),
     ),
     "simulator": _Measurement(
-        "simulator, with all checks",
-        ("workload", "seeds", "simulated min", "CPU s", "min per CPU s"),
+        "speed of the simulator, with all invariant checks",
+        ("workload", "seeds", "simulated min", "CPU s", "simulated min per CPU s"),
         lambda _: measure_simulator(),
     ),
     "puts": _Measurement(
@@ -64,47 +71,57 @@ _MEASUREMENTS = {
         lambda options: measure("gets", options.clients[-1:], options.seconds, options.peers),
     ),
     "failover": _Measurement(
-        "failover: kill -9 of the leader to the first put accepted elsewhere (s)",
+        "failover: seconds from killing the leader until another member accepts a write",
         ("workload", "rounds", "median", "p90", "slowest"),
         lambda options: measure_failover(options.rounds),
     ),
     "false-evidence": _Measurement(
-        "evidence at one of two followers that the leader crashed, though it runs",
-        ("rounds", "noticed", "elections"),
+        "Raft elections when one of two followers wrongly concludes that the leader has crashed",
+        ("rounds", "rounds in which the follower noticed its mistake", "elections"),
         lambda options: measure_false_evidence(options.rounds),
     ),
     "transfer": _Measurement(
-        "planned transfer under load: longest time without an answered put (ms)",
+        "leadership transfer under load: longest time without an acknowledged write (ms)",
         ("transfers", "median", "slowest", "puts", "failed"),
         lambda options: measure_transfer(max(1, options.rounds // 5)),
     ),
     "programs": _Measurement(
-        "a program that runs once, killed: until the next one runs (s)",
-        ("server", "killed", "rounds", "median", "slowest", "ran twice"),
+        "singleton failover: seconds from a kill until the next instance runs",
+        ("server", "killed", "rounds", "median", "slowest", "rounds with two instances"),
         lambda options: measure_programs(options.rounds, options.peers),
     ),
     "idle": _Measurement(
-        "idle agent",
+        "memory and CPU usage of idle agents",
         ("member", "role", "profile", "RSS MiB", "PSS MiB", "CPU %"),
         lambda options: measure_idle(options.idle_seconds),
     ),
     "scrape": _Measurement(
-        "scrape of /metrics on the leader",
+        "cost of one scrape of the leader's /metrics",
         ("members", "routes used", "kB", "CPU ms", "p50 ms", "p99 ms"),
         lambda options: measure_scrape(options.seconds),
     ),
     "memory": _Measurement(
-        "memory after many puts on a thousand keys",
-        ("member", "role", "puts", "RSS MiB", "log begins after", "failed"),
+        "memory usage after many puts to 1,000 keys",
+        ("member", "role", "puts", "RSS MiB", "log compacted up to", "failed"),
         lambda options: measure_memory(options.entries),
     ),
     "restart": _Measurement(
-        "start with a long log and no snapshot",
-        ("member", "role", "entries", "answers s", "CPU s", "ready s", "RSS MiB", "applied s", "peak RSS MiB"),
+        "start of a follower with a long log and no snapshot",
+        (
+            "member",
+            "role",
+            "entries",
+            "first response s",
+            "CPU s by then",
+            "ready s",
+            "RSS MiB at first response",
+            "log applied s",
+            "peak RSS MiB",
+        ),
         lambda options: measure_restart(options.entries),
     ),
     "streams": _Measurement(
-        "event streams on one agent, with writes",
+        "responsiveness of a leader that serves event streams while a client writes",
         ("streams", "events", "loop lag p99 ms", "/livez p99 ms", "elections"),
         lambda options: measure_streams(options.streams, options.seconds),
     ),
@@ -112,7 +129,7 @@ _MEASUREMENTS = {
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Returns the exit code."""
+    """Run the command, and return its exit code."""
     arguments = sys.argv[1:] if arguments is None else arguments
     if arguments[:1] == ["cluster"]:
         return cluster.main(arguments[1:])
@@ -131,42 +148,81 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks",
-        description="Measure this checkout on this machine. Everything takes about 25 minutes.",
-        epilog="On a Kubernetes cluster: python -m benchmarks cluster --help",
+        description="Run the benchmarks of this checkout on this machine. A full run takes about 25 minutes.",
+        epilog="For the benchmarks that run on Kubernetes, see python -m benchmarks cluster --help",
     )
-    parser.add_argument("names", nargs="*", metavar="NAME", help=f"of {', '.join(_MEASUREMENTS)} [all]")
+    parser.add_argument(
+        "names", nargs="*", metavar="NAME", help=f"benchmarks to run: {', '.join(_MEASUREMENTS)} (default: all)"
+    )
     parser.add_argument("--json", action="store_true", help="print one JSON object instead of tables")
     parser.add_argument(
-        "--clients", type=_numbers, default=(1, 16, 64), metavar="N,N", help="concurrent clients [1,16,64]"
+        "--clients",
+        type=_numbers,
+        default=(1, 16, 64),
+        metavar="N,N",
+        help="numbers of concurrent clients for puts; gets uses only the last number (default: 1,16,64)",
     )
-    parser.add_argument("--seconds", type=float, default=10.0, metavar="S", help="length of each load [10]")
     parser.add_argument(
-        "--rounds", type=int, default=100, metavar="N", help="kills of the leader, or of a program [100]"
+        "--seconds", type=float, default=10.0, metavar="S", help="duration of each load test in seconds (default: 10)"
     )
-    parser.add_argument("--idle-seconds", type=float, default=60.0, metavar="S", help="length of the idle phase [60]")
     parser.add_argument(
-        "--entries", type=int, default=1_000_000, metavar="N", help="puts, and entries in a log [1000000]"
+        "--rounds",
+        type=int,
+        default=100,
+        metavar="N",
+        help="rounds of the failover benchmarks; slower benchmarks run fewer rounds (default: 100)",
     )
-    parser.add_argument("--streams", type=int, default=1000, metavar="N", help="clients of event streams [1000]")
     parser.add_argument(
-        "--peers", type=_peers, default=None, metavar="NAME,NAME", help="etcd, pysyncobj or none [those installed]"
+        "--idle-seconds",
+        type=float,
+        default=60.0,
+        metavar="S",
+        help="seconds for which idle agents are measured (default: 60)",
+    )
+    parser.add_argument(
+        "--entries",
+        type=int,
+        default=1_000_000,
+        metavar="N",
+        help="number of puts for the benchmark memory, and of log entries for restart (default: 1000000)",
+    )
+    parser.add_argument(
+        "--streams",
+        type=int,
+        default=1000,
+        metavar="N",
+        help="number of event streams for the benchmark streams (default: 1000)",
+    )
+    parser.add_argument(
+        "--peers",
+        type=_peers,
+        default=None,
+        metavar="NAME,NAME",
+        help="systems to compare raftq with: etcd, pysyncobj or none (default: all that are installed)",
     )
     parser.add_argument(
         "--against",
         type=Path,
         metavar="DIR",
-        help=f"another checkout, measured in turns with this one ({', '.join(COMPARED)}; without peers)",
+        help="compare this checkout with the raftq checkout in DIR, running them alternately (supports "
+        f"{', '.join(COMPARED)}; ignores --peers)",
     )
-    parser.add_argument("--turns", type=int, default=2, metavar="N", help="turns of --against; the best counts [2]")
+    parser.add_argument(
+        "--turns",
+        type=int,
+        default=2,
+        metavar="N",
+        help="with --against, run each benchmark N times in each checkout and use the best result (default: 2)",
+    )
     options = parser.parse_args(arguments)
     known = _MEASUREMENTS if options.against is None else COMPARED
     if unknown := [each for each in options.names if each not in known]:
-        parser.error(f"unknown measurement: {unknown[0]} (choose from {', '.join(known)})")
+        parser.error(f"unknown benchmark: {unknown[0]} (choose from {', '.join(known)})")
     numbers = (options.rounds, options.seconds, options.idle_seconds, options.entries, options.streams, options.turns)
     if min(numbers) < 1:
-        parser.error("all numbers must be at least 1")
+        parser.error("--rounds, --seconds, --idle-seconds, --entries, --streams and --turns must be at least 1")
     if options.against is not None and not (options.against / "benchmarks").is_dir():
-        parser.error(f"--against: {options.against} is no checkout with benchmarks")
+        parser.error(f"--against: {options.against} is not a raftq checkout with a benchmarks directory")
     if options.peers is None:
         options.peers = installed_peers()
     return options
@@ -175,7 +231,7 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
 def _numbers(text: str) -> tuple[int, ...]:
     numbers = tuple(int(each) if each.isdecimal() else 0 for each in text.split(","))
     if not all(1 <= number <= 1000 for number in numbers):
-        raise argparse.ArgumentTypeError("numbers from 1 to 1000, separated by commas")
+        raise argparse.ArgumentTypeError("must be numbers from 1 to 1000, separated by commas")
     return numbers
 
 
@@ -185,7 +241,7 @@ def _peers(text: str) -> tuple[str, ...]:
         if name not in INSTALL:
             raise argparse.ArgumentTypeError(f"unknown peer: {name} (choose from {', '.join(INSTALL)}, none)")
         if name not in installed_peers():
-            raise argparse.ArgumentTypeError(f"{name} is not installed: {INSTALL[name]}")
+            raise argparse.ArgumentTypeError(f"{name} is not installed; install it with: {INSTALL[name]}")
     return names
 
 
@@ -214,7 +270,11 @@ def _compare(options: argparse.Namespace) -> int:
     if options.json:
         print(msgspec.json.encode(rows).decode())
     else:
-        _show(f"this checkout beside {options.against}", ("figure", "here", "there", "here / there"), rows)
+        _show(
+            f"this checkout compared with {options.against}",
+            ("measurement", "this checkout", "other checkout", "this / other"),
+            rows,
+        )
     return 0
 
 

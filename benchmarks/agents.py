@@ -1,5 +1,4 @@
-"""Agents under measurement: a cluster of three in a temporary folder, and what the kernel reports of their
-processes."""
+"""Starts a local cluster of agents in a temporary directory, and reads their CPU and memory usage from `/proc`."""
 
 import os
 import tempfile
@@ -12,7 +11,7 @@ from raftq_k8s.cli.local_cluster import LocalAgent, LocalCluster
 
 @asynccontextmanager
 async def running_agents(profile: str = "fast", members: int = 3) -> AsyncIterator[LocalCluster]:
-    """Ready agents, one of them the leader."""
+    """Start a cluster, and yield it when it has a leader and all agents are ready."""
     with tempfile.TemporaryDirectory(prefix="raftq-benchmarks-") as folder:
         arguments = ("--profile", profile, "--log-level", "warning")
         async with LocalCluster(Path(folder), members, arguments) as cluster:

@@ -1,7 +1,7 @@
-"""Crashes of the application beside the agents: when it runs again, and whether two of it ever run at once.
+"""Measures how soon the application runs again after a crash, and checks that two instances never run simultaneously.
 
-The release is that of `examples/kubernetes` with another program in the image, which reports by itself when it runs
-(`program_reports.py`).
+The benchmark installs the Helm release of `examples/kubernetes`, with a test program as the application. That program
+reports to the benchmark while it runs (see `program_reports.py`).
 """
 
 import time
@@ -29,42 +29,48 @@ class Crash(NamedTuple):
     goal: str
     """Seconds until the program runs again, as the median."""
     container: str = ""
-    """Its first process; by default that of all containers."""
+    """Container in which to kill a process. If empty, the first process of every container is killed."""
     program_only: bool = False
 
 
 CRASHES = {
-    "program": Crash("program", "1", "worker", program_only=True),
-    "container": Crash("container of the program", "3", "worker"),
-    "agent": Crash("container of the agent", "3", "agent"),
+    "program": Crash("application's process", "1", "worker", program_only=True),
+    "container": Crash("application's container", "3", "worker"),
+    "agent": Crash("agent's container", "3", "agent"),
     "pod": Crash("all containers of the pod", "4"),
 }
 
 
 class Application:
-    """A release with the program beside its agents."""
+    """A Helm release that runs the test program as its application."""
 
     def __init__(self, release: Release, faults: Faults, reports: Reports) -> None:
         self._release = release
         self._faults = faults
         self._reports = reports
         self.overlaps: list[str] = []
-        """All so far, with what pods and events said when they were found."""
+        """Descriptions of all times that two instances ran simultaneously, with the pods' state and Events."""
 
     def cause(self, crash: Crash) -> float:
-        """Cause it, and return the seconds until the program runs again, in any pod."""
+        """Cause the crash, and return the seconds until the application runs again in any pod."""
         try:
-            eventually(self._is_prepared, "a release in which nothing has crashed", timeouts.RECOVERY_S, every_s=0.1)
-            before = eventually(lambda: self._reports.current(NAME), "the program", timeouts.RECOVERY_S)
+            eventually(
+                self._is_prepared, "a Helm release without restarted containers", timeouts.RECOVERY_S, every_s=0.1
+            )
+            before = eventually(lambda: self._reports.current(NAME), "the application to run", timeouts.RECOVERY_S)
             process = before.process if crash.program_only else 1
             kill = self._faults.killer(self._release.namespace, [before.pod], crash.container, process)
             start = time.monotonic()
             kill()
             after = eventually(
-                lambda: self._reports.next_after(start, NAME), f"a program after {before}", timeouts.RECOVERY_S
+                lambda: self._reports.next_after(start, NAME),
+                f"the application to start again after {before}",
+                timeouts.RECOVERY_S,
             )
-            # What comes back in the old pod must not start a second one.
-            eventually(lambda: self._release.pods[before.pod].restarts, "the restart", timeouts.RECOVERY_S)
+            # Wait for the old pod's container to restart, to check that it does not start a second instance.
+            eventually(
+                lambda: self._release.pods[before.pod].restarts, "the killed container to restart", timeouts.RECOVERY_S
+            )
             self._release.wait_settled()
         except AssertionError as error:
             raise AssertionError(f"{error}\n{self._release.evidence()}") from None
@@ -86,7 +92,7 @@ class Application:
         return all(self._is_asked(self._release.place(pod)) for pod in self._release.pods.values())
 
     def _is_asked(self, agent: Place) -> bool:
-        """Whether the `raftq run` beside this agent has asked it whether to run the program."""
+        """Return whether the wrapper in this agent's pod has queried the agent's `/v1/application`."""
         metrics = self._release.access.ask(agent, "GET", "/metrics").body.decode()
         asked = {"route": "/v1/application", "method": "GET", "code": "200"}
         families = text_string_to_metric_families(metrics)

@@ -1,5 +1,4 @@
-"""How long clients wait when the leader fails or transfers its leadership, and how late a busy leader's event loop
-runs."""
+"""Measures how long writes pause during a failover or a leadership transfer, and a busy leader's event loop lag."""
 
 import asyncio
 import contextlib
@@ -104,7 +103,8 @@ async def _fail_over(cluster: LocalCluster, ledger: Ledger, seconds: list[float]
     survivors = [each for each in cluster.agents if each.running]
     if await first_accepting_agent(survivors, ledger, FAILOVER_TIMEOUT_S) is None:
         raise ClusterFailed(
-            f"no put accepted within {FAILOVER_TIMEOUT_S:g} s after the end of {leader.name}\n{cluster.logs()}"
+            f"no member accepted a write within {FAILOVER_TIMEOUT_S:g} s after the leader {leader.name} was "
+            f"killed\n{cluster.logs()}"
         )
     seconds.append(time.monotonic() - killed_at)
     return leader
@@ -121,7 +121,7 @@ class FalseEvidence(msgspec.Struct):
 
 
 class _Firewall:
-    """Forwards connections to a port, until it ends them all and refuses new ones."""
+    """A TCP proxy that can close all of its connections and refuse new ones."""
 
     def __init__(self, target: int) -> None:
         self.port = free_ports(1)[0]
@@ -152,10 +152,10 @@ class _Firewall:
 
 
 async def measure_false_evidence(rounds: int) -> FalseEvidence:
-    """Elections after one of two followers was led to believe that the leader's process had crashed.
+    """Count the Raft elections after one of two followers wrongly concludes that the leader has crashed.
 
-    That follower reaches the leader through a port that ends its connections and refuses new ones. It restarts after
-    each round, because it does not believe such evidence twice. Goal: no election.
+    That follower reaches the leader through a proxy that closes its connections and refuses new ones. The follower is
+    restarted after each round, because it does not trust such evidence twice. Goal: no election.
     """
     noticed = 0
     with tempfile.TemporaryDirectory(prefix="raftq-benchmarks-") as folder:
@@ -175,7 +175,7 @@ async def measure_false_evidence(rounds: int) -> FalseEvidence:
                 await asyncio.sleep(1.0)  # longer than the maximum election timeout
                 status = await follower.status()
                 noticed += status is not None and "false-crash-evidence" in status.ignored_messages
-                print(f"\rfalse evidence {number}/{rounds} ", end="", file=sys.stderr, flush=True)
+                print(f"\rfalse-evidence: {number}/{rounds} ", end="", file=sys.stderr, flush=True)
                 await follower.kill()
                 await firewall.accept()
                 follower.start()
@@ -235,7 +235,7 @@ async def _transfer(cluster: LocalCluster, writers: list["_Writer"]) -> float:
     leader = await cluster.leader()
     answer = await leader.request("POST", "/v1/transfer", b"{}", timeout_s=10.0)
     if answer.status >= 300:
-        raise ClusterFailed(f"the transfer was answered with {answer.status}: {answer.body.decode()}")
+        raise ClusterFailed(f"the leadership transfer failed with status {answer.status}: {answer.body.decode()}")
     await asyncio.sleep(TRANSFER_MARGIN_S)
     answered = sorted(at for writer in writers for at in writer.answered_at if at >= began)
     return max(after - before for before, after in zip(answered, [*answered[1:], time.monotonic()], strict=True)) * 1e3
@@ -374,5 +374,5 @@ async def _write_slowly(agent: LocalAgent) -> None:
 async def _term(agent: LocalAgent) -> int:
     status = await agent.status()
     if status is None:
-        raise ClusterFailed(f"{agent.name} does not answer\n{agent.log_tail()}")
+        raise ClusterFailed(f"{agent.name} does not respond\n{agent.log_tail()}")
     return status.term

@@ -1,7 +1,7 @@
-"""Raftq on a Kubernetes cluster: how long clients wait for the next leader, and what the agents take.
+"""The command `python -m benchmarks cluster`, which measures failover times and resource usage on Kubernetes.
 
-Needs the cluster of `make e2e` with its faults. Rows that cut off nodes or stop the API server disturb everything else
-on that cluster.
+The benchmarks need the fault-injecting test cluster (see "Cluster tests" in `CONTRIBUTING.md`). Those that isolate
+nodes or stop the API server disrupt everything else that runs on that cluster.
 """
 
 import argparse
@@ -52,9 +52,9 @@ class Figure(msgspec.Struct):
     values: list[float]
 
     def __str__(self) -> str:
-        many = f", worst of {len(self.values)} {self.worst:g}" if len(self.values) > 1 else ""
-        goal = f" (goal: {self.goal})" if self.goal else ""
-        return f"{self.what}: {self.median:g}{many} {self.unit}{goal}"
+        many = f" (median of {len(self.values)}, worst {self.worst:g})" if len(self.values) > 1 else ""
+        goal = f"; goal: {self.goal}" if self.goal else ""
+        return f"{self.what}: {self.median:g} {self.unit}{many}{goal}"
 
 
 def figure(what: str, unit: str, goal: str, values: Sequence[float]) -> Figure:
@@ -63,16 +63,16 @@ def figure(what: str, unit: str, goal: str, values: Sequence[float]) -> Figure:
 
 
 class Stage(NamedTuple):
-    """Where the rows are measured."""
+    """The cluster, Helm release and options that all benchmarks of a run share."""
 
     access: Access
     faults: Faults
     image: Image
     release: Release
     rounds: int
-    """Kills of the leader or of the application. Slower rows take a tenth."""
+    """Number of times that a benchmark repeats its fault. Slower benchmarks use `few_rounds`."""
     idle_seconds: float
-    """Length of the rows that only watch."""
+    """Duration of the benchmarks that observe the agents over a period of time."""
 
     @property
     def few_rounds(self) -> int:
@@ -80,7 +80,7 @@ class Stage(NamedTuple):
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Returns the exit code."""
+    """Run the command, and return its exit code."""
     options = _parse(arguments)
     faults = cluster_access.missing() or cluster_faults.find()
     if isinstance(faults, str):
@@ -107,26 +107,35 @@ def main(arguments: Sequence[str]) -> int:
 def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks cluster",
-        description="Measure the image RAFTQ_E2E_IMAGE on the Kubernetes cluster of KUBECONFIG. Everything takes about "
-        "three hours. Goals are those of the project for its test cluster.",
+        description="Benchmark the image in RAFTQ_E2E_IMAGE on the fault-injecting test cluster in KUBECONFIG. A full "
+        "run takes about three hours. The goals in the output are the project's targets for that test cluster.",
     )
-    parser.add_argument("rows", nargs="*", metavar="ROW", help=f"of {', '.join(ROWS)} [all]")
-    parser.add_argument("--json", action="store_true", help="print all figures and values as a JSON array at the end")
+    parser.add_argument("rows", nargs="*", metavar="ROW", help=f"benchmarks to run: {', '.join(ROWS)} (default: all)")
+    parser.add_argument(
+        "--json",
+        action="store_true",
+        help="print all results, with the value of each round, as a JSON array at the end",
+    )
     parser.add_argument(
         "--rounds",
         type=int,
         default=50,
         metavar="N",
-        help="kills of the leader or the application; slower rows take a tenth [50]",
+        help="number of times that each benchmark repeats its fault; slower benchmarks run fewer rounds, usually N/10 "
+        "(default: 50)",
     )
     parser.add_argument(
-        "--idle-seconds", type=float, default=600.0, metavar="S", help="length of the rows that only watch [600]"
+        "--idle-seconds",
+        type=float,
+        default=600.0,
+        metavar="S",
+        help="duration in seconds of the benchmarks that observe the agents over time, such as idle (default: 600)",
     )
     options = parser.parse_args(arguments)
     if unknown := [row for row in options.rows if row not in ROWS]:
-        parser.error(f"unknown row: {unknown[0]} (choose from {', '.join(ROWS)})")
+        parser.error(f"unknown benchmark: {unknown[0]} (choose from {', '.join(ROWS)})")
     if min(options.rounds, options.idle_seconds) < 1:
-        parser.error("all numbers must be at least 1")
+        parser.error("--rounds and --idle-seconds must be at least 1")
     return options
 
 
@@ -142,7 +151,7 @@ def _installed(access: Access, image: Image, *values: str) -> Iterator[Release]:
 
 
 def _measure_kills(stage: Stage) -> Iterator[Figure]:
-    """SIGKILL to the first process of the leader's pod, which is then replaced, because the kubelet delays restarts."""
+    """Measure failovers after a SIGKILL of the leader. Each killed pod is replaced, to avoid restart back-off."""
     release, found = stage.release, []
     for _ in range(stage.rounds):
         release.wait_settled()
@@ -154,16 +163,18 @@ def _measure_kills(stage: Stage) -> Iterator[Figure]:
     goals = {BY_LABEL: "median 1.6, slowest 2.5", DIRECT: "median 0.2, slowest 1.3"}
     for service in release.leader_services:
         answers = [each.routes[service].answer_s for each in found]
-        yield figure(f"leader killed → next one answers through {service}", "s", goals[service], answers)
-    yield figure("leader killed → next one elected", "s", "", [each.elected_s for each in found])
-    yield figure("elected → labelled", "s", "slowest 0.15", [each.labelled_s - each.elected_s for each in found])
+        yield figure(f"leader killed → new leader responds through {service}", "s", goals[service], answers)
+    yield figure("leader killed → new leader elected", "s", "", [each.elected_s for each in found])
+    yield figure(
+        "leader elected → its pod labelled", "s", "slowest 0.15", [each.labelled_s - each.elected_s for each in found]
+    )
     for service in release.leader_services:
         lags = [each.routes[service].endpoint_s - each.elected_s for each in found]
-        yield figure(f"elected → in the EndpointSlice of {service}", "s", "slowest 0.6", lags)
+        yield figure(f"leader elected → its pod listed in the EndpointSlice of {service}", "s", "slowest 0.6", lags)
 
 
 def _measure_lease(stage: Stage) -> Iterator[Figure]:
-    """The same for an election by a Lease, with new pods and a new Lease in each round."""
+    """Measure the failover of a Kubernetes Lease election without raftq, with new pods and a new Lease each round."""
     folder = Path(__file__).parent / "lease"
     image = stage.faults.build(folder, "raftq-lease:1")
     seconds = []
@@ -186,11 +197,16 @@ def _measure_lease(stage: Stage) -> Iterator[Figure]:
             seconds.append(time.monotonic() - start)
             kubectl("delete", "pods", "--all")
             kubectl("delete", "lease", "--all")
-    yield figure("the same with a Lease election (15/10/2 s)", "s", "", seconds)
+    yield figure(
+        "without raftq: Lease holder killed → next holder responds (lease 15 s, renew deadline 10 s, retry period 2 s)",
+        "s",
+        "",
+        seconds,
+    )
 
 
 def _measure_released_leases(stage: Stage) -> Iterator[Figure]:
-    """Of client-go, beside Leases that the agents may not release."""
+    """Measure the failover of client-go's Leases, both when the agents release them and when they do not."""
     clients = leases.build_clients(stage.faults)
     listed, unlisted = [f"listed{number}" for number in range(10)], ["unlisted0", "unlisted1"]
     with releasing(stage.access, stage.image, listed) as (_, shop), ThreadPoolExecutor(1) as beside:
@@ -202,17 +218,25 @@ def _measure_released_leases(stage: Stage) -> Iterator[Figure]:
         few = released[:4]  # each of their rounds replaces a pod: ten at once overload two cores
         for what, ending, workloads, goal in (
             ("killed", leases.first_crash, released, "median 1.7"),
-            ("killed in back-off", leases.later_crash, released, "median 2.5"),
-            ("killed for its memory", leases.oom_kill, few, "4"),
+            ("killed, with its restart delayed by back-off", leases.later_crash, released, "median 2.5"),
+            ("killed for exceeding its memory limit", leases.oom_kill, few, "4"),
             ("evicted", leases.eviction, few, "4"),
         ):
             seconds = _side_by_side(partial(leases.time_takeover, ending, stage.faults), workloads, stage.rounds)
-            yield figure(f"holder of a Lease {what} → the next one", "s", goal, seconds)
-        yield figure("holder killed, without a release → the next one", "s", "", waited.result())
+            yield figure(f"Lease holder {what} → next holder acquires the Lease", "s", goal, seconds)
+        yield figure(
+            "Lease holder killed, Lease not released by the agents → next holder acquires the Lease",
+            "s",
+            "",
+            waited.result(),
+        )
 
 
 def _measure_lease_clients(stage: Stage) -> Iterator[Figure]:
-    """Fails after its figures if the agents have released a Lease of Java's official client, or do not say why not."""
+    """Measure the Lease failover of each client library.
+
+    Fail afterwards if the agents released a Lease of the official Java client, or do not report why they did not.
+    """
     clients = leases.build_clients(stage.faults)
     with releasing(stage.access, stage.image, list(leases.CLIENTS), *STEADY) as (release, shop):
         workloads = {name: LeasingWorkload(stage.access, shop, name) for name in leases.CLIENTS}
@@ -225,7 +249,9 @@ def _measure_lease_clients(stage: Stage) -> Iterator[Figure]:
                 leases.time_takeover(leases.eviction if number % 2 else leases.first_crash, stage.faults, workload)
                 for number in range(stage.few_rounds)
             ]
-            return figure(f"holder of a Lease of {workload.name} killed or evicted → the next one", "s", "", seconds)
+            return figure(
+                f"Lease holder ({workload.name}) killed or evicted → next holder acquires the Lease", "s", "", seconds
+            )
 
         with ThreadPoolExecutor(len(workloads)) as threads:
             yield from threads.map(measure, workloads.values())
@@ -245,7 +271,7 @@ def _side_by_side(measure: Callable[[Workload], float], workloads: Sequence[Work
 
 
 def _measure_application(crash: application.Crash, stage: Stage) -> Iterator[Figure]:
-    """In a release of its own. Fails after its figures if two programs ever ran at once."""
+    """Measure a crash of the application in a new Helm release. Fail afterwards if two instances ran together."""
     pod_address = next(iter(stage.release.pods.values())).address or ""
     with (
         namespace("application") as name,
@@ -253,29 +279,31 @@ def _measure_application(crash: application.Crash, stage: Stage) -> Iterator[Fig
         application.installed(release, stage.image, stage.faults, pod_address) as beside,
     ):
         seconds = [beside.cause(crash) for _ in range(stage.rounds)]
-    yield figure(f"{crash.what} killed → the program runs again", "s", f"median {crash.goal}", seconds)
-    yield figure("two programs at once", "times", "0", [len(beside.overlaps)])
+    yield figure(f"{crash.what} killed → application runs again", "s", f"median {crash.goal}", seconds)
+    yield figure("two instances ran at the same time", "times", "0", [len(beside.overlaps)])
     assert not beside.overlaps, "\n".join(beside.overlaps)
 
 
 def _measure_service_kills(stage: Stage) -> Iterator[Figure]:
     with leader_services.led(stage.access, stage.image) as (_, workload):
         seconds = leader_services.kill_leaders(workload, stage.faults, stage.rounds)
-    yield figure("pod of a Deployment killed → next one answers through its leader Service", "s", "0.35, 1.5", seconds)
+    yield figure(
+        "active pod killed → another pod responds through the leader Service", "s", "median 0.35, slowest 1.5", seconds
+    )
 
 
 def _measure_service_nodes(stage: Stage) -> Iterator[Figure]:
     with leader_services.led(stage.access, stage.image) as (release, workload):
         seconds = leader_services.cut_off_nodes(release, workload, stage.faults, stage.few_rounds)
-    yield figure("node of a Deployment's leader cut off → next pod answers", "s", "3", seconds)
+    yield figure("active pod's node isolated → another pod responds through the leader Service", "s", "3", seconds)
 
 
 def _measure_service_rollout(stage: Stage) -> Iterator[Figure]:
     with leader_services.led(stage.access, stage.image) as (_, workload):
         for what, load in leader_services.replace_pods(stage.access, workload):
-            of = f"of {load.answers.total():,} connections through a leader Service during {what}"
-            yield figure(f"failed {of}", "connections", "0", [len(load.failures)])
-            yield figure(f"changes of leader during {what}", "changes", "1", [len(load.changes) - 1])
+            of = f"(of {load.answers.total():,}) through a leader Service during {what}"
+            yield figure(f"failed connections {of}", "connections", "0", [len(load.failures)])
+            yield figure(f"changes of the active pod during {what}", "changes", "1", [len(load.changes) - 1])
 
 
 def _measure_many_services(stage: Stage) -> Iterator[Figure]:
@@ -290,19 +318,28 @@ def _measure_many_services(stage: Stage) -> Iterator[Figure]:
             half.create_leader_services(count // 2 - 1)
         created = time.monotonic()
         eventually(
-            lambda: leader_services.routed_pods(stage.access, first.namespace).total() == count, "all routes", 300
+            lambda: leader_services.routed_pods(stage.access, first.namespace).total() == count,
+            "all leader Services to have an active pod",
+            300,
         )
-        yield figure(f"{count} leader Services created → all lead to a pod", "s", "", [time.monotonic() - created])
+        yield figure(f"{count} leader Services created → all have an active pod", "s", "", [time.monotonic() - created])
         cpu, after = _watch_idle(release, stage)
-        yield figure(f"CPU of Raft's leader with {count} idle leader Services", "% of a core", "20", [cpu])
+        yield figure(f"CPU usage of the leader with {count} idle leader Services", "% of a core", "20", [cpu])
         memory = _total(after, "process_resident_memory_bytes") - _total(before, "process_resident_memory_bytes")
-        yield figure(f"memory for {count} leader Services", "MiB", "30", [memory / 2**20])
+        yield figure(
+            f"additional memory usage of the leader with {count} leader Services", "MiB", "30", [memory / 2**20]
+        )
         seconds = leader_services.cut_off_half(stage.access, (first, second), stage.faults)
-        yield figure(f"node with half of {count} leaders cut off → last route", "s", "5", [seconds])
+        yield figure(
+            f"node with the active pod of half of {count} leader Services isolated → none routes to that pod",
+            "s",
+            "5",
+            [seconds],
+        )
 
 
 def _watch_idle(release: Release, stage: Stage) -> tuple[float, list[Sample]]:
-    """Percentage of a core that Raft's leader takes, and its metrics."""
+    """Return the leader's CPU usage as a percentage of one core, and the leader's metrics."""
     time.sleep(20)  # until what was created has settled
     leader, start = release.wait_settled().name, time.monotonic()
     before = _scrape(release, leader)
@@ -328,13 +365,13 @@ def _measure_many_namespaces(stage: Stage) -> Iterator[Figure]:
         def routed() -> int:
             return sum(leader_services.routed_pods(stage.access, shop).total() for shop in shops)
 
-        eventually(lambda: routed() == 50 * count, "all routes", 600, every_s=5)
+        eventually(lambda: routed() == 50 * count, "all leader Services to have an active pod", 600, every_s=5)
         what = f"{50 * count} leader Services in {count} namespaces"
         term = release.wait_settled().term
         cpu, _ = _watch_idle(release, stage)
-        yield figure(f"CPU of Raft's leader with {what}", "% of a core", "50", [cpu])
+        yield figure(f"CPU usage of the leader with {what}", "% of a core", "50", [cpu])
         elections = release.wait_settled().term - term
-        yield figure(f"elections meanwhile with {what}", "elections", "0", [elections])
+        yield figure(f"Raft elections with {what}", "elections", "0", [elections])
 
 
 def _measure_program_crashes(stage: Stage) -> Iterator[Figure]:
@@ -343,9 +380,11 @@ def _measure_program_crashes(stage: Stage) -> Iterator[Figure]:
 
     with elected(stage.access, stage.image, "jobs") as (release, reports, (workload,)):
         seconds = elections.time_starts(workload, stage.rounds, partial(killed, 1))
-        yield figure("container of a program killed → it runs in another pod", "s", "median 1.5, slowest 3", seconds)
+        yield figure(
+            "singleton's container killed → singleton runs in another pod", "s", "median 1.5, slowest 3", seconds
+        )
         seconds = elections.time_starts(workload, stage.few_rounds, partial(killed, None))
-        yield figure("program killed → it runs in another pod", "s", "0.2", seconds)
+        yield figure("singleton's program killed → singleton runs in another pod", "s", "0.2", seconds)
 
         def moved(run: Run) -> Callable[[], object]:
             leader = release.place(release.pods[release.wait_settled().name])
@@ -353,21 +392,33 @@ def _measure_program_crashes(stage: Stage) -> Iterator[Figure]:
             return lambda: release.access.ask(leader, "POST", path, {}, 30.0, release.token)
 
         seconds = elections.time_starts(workload, stage.few_rounds, moved, replaces_pod=False)
-        yield figure("program moved → it runs in another pod", "s", "0.2 and its own stop and start", seconds)
-        yield figure("two programs at once", "times", "0", [len(elections.check_runs(reports, [workload]))])
+        yield figure(
+            "singleton move requested → singleton runs in another pod",
+            "s",
+            "0.2 plus the program's time to stop and start",
+            seconds,
+        )
+        yield figure(
+            "two instances ran at the same time", "times", "0", [len(elections.check_runs(reports, [workload]))]
+        )
 
 
 def _measure_second_crashes(stage: Stage) -> Iterator[Figure]:
     with elected(stage.access, stage.image, *(f"jobs{number}" for number in range(4))) as (_, reports, workloads):
         seconds = _side_by_side(partial(elections.time_second_crash, stage.faults), workloads, stage.rounds)
         yield figure(
-            "container of a program killed, each pod crashed before → it runs in another pod", "s", "2", seconds
+            "singleton's container killed after earlier crashes in all pods → singleton runs in another pod",
+            "s",
+            "2",
+            seconds,
         )
-        yield figure("two programs at once", "times", "0", [len(elections.check_runs(reports, workloads))])
+        yield figure(
+            "two instances ran at the same time", "times", "0", [len(elections.check_runs(reports, workloads))]
+        )
 
 
 def _measure_program_outages(stage: Stage) -> Iterator[Figure]:
-    """Of the API server for five minutes, of DNS, and of Raft's leader, one after the other."""
+    """Count a singleton's restarts while the API server and DNS are stopped, and then while leaders are killed."""
     with elected(stage.access, stage.image, "jobs") as (release, reports, (workload,)):
         before = workload.wait_running()
         with stage.faults.control_plane("apiserver", "stop"), stage.faults.control_plane("dns", "stop"):
@@ -378,11 +429,13 @@ def _measure_program_outages(stage: Stage) -> Iterator[Figure]:
             release.wait_elected(leader, timeouts.RECOVERY_S)
         release.wait_settled()
         runs = [run for run in reports.of("jobs") if run.started >= before.started]
-        yield figure("programs stopped while API, DNS and Raft's leader were away", "times", "0", [len(runs) - 1])
+        yield figure(
+            "singleton restarts during outages of the API server, DNS and the leader", "times", "0", [len(runs) - 1]
+        )
 
 
 def _measure_many_elections(stage: Stage) -> Iterator[Figure]:
-    """The clients speak the protocol of `raftq run --election`, and run nothing."""
+    """Measure the leader's CPU usage with simulated candidates, which send a wrapper's requests but run no program."""
     count, release = 200, stage.release
     leader = release.wait_settled().name
 
@@ -393,22 +446,22 @@ def _measure_many_elections(stage: Stage) -> Iterator[Figure]:
     share = elections.load_agents(place, release.token, count, min(60.0, stage.idle_seconds), cpu_seconds)
     wrappers = count * elections.CANDIDATES_PER_ELECTION
     yield figure(
-        f"CPU of Raft's leader with {wrappers} candidates in {count} elections", "% of a core", "30", [100 * share]
+        f"CPU usage of the leader with {wrappers} candidates in {count} elections", "% of a core", "30", [100 * share]
     )
 
 
 def _measure_lost_node(stage: Stage) -> Iterator[Figure]:
-    """The time that the program of the test cluster takes to cut the node off is included."""
+    """Measure the failover after the leader's node is isolated, including the time that isolating the node takes."""
     release, found = stage.release, []
     for _ in range(stage.few_rounds):
         node = release.pods[release.wait_settled().name].node or ""
         with ExitStack() as stack:
             found.append(release.failover(partial(stack.enter_context, stage.faults.isolated_node(node))))
-    yield figure("node of the leader cut off → successor labelled", "s", "2", [each.labelled_s for each in found])
+    yield figure("leader's node isolated → new leader's pod labelled", "s", "2", [each.labelled_s for each in found])
 
 
 def _measure_api_outage(stage: Stage) -> Iterator[Figure]:
-    """The API server is away for a minute, and the leader is killed after a third of it."""
+    """Stop the API server for 60 s, kill the leader after 20 s, and measure when writes and the label recover."""
     release, pauses, lags = stage.release, [], []
     for number in range(stage.few_rounds):
         old = release.wait_settled()
@@ -428,8 +481,8 @@ def _measure_api_outage(stage: Stage) -> Iterator[Figure]:
             lags.append(max(0.0, labelled - back))
             release.wait_settled()
         writes.assert_complete()
-    yield figure("leader killed while the API is away → writes resume", "s", "1", pauses)
-    yield figure("API back → the right label", "s", "1", lags)
+    yield figure("leader killed during an outage of the API server → writes resume", "s", "1", pauses)
+    yield figure("API server available again → new leader's pod labelled", "s", "1", lags)
 
 
 def _api_answers_at(access: Access) -> float:
@@ -441,10 +494,10 @@ def _api_answers_at(access: Access) -> float:
 
 
 def _measure_rollout(stage: Stage) -> Iterator[Figure]:
-    """A rolling restart, and then more requests until there are ten thousand through each Service.
+    """Count failed requests during a rolling restart, and continue until each Service has served 10,000 requests.
 
-    Not within two minutes of the row `node`: connection tracking remembers connections to the lost node that nobody
-    answered, and sends a new one from the same port there, too.
+    Do not run this benchmark within two minutes after the benchmark `node`. Connection tracking remembers unanswered
+    connections to the isolated node, and sends new connections from the same source port to that node too.
     """
     release = stage.release
     release.wait_settled()
@@ -453,9 +506,13 @@ def _measure_rollout(stage: Stage) -> Iterator[Figure]:
         loads = {service: stack.enter_context(RequestLoad(release, service)) for service in services}
         release.restart()
         release.wait_settled()
-        eventually(lambda: min(load.answered for load in loads.values()) >= 10_000, "ten thousand requests", 300)
+        eventually(
+            lambda: min(load.answered for load in loads.values()) >= 10_000,
+            "10,000 responses through each Service",
+            300,
+        )
     for service, load in loads.items():
-        what = f"failed of {load.answered + len(load.failures):,} requests through {service} during a rolling restart"
+        what = f"failed requests (of {load.answered + len(load.failures):,}) through {service} during a rolling restart"
         yield figure(what, "requests", "0", [len(load.failures)])
 
 
@@ -478,7 +535,7 @@ def _measure_web_outage(
 
 def _failed_connections(what: str, goal: str, counts: Sequence[float]) -> Iterator[Figure]:
     yield figure(f"failed connections {what}", "connections", "", counts)
-    yield figure(f"rounds with a failure {what}", f"of {len(counts)}", goal, [sum(map(bool, counts))])
+    yield figure(f"rounds with a failed connection {what}", f"of {len(counts)}", goal, [sum(map(bool, counts))])
 
 
 def _measure_web_deletion(stage: Stage) -> Iterator[Figure]:
@@ -489,19 +546,21 @@ def _measure_web_deletion(stage: Stage) -> Iterator[Figure]:
 
 
 def _measure_web_rollout(stage: Stage) -> Iterator[Figure]:
-    yield from _failed_connections("in a rollout", "1 in 20", _web_rounds(web.roll_out, stage, stage.rounds))
+    yield from _failed_connections(
+        "during a rolling restart", "1 in 20", _web_rounds(web.roll_out, stage, stage.rounds)
+    )
 
 
 def _measure_web_slow_proxy(stage: Stage) -> Iterator[Figure]:
     with stage.faults.proxy_sync(10):
         counts = _web_rounds(web.roll_out, stage, max(1, stage.rounds // 4), "--set", "drainSeconds=12")
-    yield from _failed_connections("in a rollout with minSyncPeriod 10 s and drainSeconds=12", "0", counts)
+    yield from _failed_connections("during a rolling restart with minSyncPeriod 10 s and drainSeconds=12", "0", counts)
 
 
 def _measure_web_broken(stage: Stage) -> Iterator[Figure]:
     with web_example.installed(stage.access, stage.image) as example:
         count = web.break_all(example, stage.idle_seconds)
-    yield figure(f"elections in {stage.idle_seconds:g} s in which all applications are unready", "", "1", [count])
+    yield figure(f"Raft elections in {stage.idle_seconds:g} s while no pod's application is ready", "", "1", [count])
 
 
 # -------------------------------------------------------------------------------------------------------------- install
@@ -514,20 +573,22 @@ def _measure_install(stage: Stage) -> Iterator[Figure]:
             release, start = Release(stage.access, name), time.monotonic()
             helm("install", NAME, CHART, "--namespace", name, *stage.image.settings)
             service = release.services[BY_LABEL]
-            eventually(partial(release.json, service, "/leader", 0.5), "a routed request", 90)
+            eventually(partial(release.json, service, "/leader", 0.5), f"a response through {BY_LABEL}", 90)
             seconds.append(time.monotonic() - start)
-    yield figure(f"helm install → first answer through {BY_LABEL}", "s", "15", seconds)
+    yield figure(f"helm install → first response through {BY_LABEL}", "s", "15", seconds)
 
 
 # ----------------------------------------------------------------------------------------------------------------- idle
 
 _MIN_IDLE_S = 130.0
-"""Four times the interval at which agents read their pods, which they do at about the same time: a shorter count would
-often find nothing."""
+"""Minimum duration of the benchmark `idle`: about four times the interval at which agents read their pods.
+
+All agents read their pods at about the same time, so a shorter measurement would often count no requests.
+"""
 
 
 def _measure_idle(stage: Stage) -> Iterator[Figure]:
-    """Agents count their requests to the API. The watch of the pods is not among them."""
+    """Measure the memory, CPU usage and Kubernetes API requests of idle agents. The watch on pods is not counted."""
     release = stage.release
     leader = release.wait_settled()
     time.sleep(30)  # until what earlier rows caused is over
@@ -541,12 +602,12 @@ def _measure_idle(stage: Stage) -> Iterator[Figure]:
 
     for kind, methods, goal in ("write", ("PATCH", "POST"), "0"), ("read", ("GET",), "130"):
         hourly = [3600 * per_second(name, "raftq_api_requests_total", *methods) for name in release.members]
-        yield figure(f"API {kind}s of an idle pod in an hour", "requests", goal, hourly)
+        yield figure(f"Kubernetes API {kind}s per hour by an idle agent", "requests", goal, hourly)
     memory = [_total(samples, "process_resident_memory_bytes") / 2**20 for samples in after.values()]
-    yield figure("memory of an idle agent", "MiB", "62", memory)
+    yield figure("memory usage of an idle agent", "MiB", "62", memory)
     cpu = {name: 100 * per_second(name, "process_cpu_seconds_total") for name in release.members}
-    yield figure("CPU of an idle leader", "% of a core", "1.5", [cpu.pop(leader.name)])
-    yield figure("CPU of an idle follower", "% of a core", "", list(cpu.values()))
+    yield figure("CPU usage of an idle leader", "% of a core", "1.5", [cpu.pop(leader.name)])
+    yield figure("CPU usage of an idle follower", "% of a core", "", list(cpu.values()))
 
 
 def _scrape(release: Release, member: str) -> list[Sample]:
@@ -576,9 +637,9 @@ def _measure_throttled(stage: Stage) -> Iterator[Figure]:
             pause = writes.wait_continued(start, within_s=60)
             last = eventually(release.leading, "a leader", 60)
         release.assert_never_two_leaders()
-    where = f"in {stage.idle_seconds:g} s with a CPU limit of 200m beside a busy neighbour"
-    yield figure(f"elections {where}", "", "", [last.term - first.term])
-    yield figure(f"longest pause of writes {where}", "s", "", [pause])
+    where = f"in {stage.idle_seconds:g} s with a CPU limit of 200m and a CPU-bound pod on each node"
+    yield figure(f"Raft elections {where}", "", "", [last.term - first.term])
+    yield figure(f"longest pause in writes {where}", "s", "", [pause])
 
 
 def _busy_pods(image: Image) -> Object:
@@ -602,9 +663,11 @@ def _busy_pods(image: Image) -> Object:
 ROWS: dict[str, Callable[[Stage], Iterator[Figure]]] = {
     "install": _measure_install,
     "kill": _measure_kills,
-    "web-unready": partial(_measure_web_outage, web.make_unready, "unready, from the pod's mark", "2"),
-    "web-frozen": partial(_measure_web_outage, web.freeze, "frozen, from the pod's mark", "2"),
-    "web-crash": partial(_measure_web_outage, web.crash_again, "killed in restart back-off", "3"),
+    "web-unready": partial(
+        _measure_web_outage, web.make_unready, "failing its readiness probe, pod marked not Ready", "2"
+    ),
+    "web-frozen": partial(_measure_web_outage, web.freeze, "frozen, pod marked not Ready", "2"),
+    "web-crash": partial(_measure_web_outage, web.crash_again, "killed, with its restart delayed by back-off", "3"),
     "web-delete": _measure_web_deletion,
     "web-rollout": _measure_web_rollout,
     "web-slow-proxy": _measure_web_slow_proxy,

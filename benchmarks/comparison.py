@@ -1,6 +1,7 @@
-"""Measures another checkout of the project beside this one, in turns, so that both meet the same noise of the machine.
+"""Compares the benchmark results of this checkout with those of another checkout.
 
-Each checkout runs its own code, with its own `.venv` where it has one. The best of all turns counts.
+The two checkouts run alternately, so that other load on the machine affects both equally. Each checkout runs its own
+code, with its own `.venv` if it has one. The comparison uses the best result of each checkout.
 """
 
 import json
@@ -41,7 +42,9 @@ def compare(there: Path, names: Sequence[str], turns: int, arguments: Sequence[s
     for turn in range(turns):
         for name in names:
             for checkout in (there, here) if turn % 2 else (here, there):
-                print(f"turn {turn + 1}/{turns}: {name} of {checkout}", file=sys.stderr, flush=True)
+                print(
+                    f"turn {turn + 1}/{turns}: running the benchmark {name} in {checkout}", file=sys.stderr, flush=True
+                )
                 figures[checkout] += measured(name, _run(checkout, [name, *arguments]))
     return compared(figures[here], figures[there])
 
@@ -57,7 +60,7 @@ def _run(checkout: Path, arguments: Sequence[str]) -> Any:
         check=False,
     )
     if done.returncode:
-        raise ComparisonFailed(f"the benchmarks in {checkout} ended with exit code {done.returncode}")
+        raise ComparisonFailed(f"the benchmarks in {checkout} exited with code {done.returncode}")
     return json.loads(done.stdout)
 
 

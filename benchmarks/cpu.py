@@ -1,4 +1,4 @@
-"""CPU time of the deterministic parts, in memory and in one thread: the consensus core, the log, and the simulator."""
+"""Measures the CPU time of the consensus core, the Raft log and the simulator, in memory and in one thread."""
 
 import gc
 import time
@@ -53,7 +53,7 @@ class CoreCost(msgspec.Struct):
 def measure_core() -> list[CoreCost]:
     """Commands of 256 bytes per second, with all members in one thread, and the cost of a heartbeat.
 
-    Disks and network are lists: a write is synced at once, and a message arrives in its turn. So the core alone is
+    Disks and network are lists: a write is synced immediately, and messages arrive in order. So the core alone is
     measured, the share of the followers included. Goal with three members: 10,000 commands per second one by one,
     100,000 in batches of 64.
     """
@@ -194,9 +194,9 @@ class LogCost(msgspec.Struct):
     append_us: float
     truncate_us: float
     longest_compaction_ms: float
-    """For a tenth of the log."""
+    """Longest time to compact 10% of the log."""
     longest_trim_ms: float
-    """For a few applied entries, until only the tail is in memory."""
+    """Longest time to drop one batch of applied entries from memory."""
 
 
 def measure_log() -> list[LogCost]:

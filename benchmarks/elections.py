@@ -1,5 +1,7 @@
-"""Programs that run once in Deployments of their own: how long until the next one runs, what hundreds of candidates
-take, and whether two ever run at once."""
+"""Benchmarks of singletons on Kubernetes: failover times, and the agents' CPU usage with hundreds of candidates.
+
+The module also checks that two instances of a singleton never run at the same time.
+"""
 
 import asyncio
 import time
@@ -19,25 +21,32 @@ from tests.support.waiting import eventually
 CANDIDATES_PER_ELECTION = 3
 _FROZEN = "wrapper frozen"
 _HOLD_MS = {"renew": 1000.0, "join": 5000.0}
-"""As `raftq run --election` asks, with its default lease of 10 s."""
+"""The `hold_ms` values that `raftq run --election` sends with its default lease of 10 s."""
 
 
 def check_runs(reports: Reports, workloads: Sequence[ElectedWorkload]) -> list[str]:
-    """Programs that ran at the same time, or whose token was not higher than that of the one before."""
+    """Describe the instances that ran simultaneously, or whose fencing token was not higher than the previous one."""
     found = []
     for workload in workloads:
         runs = reports.of(workload.name)
         found += overlaps(runs)
         tokens = [run.term for run in sorted(runs, key=lambda run: run.started)]
-        found += [f"{workload.name}: token {b} after {a}" for a, b in pairwise(tokens) if a >= b]
+        found += [
+            f"{workload.name}: fencing token {b} is not higher than the previous fencing token {a}"
+            for a, b in pairwise(tokens)
+            if a >= b
+        ]
     return found
 
 
 def time_starts(
     workload: ElectedWorkload, rounds: int, cause: Callable[[Run], Callable[[], object]], *, replaces_pod: bool = True
 ) -> list[float]:
-    """Seconds from each fault to the first moment of the next program. `cause`: prepares the fault. A pod in which
-    something has crashed is replaced, because the kubelet delays further restarts."""
+    """Return the seconds from each fault until the next instance of the singleton starts.
+
+    `cause` prepares the fault, and returns a function that injects it. With `replaces_pod`, the pod is deleted after
+    each round, because the kubelet would delay its further restarts.
+    """
     seconds = []
     for _ in range(rounds):
         workload.wait_ready()
@@ -50,7 +59,7 @@ def time_starts(
 
 
 def time_second_crash(faults: Faults, workload: ElectedWorkload) -> float:
-    """The same when each container has crashed before: the kubelet starts it again after ten seconds."""
+    """Return the failover time in seconds when every container has crashed before, so restarts are delayed by 10 s."""
     workload.wait_ready()
     while True:
         time.sleep(2)  # until the other pod waits
@@ -59,7 +68,9 @@ def time_second_crash(faults: Faults, workload: ElectedWorkload) -> float:
         _, seconds = workload.time_next_start(faults.killer(workload.namespace, [run.pod]))
         if all(pod.restarts and pod.ready for pod in pods.values()):
             break
-        eventually(partial(_is_back, workload, pods[run.pod]), "the container to be back", 120, every_s=0.2)
+        eventually(
+            partial(_is_back, workload, pods[run.pod]), "the killed container to be ready again", 120, every_s=0.2
+        )
     for pod in pods:
         workload.delete_pod(pod)
     time.sleep(2)
@@ -72,7 +83,7 @@ def _is_back(workload: ElectedWorkload, killed: Pod) -> bool:
 
 
 def load_agents(place: Place, token: str, elections: int, seconds: float, measure: Callable[[], float]) -> float:
-    """What `measure` grows by in a second while that many elections are held, with two further candidates each."""
+    """Run `elections` elections with three candidates each, and return the increase of `measure()` per second."""
 
     async def candidate(session: aiohttp.ClientSession, election: int, number: int) -> None:
         path = f"http://{place.address}:{place.port}/v1/elections/load-{election}"

@@ -1,4 +1,4 @@
-"""Leader Services of an unchanged Deployment: how long clients wait for the next pod, and what the agents take."""
+"""Helpers that inject faults and measure failover times for the leader Services of an unmodified Deployment."""
 
 import time
 from collections import Counter
@@ -14,7 +14,7 @@ from tests.support.waiting import eventually
 _CALM_S = 2.0
 """kube-proxy applies changes once a second."""
 _AFTER_SILENCE_S = 12.0
-"""A change that rests on silence is made once in ten seconds."""
+"""Pause before isolating a node, because agents replace an unresponsive active pod at most once every 10 s."""
 
 
 @contextmanager
@@ -44,14 +44,14 @@ def kill_leaders(workload: LedWorkload, faults: Faults, rounds: int) -> list[flo
 
 
 def replace_pods(access: Access, workload: LedWorkload) -> Iterator[tuple[str, ConnectionLoad]]:
-    """A rolling restart, the deletion of the leading pod and a scale-down, each under load."""
+    """A rolling restart, the deletion of the active pod and a scale-down, each under load."""
     place = workload.place(workload.leader_service)
     steps: dict[str, Callable[[], object]] = {
         "a rolling restart": lambda: workload.kubectl("rollout", "restart", f"deployment/{workload.name}"),
-        "the deletion of the leading pod": lambda: workload.kubectl(
+        "the deletion of the active pod": lambda: workload.kubectl(
             "delete", "pod", workload.wait_led(), "--wait=false"
         ),
-        "a scale-down to one": lambda: workload.kubectl("scale", f"deployment/{workload.name}", "--replicas=1"),
+        "a scale-down to one replica": lambda: workload.kubectl("scale", f"deployment/{workload.name}", "--replicas=1"),
     }
     for what, step in steps.items():
         workload.wait_ready()
@@ -60,12 +60,12 @@ def replace_pods(access: Access, workload: LedWorkload) -> Iterator[tuple[str, C
             step()
             workload.wait_ready()
             time.sleep(5)  # until the last pod has ended
-            eventually(lambda: load.answers.total() >= 3_400, "enough requests", 300)
+            eventually(lambda: load.answers.total() >= 3_400, "3,400 responses through the leader Service", 300)
         yield what, load
 
 
 def routed_pods(access: Access, namespace: str) -> Counter[str]:
-    """Number of leader Services by the pod to which they lead."""
+    """Count the leader Services that route to each pod."""
     path = f"/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices"
     selector = "?labelSelector=endpointslice.kubernetes.io/managed-by=raftq"
     slices = access.api("GET", path + selector).json()["items"]
@@ -73,8 +73,10 @@ def routed_pods(access: Access, namespace: str) -> Counter[str]:
 
 
 def cut_off_half(access: Access, halves: Sequence[LedWorkload], faults: Faults) -> float:
-    """Cut off the node on which all leader Services of the first half lead, and none of the second. Returns the seconds
-    until the last of them leads elsewhere."""
+    """Isolate the node of the first workload's active pod, and return the seconds until no Service routes to it.
+
+    If the second workload's active pod is on the same node, that pod is deleted first.
+    """
     first, second = halves
     lost = first.wait_led()
     node = first.pods()[lost].node
@@ -84,13 +86,20 @@ def cut_off_half(access: Access, halves: Sequence[LedWorkload], faults: Faults) 
     time.sleep(_AFTER_SILENCE_S)
     start = time.monotonic()
     with faults.isolated_node(node):
-        eventually(lambda: lost not in routed_pods(access, first.namespace), "all routes", 90)
+        eventually(
+            lambda: lost not in routed_pods(access, first.namespace),
+            "all leader Services to stop routing to the isolated pod",
+            90,
+        )
         return time.monotonic() - start
 
 
 def cut_off_nodes(release: Release, workload: LedWorkload, faults: Faults, rounds: int) -> list[float]:
-    """The same for a lost node, from the end of the command that cuts it off: that takes 0.3 s, and cuts in its last
-    0.03. In every second round Raft's leader is on the node, too."""
+    """Isolate the active pod's node in each round, and return the seconds until another pod responds.
+
+    The time starts when the isolating command returns. That command takes 0.3 s, and takes effect in its last 0.03 s.
+    In every second round, the agents' leader is first moved to the same node.
+    """
     seconds = []
     for number in range(rounds):
         workload.wait_ready()

@@ -1,6 +1,6 @@
-"""Leases of other programs: how long the next one waits after a crash, with and without a release.
+"""Measures how soon a Kubernetes Lease gets a new holder after a crash, with and without the agents releasing it.
 
-The programs of `lease_clients/` use the real libraries. Building them needs Go, Maven and a JDK.
+The test programs in `lease_clients/` use the real client libraries. Building them requires Go, Maven and a JDK.
 """
 
 import os
@@ -18,7 +18,7 @@ from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.leasing_workload import Held, LeasingWorkload
 
 _RETRY_S = 2.0
-"""Between two looks of a program at its Lease."""
+"""Interval at which a candidate polls its Lease."""
 _JAVA = ("/opt/java/bin/java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", "/opt:/opt/jars/*", "Candidate")
 CLIENTS: Mapping[str, tuple[str, ...]] = {
     "client-go": ("/opt/candidate", "client-go"),
@@ -31,7 +31,7 @@ CLIENTS: Mapping[str, tuple[str, ...]] = {
 
 
 def build_clients(faults: Faults) -> str:
-    """Returns the name of their image."""
+    """Build an image that contains the test programs, and return its name."""
     with tempfile.TemporaryDirectory() as temporary:
         folder = shutil.copytree(Path(__file__).parent / "lease_clients", Path(temporary) / "clients")
         for command in (
@@ -51,17 +51,17 @@ def candidate(image: str, client: str, namespace: str) -> Object:
 
 
 Ending = Callable[[LeasingWorkload, Faults], tuple[Held, Callable[[], None]]]
-"""Waits for a holder, and prepares its end."""
+"""A function that waits for a Lease holder, and returns the holder and a function that terminates it."""
 
 
 def first_crash(workload: LeasingWorkload, faults: Faults) -> tuple[Held, Callable[[], None]]:
-    """The container starts again at once."""
+    """Prepare to kill a holder that has not crashed before, so that its container restarts immediately."""
     held = _in_new_pod(workload)
     return held, faults.killer(workload.namespace, [held.pod])
 
 
 def later_crash(workload: LeasingWorkload, faults: Faults) -> tuple[Held, Callable[[], None]]:
-    """Kubernetes delays the restart of the container, so only the other pod can take over."""
+    """Prepare to kill a holder whose restart Kubernetes will delay, so that only the other pod can take over."""
     held = workload.wait_settled()
     while not workload.pods()[held.pod].restarts:
         faults.kill(workload.namespace, [held.pod])
@@ -71,13 +71,13 @@ def later_crash(workload: LeasingWorkload, faults: Faults) -> tuple[Held, Callab
 
 
 def oom_kill(workload: LeasingWorkload, faults: Faults) -> tuple[Held, Callable[[], None]]:
-    """With the time that the program needs to fill its memory."""
+    """Prepare to make the holder exceed its memory limit. The measurement includes the time to fill the memory."""
     held = _in_new_pod(workload)
     return held, faults.killer(workload.namespace, [held.pod], by=signal.SIGUSR1)
 
 
 def eviction(workload: LeasingWorkload, faults: Faults) -> tuple[Held, Callable[[], None]]:
-    """The program ends at SIGTERM, and does not give its Lease back."""
+    """Prepare to evict the holder, which exits on SIGTERM without releasing its Lease."""
     held = workload.wait_settled()
     return held, lambda: workload.evict_pod(held.pod)
 
@@ -92,7 +92,7 @@ def _in_new_pod(workload: LeasingWorkload) -> Held:
 
 
 def time_takeover(ending: Ending, faults: Faults, workload: LeasingWorkload) -> float:
-    """Seconds from the end of the holder to the next one."""
+    """Terminate the holder, and return the seconds until the next holder acquires the Lease."""
     before, end = ending(workload, faults)
     time.sleep(random.uniform(0.0, _RETRY_S))
     start = time.monotonic()

@@ -1,6 +1,6 @@
--- A load for wrk: the requests of a file, one after the other, and one line of JSON at the end.
--- The file (its name comes after wrk's "--") has one line for the Authorization header, empty for none, and then three
--- lines a request: method, path, body.
+-- A wrk script that repeatedly sends the requests in a file, and prints the result as one line of JSON.
+-- Pass the file's name after wrk's "--". Its first line is the value of the Authorization header, or is empty. Each
+-- request then takes three lines: the method, the path and the body.
 
 local requests = {}
 local turn = 0

@@ -1,7 +1,7 @@
-"""HTTP load on one server: by wrk where it is installed, and else by the load loop of `raftq bench`.
+"""Sends HTTP load to one server, with wrk if it is installed and otherwise with the load generator of `raftq bench`.
 
-wrk takes next to nothing of the processors that it shares with the server. The loop takes more, so its rates are lower,
-for all servers that are measured beside each other.
+The load generator shares the CPUs with the server. wrk uses very little CPU time. The generator of `raftq bench` uses
+more, so it measures lower rates for all the servers that are compared.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""The systems that Raftq is compared with: three etcd or PySyncObj processes on loopback."""
+"""Starts the systems that raftq is compared with: three etcd or PySyncObj processes on the loopback interface."""
 
 import asyncio
 import json
@@ -80,7 +80,7 @@ async def _etcd_leader(clients: list[int]) -> int:
                 if response.status == 200 and status.get("leader") == status["header"]["member_id"]:
                     return port
             await asyncio.sleep(0.1)
-    raise ClusterFailed(f"no etcd leader within {START_TIMEOUT_S:g} s")
+    raise ClusterFailed(f"etcd did not elect a leader within {START_TIMEOUT_S:g} s")
 
 
 # ------------------------------------------------------------------------------------------------------------ PySyncObj
@@ -129,7 +129,7 @@ async def _pysyncobj_leader(processes: list[asyncio.subprocess.Process]) -> asyn
             if (await _ask(process, "is-leader")).strip() == b"yes":
                 return process
         await asyncio.sleep(0.1)
-    raise ClusterFailed(f"no PySyncObj leader within {START_TIMEOUT_S:g} s")
+    raise ClusterFailed(f"PySyncObj did not elect a leader within {START_TIMEOUT_S:g} s")
 
 
 async def _ask(process: asyncio.subprocess.Process, request: str) -> bytes:

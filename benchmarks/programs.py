@@ -1,5 +1,7 @@
-"""A program that runs once, under `raftq run --election` and under `etcdctl lock`: how long until the next one runs,
-and whether the earlier one still does."""
+"""Compares the failover of a singleton under `raftq run --election` and under `etcdctl lock`.
+
+The benchmark measures the time until the next instance runs, and checks whether the previous instance is still running.
+"""
 
 import asyncio
 import os
@@ -24,7 +26,7 @@ from raftq_k8s.run.watchdog import die_with_parent
 
 _PROGRAM = "import os, sys, time; print(os.getpid(), time.monotonic(), file=open(sys.argv[1], 'a')); time.sleep(3600)"
 _JOINED_S = 1.0
-"""A wrapper that has just started waits by then."""
+"""Time that a new wrapper needs to join the election."""
 _LONGEST_S = 60.0
 
 
@@ -45,7 +47,7 @@ class _Run(NamedTuple):
 
 
 class _Wrappers:
-    """Two of them, and what their programs report."""
+    """Two competing wrappers, and the file in which their programs record each start."""
 
     def __init__(self, command: Sequence[str], journal: Path) -> None:
         self._command = [*command, sys.executable, "-c", _PROGRAM, str(journal)]
@@ -54,7 +56,7 @@ class _Wrappers:
         self._processes: list[subprocess.Popen[bytes]] = []
 
     async def start(self) -> _Run:
-        """Start those that have ended, and return the program that runs when the other wrapper waits."""
+        """Replace the wrappers that have exited, wait for the standby to join, and return the running program."""
         self._processes = [each for each in self._processes if each.poll() is None]
         self._processes += [self._started() for _ in range(2 - len(self._processes))]
         run = await self.next_run(0.0)
@@ -70,7 +72,7 @@ class _Wrappers:
         deadline = time.monotonic() + _LONGEST_S
         while (run := self._latest()) is None or run.started <= after:
             if time.monotonic() > deadline:
-                raise ClusterFailed(f"no program has started within {_LONGEST_S:g} s")
+                raise ClusterFailed(f"the singleton did not start within {_LONGEST_S:g} s")
             await asyncio.sleep(0.002)
         return run
 
@@ -96,7 +98,7 @@ class _Wrappers:
 
 
 async def measure_programs(rounds: int, peers: Sequence[str]) -> list[Restarts]:
-    """`rounds`: kills of the program. Its wrapper is killed in a tenth of them, because the lease decides then."""
+    """Kill the program `rounds` times. Kill its wrapper 10% as often, because each such round waits for a lease."""
     found = []
     for name in ("raftq", *(["etcd"] if "etcd" in peers and shutil.which("etcdctl") else [])):
         async with _wrappers(name) as wrappers:

@@ -1,8 +1,7 @@
-"""One PySyncObj process: `python -m benchmarks.pysyncobj_member JOURNAL ADDRESS OTHER…`, controlled over its standard
-input.
+"""Runs one PySyncObj member: `python -m benchmarks.pysyncobj_member JOURNAL ADDRESS OTHER…`.
 
-`is-leader` is answered with `yes` or `no`; `puts CLIENTS SECONDS` with the result of a load from clients in this
-process.
+The process reads commands from its standard input. `is-leader` prints `yes` or `no`. `puts CLIENTS SECONDS` runs a load
+test with clients inside this process, and prints the result as JSON.
 """
 
 import sys
@@ -30,7 +29,7 @@ class _Table(SyncObj):  # type: ignore[misc]
 
 
 class _Clients:
-    """Each client sends the next put as soon as the last one has ended. PySyncObj's own thread runs the callbacks."""
+    """Clients that each send a put as soon as their previous put completes. PySyncObj's thread runs the callbacks."""
 
     def __init__(self, table: _Table, clients: int, seconds: float) -> None:
         self._table = table

@@ -1,4 +1,4 @@
-"""Memory and CPU of agents: idle, while they are scraped, after many writes, and at a start with a long log."""
+"""Measures the agents' memory and CPU usage when idle, during scrapes, after many writes, and on a start."""
 
 import asyncio
 import json
@@ -129,7 +129,9 @@ async def measure_memory(puts: int) -> list[Memory]:
             result = await load(Server(HOST, leader.http_port), put_requests(), MEMORY_CLIENTS, MEMORY_LOAD_S)
             failed += result.failed
         print(file=sys.stderr)
-        await cluster.until(lambda: _equally_applied(cluster), "all members to have applied the same", APPLY_TIMEOUT_S)
+        await cluster.until(
+            lambda: _equally_applied(cluster), "all members to have applied the same log entries", APPLY_TIMEOUT_S
+        )
         return [await _memory(agent, leader, done, failed) for agent in cluster.agents]
 
 
@@ -197,7 +199,7 @@ async def measure_restart(entries: int) -> Restart:
 async def _start(cluster: LocalCluster, agent: LocalAgent, entries: int) -> Restart:
     began = time.monotonic()
     agent.start()
-    await cluster.until(lambda: _answers(agent), f"{agent.name} to answer", RESTART_TIMEOUT_S)
+    await cluster.until(lambda: _answers(agent), f"{agent.name} to respond", RESTART_TIMEOUT_S)
     answers_s, cpu_s_then, rss_mib_then = time.monotonic() - began, cpu_s(agent), rss_mib(agent)
     await _wait_until_applied(cluster, agent, entries)
     applied_s = time.monotonic() - began
@@ -244,7 +246,7 @@ def _write_logs(cluster: LocalCluster, entries: int) -> None:
             for done in [volume.write(write) for volume in volumes.values()]:
                 done.result()
     except Exception as error:
-        raise ClusterFailed(f"cannot write the logs: {error}") from error
+        raise ClusterFailed(f"cannot write the Raft logs for the benchmark restart: {error}") from error
     finally:
         for volume in volumes.values():
             volume.close()

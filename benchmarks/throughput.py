@@ -1,8 +1,9 @@
-"""Durable puts and linearizable gets of 256 bytes: Raftq beside etcd and PySyncObj, in the same run.
+"""Compares the throughput of raftq, etcd and PySyncObj for durable puts and linearizable gets of 256 bytes.
 
-Each kind runs as three processes on loopback, and only one kind at a time. Raftq and etcd are loaded over HTTP by the
-same tool, at the leader; PySyncObj has no HTTP API, so its clients run in the process of its leader. Raftq and etcd
-sync each write to disk before they answer; PySyncObj with its journal does not. The requests go round a thousand keys.
+Each system runs as three processes on the loopback interface, and only one system runs at a time. The same tool sends
+HTTP requests to the leaders of raftq and etcd. PySyncObj has no HTTP API, so its clients run in its leader's process.
+raftq and etcd sync each write to disk before they respond, but PySyncObj does not sync its journal. The requests cycle
+through 1,000 keys.
 """
 
 import base64

@@ -1,6 +1,7 @@
-"""The web server of `examples/web` behind its Service: for how long new connections fail when the leader's pod breaks.
+"""Measures for how long new connections to the web server of `examples/web` fail when the leader's pod breaks.
 
-Each function runs one round. The pod that broke is replaced afterwards, so that every handover is a first one.
+Each function runs one round. The broken pod is replaced afterwards, so that the back-off for repeated handovers never
+applies.
 """
 
 import signal
@@ -17,13 +18,13 @@ _CALM_S = 2.0
 
 
 def make_unready(example: WebExample, faults: Faults) -> float:
-    """Return the seconds from the pod's mark as not Ready to the last failed connection."""
+    """Return the seconds from when Kubernetes marks the pod as not Ready until the last failed connection."""
     leader = _calm_leader(example)
     return _time_after_mark(example, leader, lambda: example.set_ready(leader, False))
 
 
 def freeze(example: WebExample, faults: Faults) -> float:
-    """Return the seconds from the pod's mark as not Ready to the last failed connection."""
+    """Return the seconds from when Kubernetes marks the pod as not Ready until the last failed connection."""
     leader = _calm_leader(example)
     stop = faults.killer(example.release.namespace, [leader], CONTAINER, by=signal.SIGSTOP)
     return _time_after_mark(example, leader, stop)

@@ -1,4 +1,4 @@
-# A candidate of a Lease election, which `python -m benchmarks cluster` measures beside Raftq.
+# A candidate in a Kubernetes Lease election, which `python -m benchmarks cluster lease` measures for comparison.
 ARG PYTHON_IMAGE=python:3.13-slim
 FROM ${PYTHON_IMAGE}
 RUN python3 -m venv /opt/candidate && /opt/candidate/bin/pip install --no-cache-dir --quiet 'kubernetes>=37'

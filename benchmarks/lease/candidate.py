@@ -1,6 +1,6 @@
-"""One of three pods that elect by a Lease, as the `kubernetes` package offers it. The leader labels its own pod.
+"""A candidate in a Kubernetes Lease election that uses the `kubernetes` package. The holder labels its own pod.
 
-Answers every GET like an agent of Raftq, with its name and whether it leads.
+Like a raftq agent, the program responds to GET requests with its name and whether it is the leader.
 """
 
 import json
@@ -40,7 +40,7 @@ def start_leading() -> None:
 
 config.load_incluster_config()
 threading.Thread(target=ThreadingHTTPServer(("", 7480), Handler).serve_forever, daemon=True).start()
-label("follower")  # its previous process may have led
+label("follower")  # the previous process in this pod may have been the leader
 lock = LeaseLock("election", NAMESPACE, f"{POD}_{uuid.uuid4()}")
 leaderelection.LeaderElection(
     electionconfig.Config(

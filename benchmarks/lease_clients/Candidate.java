@@ -9,7 +9,7 @@ import java.io.IOException;
 import java.time.Duration;
 import java.util.UUID;
 
-/** Takes part in the election of a Lease, with the times of client-go: Candidate fabric8|java NAMESPACE LEASE. */
+/** Competes for a Kubernetes Lease with client-go's default timeouts: Candidate fabric8|java NAMESPACE LEASE. */
 public class Candidate {
     static final Duration LEASE = Duration.ofSeconds(15), DEADLINE = Duration.ofSeconds(10), RETRY = Duration.ofSeconds(2);
     static final String IDENTITY = System.getenv("HOSTNAME") + "_" + UUID.randomUUID();

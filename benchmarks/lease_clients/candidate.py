@@ -1,4 +1,4 @@
-"""Takes part in the election of a Lease, with the times of client-go: `candidate.py NAMESPACE LEASE`."""
+"""Competes for a Kubernetes Lease with client-go's default timeouts: `candidate.py NAMESPACE LEASE`."""
 
 import os
 import sys

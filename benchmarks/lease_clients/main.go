@@ -1,8 +1,8 @@
-// A program that takes part in the election of a Lease, with the default times of its library:
+// A program that competes for a Kubernetes Lease with the default timeouts of its library:
 //
 //	candidate client-go|controller-runtime NAMESPACE LEASE
 //
-// After SIGUSR1 it takes memory until the kernel kills it.
+// After SIGUSR1, the program allocates memory until the kernel kills it.
 package main
 
 import (

@@ -1,4 +1,4 @@
-"""Arguments and figures of `python -m benchmarks cluster`."""
+"""Tests the arguments and the output of `python -m benchmarks cluster`."""
 
 from typing import Self
 
@@ -13,7 +13,7 @@ from tests.support.cluster.raftq_release import Leader
 
 @pytest.mark.parametrize(
     ("arguments", "message"),
-    [(["etcd"], "unknown row: etcd (choose from install, kill,"), (["--rounds", "0"], "at least 1")],
+    [(["etcd"], "unknown benchmark: etcd (choose from install, kill,"), (["--rounds", "0"], "at least 1")],
 )
 def test_bad_arguments_are_refused_before_any_measurement(
     arguments: list[str], message: str, capsys: pytest.CaptureFixture[str]
@@ -33,7 +33,7 @@ def test_without_a_cluster_the_missing_setting_is_named(
 
 def test_figure_shows_median_and_worst_of_all_rounds() -> None:
     found = figure("leader killed", "s", "median 0.2", [0.3, 0.1, 0.2])
-    assert str(found) == "leader killed: 0.2, worst of 3 0.3 s (goal: median 0.2)"
+    assert str(found) == "leader killed: 0.2 s (median of 3, worst 0.3); goal: median 0.2"
 
 
 class IdleRelease:
@@ -77,9 +77,9 @@ def test_idle_agents_are_measured_by_their_own_counters(monkeypatch: pytest.Monk
     monkeypatch.setattr(cluster, "time", release)
     stage = cluster.Stage(release, None, None, release, 1, 640.0)  # type: ignore[arg-type]
     assert {found.what: found.values for found in cluster.ROWS["idle"](stage)} == {
-        "API writes of an idle pod in an hour": [0, 0],
-        "API reads of an idle pod in an hour": [112.5, 112.5],
-        "memory of an idle agent": [50, 50],
-        "CPU of an idle leader": [2],
-        "CPU of an idle follower": [1],
+        "Kubernetes API writes per hour by an idle agent": [0, 0],
+        "Kubernetes API reads per hour by an idle agent": [112.5, 112.5],
+        "memory usage of an idle agent": [50, 50],
+        "CPU usage of an idle leader": [2],
+        "CPU usage of an idle follower": [1],
     }

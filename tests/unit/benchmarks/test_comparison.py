@@ -1,4 +1,4 @@
-"""Figures of two checkouts, and how they are compared."""
+"""Tests how the benchmark results of two checkouts are compared."""
 
 from benchmarks.comparison import Comparison, compared, measured
 

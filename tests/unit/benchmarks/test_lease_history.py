@@ -1,4 +1,4 @@
-"""What the soak of Leases takes for a wrong release."""
+"""Tests how the Lease soak test detects that a Kubernetes Lease was released too early."""
 
 import uuid
 

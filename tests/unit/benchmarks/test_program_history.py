@@ -1,4 +1,4 @@
-"""Evidence of `tests/soak/program_history.py`: what counts as a broken promise, and what a frozen pod excuses."""
+"""Tests how `tests/soak/program_history.py` detects violated guarantees, and what it tolerates after a pod freezes."""
 
 import itertools
 

@@ -1,4 +1,4 @@
-"""Evidence of `tests/support/cluster/program_reports.py`: reports of real processes, and two that ran at once."""
+"""Tests that `tests/support/cluster/program_reports.py` tracks real processes and detects overlapping runs."""
 
 import os
 import re

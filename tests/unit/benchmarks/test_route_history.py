@@ -1,4 +1,4 @@
-"""Checks of the routes' history themselves, without a cluster."""
+"""Tests the checks that the cluster tests apply to the history of leader labels and endpoints, without a cluster."""
 
 from tests.support.cluster.route_history import (
     Changed,

@@ -1,4 +1,4 @@
-"""Configuration of a second instance of a container."""
+"""Tests the configuration with which the cluster tests start a second instance of a container."""
 
 from pathlib import Path
 

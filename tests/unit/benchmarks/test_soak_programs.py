@@ -1,4 +1,4 @@
-"""Order of the faults of `tests/soak/soak_programs.py`, its arguments and its result."""
+"""Tests the order of faults, the arguments and the result of `tests/soak/soak_programs.py`."""
 
 import random
 import threading
