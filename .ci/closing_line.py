@@ -1,7 +1,7 @@
-"""One closing line, in pytest's form, for several pytest runs: `closing_line.py NAME=JUNIT_XML …`.
+"""Summarizes several pytest runs in one line in pytest's format: `closing_line.py NAME=JUNIT_XML …`.
 
-Before it comes a line for each test that failed, so that the end of a long output says what to mend. A run that left no
-report counts as an error. Exits with code 1 unless everything passed.
+Each failed test is listed before that line, so that the end of a long log shows what to fix. A run without a readable
+report counts as an error. The script exits with code 1 if there is a failure or an error, or if no test passed.
 """
 
 import sys
@@ -22,7 +22,7 @@ def failures(suites: ElementTree.Element) -> Iterator[str]:
 
 
 def counted(suites: ElementTree.Element) -> tuple[Counter[str], float]:
-    """How many tests ended how, and how many seconds the run took."""
+    """Return the number of tests with each outcome, and the duration of the run in seconds."""
     counts: Counter[str] = Counter()
     seconds = 0.0
     for suite in suites.iter("testsuite"):
@@ -48,7 +48,7 @@ def main(arguments: list[str]) -> int:
         try:
             suites = ElementTree.parse(path).getroot()
         except (OSError, ElementTree.ParseError):
-            print(f"{name}: ended without a report")
+            print(f"{name}: pytest did not write a readable report")
             total["error"] += 1
             continue
         counts, seconds = counted(suites)

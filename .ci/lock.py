@@ -1,11 +1,13 @@
-"""Writes constraints.txt: every package that is installed, with its version and hashes, for Python 3.11 to 3.14.
+"""Writes constraints.txt, which pins the version and hashes of every dependency for Python 3.11 to 3.14.
 
-`make lock` runs it. The file has four sections, so that the image and `make demo` install only the first two:
+`make lock` runs this script. The file has four sections, so that the image and `make demo` can install only the first
+two:
 
-- runtime: the agent and the command line
-- build: what turns the source into a wheel, and an environment into the folder /raftq of the image
-- development: tests and linters
-- kubectl: what the extra of that name adds to the runtime. The tests need it, too, and krew's plugin is made of both
+- runtime: the dependencies of the agent and the CLI
+- build: the tools that build the wheel and the directory /raftq of the image
+- development: test tools and linters
+- kubectl: the additional dependencies of the extra `kubectl`. The tests need them too, and the krew plugin contains
+  this section and the runtime section
 """
 
 import re
@@ -23,7 +25,7 @@ HEADER = """\
 
 
 def resolve(*arguments: str, requirements: list[str] | None = None) -> dict[str, list[str]]:
-    """The lines of each package, by its name; a package may have two versions for different versions of Python."""
+    """Return the pinned entries of each package by name. A package can have a different entry per Python version."""
     source = "\n".join(requirements or [])
     command = [Path(sys.prefix) / "bin" / "uv", "pip", "compile", "--quiet", "--universal", "--python-version", "3.11"]
     options = ["--generate-hashes", "--no-header", "--no-annotate", "--upgrade", *arguments]

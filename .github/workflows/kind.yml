@@ -5,10 +5,10 @@ on:
     branches: [main]
   pull_request:
     paths: [deploy/**, src/**, tests/e2e/**, tests/support/**, .ci/kind-up, Dockerfile, constraints.txt, .github/workflows/kind.yml]
-  workflow_call: # by nightly.yml and release.yml
+  workflow_call: # called by nightly.yml and release.yml
     inputs:
       target:
-        description: The make target, e2e or e2e-full
+        description: The make target to run, either e2e or e2e-full
         type: string
         default: e2e
 
@@ -20,7 +20,7 @@ concurrency:
 
 jobs:
   e2e:
-    runs-on: ubuntu-24.04 # brings docker, kind, kubectl and conda
+    runs-on: ubuntu-24.04 # includes docker, kind, kubectl and conda
     timeout-minutes: 90
     permissions:
       contents: read
@@ -31,7 +31,7 @@ jobs:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
           persist-credentials: false
-          fetch-depth: 0 # the upgrade tests build the images of earlier releases
+          fetch-depth: 0 # the upgrade tests build the images of earlier versions
       - uses: actions/setup-python@e797f83bcb11b83ae66e0230d6156d7c80228e7c # v6.0.0
         with:
           python-version: "3.13"

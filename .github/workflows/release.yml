@@ -1,6 +1,7 @@
 name: release
 
-# A tag publishes image and chart to ghcr.io/OWNER, the package to PyPI, and all files as a release on GitHub.
+# Pushing a version tag publishes the image and the chart to ghcr.io/OWNER, the Python package to PyPI, and all release
+# files as a GitHub release.
 on:
   push:
     tags: ["v*"]
@@ -13,12 +14,12 @@ concurrency:
 
 jobs:
   tests:
-    uses: ./.github/workflows/tests.yml # zizmor: ignore[self-repository] actionlint does not know `$/`
+    uses: ./.github/workflows/tests.yml # zizmor: ignore[self-repository] actionlint does not support the `$/` syntax
     permissions:
       contents: read
 
   chart-on-kind:
-    uses: ./.github/workflows/kind.yml # zizmor: ignore[self-repository] actionlint does not know `$/`
+    uses: ./.github/workflows/kind.yml # zizmor: ignore[self-repository] actionlint does not support the `$/` syntax
     with:
       target: e2e-full
     permissions:
@@ -26,12 +27,12 @@ jobs:
 
   publish:
     needs: [tests, chart-on-kind]
-    runs-on: ubuntu-24.04 # brings docker with buildx, and helm
+    runs-on: ubuntu-24.04 # includes docker with buildx, and helm
     timeout-minutes: 60
     permissions:
       contents: read
-      packages: write # image and chart
-      id-token: write # to sign who built them
+      packages: write # to push the image and the chart
+      id-token: write # to sign the build provenance
       attestations: write
     steps:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
@@ -48,16 +49,16 @@ jobs:
         run: echo "$TOKEN" | docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin
         env:
           TOKEN: ${{ github.token }}
-      - name: Push image and chart, and make all other files
+      - name: Push the image and the chart, and build the release files
         run: make release PYTHON=python REGISTRY="ghcr.io/$GITHUB_REPOSITORY_OWNER"
         env:
           PLATFORMS: linux/amd64,linux/arm64
           ARGS: --sbom=true --provenance=mode=max
-      - name: Sign the files
+      - name: Sign the release files
         uses: actions/attest@1e69f48acb82d1966a394da916b4c1698aa569d6 # v4.2.2
         with:
           subject-checksums: dist/SHA256SUMS
-      - name: Sign image and chart
+      - name: Sign the image and the chart
         uses: actions/attest@1e69f48acb82d1966a394da916b4c1698aa569d6 # v4.2.2
         with:
           subject-checksums: dist/SHA256SUMS.registry
@@ -77,13 +78,13 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     permissions:
-      contents: write # the release
+      contents: write # to create the GitHub release
     steps:
       - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
           name: files
           path: dist
-      - name: Create the release, unless an earlier run did
+      - name: Create the GitHub release if it does not exist
         run: |
           mv dist/RELEASE_NOTES.md .
           gh release view "$GITHUB_REF_NAME" ||
@@ -98,7 +99,7 @@ jobs:
     timeout-minutes: 10
     environment: pypi
     permissions:
-      id-token: write # instead of a password
+      id-token: write # for PyPI's trusted publishing, which needs no password
     steps:
       - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
@@ -106,4 +107,4 @@ jobs:
           path: dist
       - uses: pypa/gh-action-pypi-publish@dc37677b2e1c63e2034f94d8a5b11f265b73ba33 # v1.14.2
         with:
-          skip-existing: true # after a run that failed later
+          skip-existing: true # lets you rerun this job after it has uploaded some of the files

@@ -4,7 +4,7 @@ on:
   push:
     branches: [main]
   pull_request:
-  workflow_call: # by release.yml
+  workflow_call: # called by release.yml
 
 permissions: {}
 
@@ -26,12 +26,12 @@ jobs:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
           persist-credentials: false
-          fetch-depth: 0 # tests start the agents of earlier releases
+          fetch-depth: 0 # the compatibility tests run the agents of earlier versions
       - uses: actions/setup-python@e797f83bcb11b83ae66e0230d6156d7c80228e7c # v6.0.0
         with:
           python-version: ${{ matrix.python }}
       - run: .ci/prepare-ubuntu
-      - run: make tools test PYTHON=python ARGS=--long # the runner brings conda
+      - run: make tools test PYTHON=python ARGS=--long # `make tools` uses the runner's conda
 
   coverage:
     runs-on: ubuntu-24.04
