@@ -1,9 +1,9 @@
 """Access control: which requests need the API token, and which are allowed without it.
 
-If a token is configured, every change needs `Authorization: Bearer TOKEN`, even from localhost, because behind a
-service mesh all clients appear to be local. Two options change this: `protect_reads` requires the token for reads too,
-and `open_writes` allows changes to the document without it. Probes and metrics never need the token, because the
-kubelet has none.
+If a token is configured, changes need `Authorization: Bearer TOKEN`. This applies even to localhost, because behind a
+service mesh all clients appear to be local. `protect_reads` requires the token for reads too, and `open_writes` allows
+changes to the document without it. Probes and metrics never need the token, because the kubelet has none. The routes
+for singletons do their own authentication (see `elections.py`).
 
 If no token is configured, an agent that listens only on loopback trusts its clients. It still rejects cross-site
 requests from browsers, and administrative requests that a proxy forwarded. An agent without a token that listens on
@@ -37,7 +37,7 @@ _CHALLENGE = {"WWW-Authenticate": 'Bearer realm="raftq"'}
 
 
 class Access(Enum):
-    """What a route does, which decides who may call it."""
+    """The access category of an HTTP route. It determines who may call the route."""
 
     __hash__ = object.__hash__  # `Enum.__hash__` is slow Python code, and each request calls it three times
 
@@ -45,9 +45,9 @@ class Access(Enum):
     """The route reveals nothing confidential and needs no token, so that the kubelet and Prometheus can call it."""
     READ = "read"
     WRITE = "write"
-    """The route changes the document."""
+    """The route changes the replicated JSON document, or opens or closes a write session."""
     CANDIDATE = "candidate"
-    """The route is called by the candidates of an election. Its handler authenticates the caller."""
+    """The route is called by `raftq run --election`. Its handler, not `Authorizer`, authenticates the caller."""
     ADMINISTER = "administer"
     """The route changes the cluster or this process, or returns information that is only for administrators."""
 
@@ -102,8 +102,8 @@ class Authorizer:
             _check_not_forwarded(request)
         else:
             raise _forbidden(
-                "this request is not allowed, because the agent has no API token and is not restricted to localhost: "
-                "set token_file, or set http_host to 127.0.0.1"
+                "this request requires an API token, but the agent has none configured: set token_file, or set "
+                "http_host to 127.0.0.1 to accept local clients without a token"
             )
 
 
@@ -123,7 +123,7 @@ def _check_token(request: web.BaseRequest, digests: tuple[bytes, ...]) -> None:
 
 
 def _check_not_cross_site(request: web.BaseRequest) -> None:
-    """Reject a request that a browser marked as cross-site. Any web page can send some requests to any port."""
+    """Reject a request that a browser marked as cross-site, so that other websites cannot write to this agent."""
     if request.headers.get("Sec-Fetch-Site") == "cross-site":
         raise _forbidden("cross-site browser requests are not allowed to write data")
 
@@ -136,8 +136,8 @@ def _check_not_rebound(request: web.BaseRequest, advertised: str) -> None:
     """
     if not _names_this_agent(request.headers.get("Host", ""), advertised):
         raise _forbidden(
-            "this agent has no API token, so the Host header must be localhost, an IP address or the host in "
-            "advertise_http"
+            "the request's Host header is not allowed: an agent without an API token accepts only localhost, an IP "
+            "address, or the host in the setting advertise_http"
         )
 
 
@@ -188,7 +188,10 @@ def _is_loopback(host: str) -> bool:
 
 
 def _read_digests(path: Path) -> tuple[bytes, ...]:
-    """Return the SHA-256 digest of each token in the file. Their equal length makes comparisons constant-time."""
+    """Return the SHA-256 digest of each token in the file.
+
+    Digests all have the same length, so the time of a comparison reveals nothing about a token.
+    """
     with path.open("rb") as file:
         lines = to_utf8(file.read(_MAX_TOKEN_FILE_BYTES)).splitlines()
     digests = tuple(sha256(line.strip()).digest() for line in lines if line.strip())

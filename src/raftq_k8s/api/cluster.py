@@ -43,19 +43,22 @@ from raftq_k8s.raft.types import Incarnation, MemberId, Milliseconds, Term
 from raftq_k8s.state.commands import MAX_REASON_LENGTH, PauseCluster, ResumeCluster
 
 MAX_SNAPSHOTS = 2
-"""Maximum number of concurrent snapshot downloads. Each one keeps in memory the old version of whatever has changed
-since it started.
+"""Maximum number of concurrent downloads of `/v1/snapshot`. It bounds memory use: values that are overwritten during a
+download stay in memory until that download finishes.
 """
 
 ROUND_S = 1.0
-"""Maximum time that `/v1/cluster` waits for the other members to respond."""
+"""Maximum seconds that `/v1/cluster` waits for the other members to respond."""
 
 
 class LeaderStatus(msgspec.Struct, frozen=True):
-    """The current leader. Only the leader knows `established` and `lease_left_ms`; other nodes report false and 0."""
+    """The current Raft leader, as known to the agent that responds.
+
+    If that agent is not the leader, `established` is false and `lease_left_ms` is 0.
+    """
 
     id: MemberId | None
-    """Name of the leader. `None` in an event that reports that no leader is known."""
+    """Name of the leader. It is `None` only in `/v1/leader/events`, while no leader is known."""
     address: str | None
     """`host:port` of the leader's HTTP API, or `None` if this member does not know it."""
     term: Term
@@ -63,10 +66,12 @@ class LeaderStatus(msgspec.Struct, frozen=True):
     is_me: bool
     """Whether this agent is the leader."""
     established: bool
-    """Whether a quorum has stored an entry of the leader's term. Only then does its pod get the leader label."""
+    """Whether a quorum has stored a log entry from the leader's current term. The leader's pod gets the leader label
+    only after that.
+    """
     lease_left_ms: Milliseconds
-    """Remaining time in milliseconds during which no other node can be elected, measured on the leader's clock when it
-    responded. 0 unless the setting `lease_reads` is on.
+    """Milliseconds left on the leader lease at the time of the response. No other member can be elected during this
+    time. Always 0 unless the setting `lease_reads` is on.
     """
 
 
@@ -107,8 +112,8 @@ class ClusterApi:
     ) -> None:
         """Create the handlers.
 
-        `timeout_s` limits how long a change waits to be committed. `own_answer` returns this agent's part of the
-        cluster view. `needs_token` is true if reads require the API token.
+        `timeout_s` limits how long a change waits to be committed. `own_answer` returns this agent's own report for
+        `/v1/cluster`. `needs_token` is true if reads require the API token.
         """
         self._raftq = raftq
         self._sidecar = sidecar
@@ -121,7 +126,9 @@ class ClusterApi:
         self._pause_requests = JsonReader(PauseRequest)
         self._snapshots = 0
         self.backup_sent_at: float | None = None
-        """Time of the event loop when the last complete snapshot was sent, in seconds."""
+        """When this agent last finished sending a backup, in seconds on the event loop's clock. `None` if it has sent
+        none.
+        """
 
     def routes(self) -> Iterator[Route]:
         yield Route("GET", "/leader", Access.READ, self.get_leader)
@@ -144,7 +151,7 @@ class ClusterApi:
         return web.Response(body=encode_leader(status), headers={hdrs.CONTENT_TYPE: JSON})
 
     async def get_cluster(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Respond with the cluster view. Concurrent requests share one round of queries to the other members."""
+        """Respond with the state of all members. Concurrent requests share the same queries to the other members."""
         if self._view is None or self._view.done():
             headers: dict[str, str] = (
                 {hdrs.AUTHORIZATION: request.headers[hdrs.AUTHORIZATION]} if self._needs_token else {}
@@ -166,7 +173,7 @@ class ClusterApi:
         return json_response(MemberList(leadership.term, leadership.leader, members))
 
     async def remove_member(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Remove this incarnation of the member permanently. To join again, the member needs an empty volume."""
+        """Remove a member from the cluster permanently. It can join again only with an empty volume."""
         redirect_to_leader(self._raftq, request)
         return await self._change(RemoveMember(self._find_member(request)))
 
@@ -194,8 +201,8 @@ class ClusterApi:
     async def transfer_leadership(self, request: web.BaseRequest) -> web.StreamResponse:
         """Transfer leadership, and respond with the new leader.
 
-        Writes that arrive during the transfer wait for the new leader. The application in the leader's pod is stopped
-        first, so that the application in the new leader's pod does not have to wait for it.
+        Writes that arrive during the transfer wait for the new leader. If this agent manages an application, it stops
+        the application first, so that the successor's application can start without delay.
         """
         redirect_to_leader(self._raftq, request)
         target = (await self._transfer_requests.read(request)).to
@@ -214,7 +221,11 @@ class ClusterApi:
         return json_response({"leader": leader, "term": self._raftq.leadership().term})
 
     def _application_suspended(self, target: MemberId | None) -> AbstractAsyncContextManager[None]:
-        """Return a context that suspends the application, or does nothing if no connected voter can take over."""
+        """Return a context manager that keeps this pod's application stopped during a transfer to `target`.
+
+        The context manager does nothing if this agent manages no application, or if `target` is not a connected voter.
+        If `target` is `None`, any other connected voter is enough.
+        """
         status = self._raftq.status()
         candidates = set(status.voters) & set(status.connected) - {status.member}
         if self._sidecar is None or not (candidates if target is None else target in candidates):
@@ -233,7 +244,7 @@ class ClusterApi:
         return json_response({"paused": reason, "revision": recorded.revision})
 
     async def resume(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Resume automatic changes. This succeeds even if the cluster is not paused."""
+        """Resume automatic membership changes and transfers. This succeeds even if the cluster is not paused."""
         recorded = await self._raftq.submit(ResumeCluster(), self._timeout_s)
         return json_response({"paused": None, "revision": recorded.revision})
 

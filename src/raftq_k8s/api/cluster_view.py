@@ -31,7 +31,7 @@ _T = TypeVar("_T")
 class LabelReport(msgspec.Struct, frozen=True):
     pending: bool = False
     labelled_leaders: int | None = None
-    """Number of pods with the leader label. `None` before the first response of the Kubernetes API."""
+    """Number of pods with the leader label. `None` until the member has read the pods after its last change of role."""
     leaders: tuple[str, ...] | None = None
     """Names of the pods with the leader label. `None` if the member runs the first 0.1.0 release."""
 
@@ -42,33 +42,36 @@ class DurationReport(msgspec.Struct, frozen=True):
 
 
 class StatusReport(NodeStatus, frozen=True):
-    """A member's response to `/v1/status`. Fields that its release does not send keep their defaults."""
+    """A member's response to `/v1/status`. Fields that an older raftq version does not send keep their defaults."""
 
     version: str | None = None
     """raftq version that the member runs, such as `0.3.0`."""
     commit: str | None = None
-    """Git commit from which that version was built."""
+    """Git commit from which the member's raftq version was built."""
     node: str | None = None
     """Kubernetes node on which the member's pod runs."""
     address: str | None = None
     """IP address of the member's pod. Outside of Kubernetes, the member's host in the setting `peers`."""
     paused: str | None = None
-    """Reason why automatic changes are paused, or `None` if they are not paused."""
+    """Reason given when automatic membership changes and transfers were paused. `None` if they are not paused."""
     label: LabelReport | None = None
-    """State of the leader label, or `None` if pods are not labelled. `pending` is true while the labels may differ from
-    what Raft decided. `labelled_leaders` counts the pods with the leader label and should be 1; `leaders` lists them.
+    """State of the leader label, or `None` if pods are not labelled. `pending` is true while the labels may not yet
+    show the current leader. `labelled_leaders` is the number of pods with the leader label, normally 1. `leaders` lists
+    those pods.
     """
     health: HealthReport = HealthReport()
     """Readiness of the member's pod, and health of its application."""
     durations: dict[str, DurationReport] = msgspec.field(default_factory=dict)
-    """Count and total duration in seconds, since the member started, of its disk writes (`persist`) and of its clients'
-    writes until they were committed (`commit`).
+    """Count and total seconds of two kinds of operation since the member started. `persist` covers its disk writes.
+    `commit` covers client writes, from submission to commit.
     """
 
 
 class _MemberReport(MemberStatus, frozen=True, kw_only=True):
     last_seen_ms: Milliseconds | None = None
-    """Optional here, because the first 0.1.0 release does not send this field."""
+    """Milliseconds since the leader last heard from the member. It has a default, because the first 0.1.0 release does
+    not send this field.
+    """
 
 
 class _MemberReports(msgspec.Struct, frozen=True):
@@ -83,10 +86,10 @@ class Answer(NamedTuple):
     """What one member reported about itself and the other members."""
 
     at: float
-    """Event loop time at which the report was received, in seconds."""
+    """When the report was received, in seconds on the event loop's clock."""
     status: StatusReport
     members: Sequence[MemberStatus]
-    """All members as this member sees them. Only the lists of the leader and of the collecting agent are used."""
+    """The member list as the reporting member sees it. It is empty unless that member is the leader or this agent."""
     failovers: Sequence[Failover]
 
 
@@ -94,12 +97,15 @@ class Answer(NamedTuple):
 
 
 class MemberView(msgspec.Struct, frozen=True):
-    """One member in the cluster view. Values that only the member itself reports are empty until it has responded."""
+    """The state of one member in `/v1/cluster`.
+
+    Fields that come from the member itself, such as `version`, are empty until it has responded.
+    """
 
     name: MemberId
     role: str
-    """Role of the member: `leader`, `follower`, `learner`, `candidate`, or `away` if the leader has no connection to
-    it.
+    """Role of the member: `leader`, `follower`, `learner`, `candidate` or `away`. `away` means that the leader has no
+    connection to the member. If the leader is unavailable, the connections of the responding agent are used instead.
     """
     kind: str
     """Kind of membership: `voter` or `learner`."""
@@ -109,11 +115,11 @@ class MemberView(msgspec.Struct, frozen=True):
     log_entries: int | None
     """Number of entries in the member's log."""
     label: str | None
-    """Role label of the member's pod: `leader`, `follower`, or `pending` until Kubernetes has confirmed the label.
-    `None` if pods are not labelled.
+    """Role label of the member's pod: `leader` or `follower`, or `pending` while the label is being updated. `None` if
+    pods are not labelled.
     """
     compacted: float | None
-    """Fraction of all entries ever written that compaction has removed from the log."""
+    """Fraction of the member's Raft log that has been removed by compaction, from 0 to 1."""
     version: str | None
     commit: str | None
     node: str | None
@@ -122,19 +128,21 @@ class MemberView(msgspec.Struct, frozen=True):
     """Host at which other members reach this member."""
     http_address: str | None
     slow_sync_ms: Milliseconds
-    """Duration in milliseconds of a recent slow write to the member's volume, or 0 if there was none."""
+    """Duration in milliseconds of the member's last disk write that was slow enough to delay elections. 0 if there was
+    none in the last minute.
+    """
     volume_full: bool
     term: int | None
     waiting_for: str | None
     other_clusters: dict[MemberId, ClusterId]
     """Peers that belong to another cluster, each with the ID of that cluster."""
     durations: dict[str, DurationReport]
-    """Count and total duration of the member's disk writes (`persist`) and its clients' writes (`commit`) since it
-    started.
+    """Count and total seconds of two kinds of operation since the member started. `persist` covers its disk writes.
+    `commit` covers client writes, from submission to commit.
     """
     problem: str | None
-    """Why the member's HTTP API could not be queried. If this is set, the values that the member reports are stale or
-    missing.
+    """Why the last query of the member's HTTP API failed, or `None` if it succeeded. After a failure, fields that come
+    from the member itself are stale or empty.
     """
     answered_s_ago: float | None
     """Seconds since the member last responded."""
@@ -153,29 +161,29 @@ class MemberView(msgspec.Struct, frozen=True):
 
 class ClusterView(msgspec.Struct, frozen=True):
     at: float
-    """Time of this view in seconds since the epoch, on the clock of the member that served the request."""
+    """Unix time at which this response was built, on the responding member's clock."""
     asked: MemberId
     """Member that served the request and queried the other members."""
     version: str | None
-    """raftq version of the member that served the request. `commit` also refers to that member."""
+    """raftq version of the member that served the request."""
     commit: str | None
     cluster: ClusterId | None
     waiting_for: str | None
-    """What the member that served the request is waiting for, as in its `/v1/status`. `paused` also comes from that
-    member.
-    """
+    """Why the responding member does not take part in a cluster, or `None` if it does."""
     term: int
     leader: MemberId | None
     leader_for_s: float | None
     """Seconds since the current leader was elected, or `None` if that is unknown."""
     leaderless_s: float
-    """Seconds for which there has been no leader, or 0 if there is one."""
+    """Seconds for which the responding member has known no leader, or 0 if there is a leader."""
     voters: int
     tolerates: int
     """Number of additional voters that can fail without losing the quorum, or -1 if the quorum is already lost."""
     paused: str | None
     label: LabelReport | None
-    """State of the leader label as the leader sees it, or `None` if pods are not labelled."""
+    """State of the leader label as the leader reports it, or as the responding member does if the leader is
+    unavailable. `None` if pods are not labelled.
+    """
     members: tuple[MemberView, ...]
     last_failover: Failover | None
     """The most recent change from one leader to the next."""
@@ -286,8 +294,9 @@ def _summarize_member(
 
 
 class Collector:
-    """Queries all members for their state. It is an async context manager, and caches their reports while
-    it is open.
+    """Queries all members for their state, and builds a `ClusterView` from their reports.
+
+    Use it as an async context manager. It remembers each member's last report between calls of `collect`.
     """
 
     def __init__(self, own_answer: Callable[[], Answer], headers: Mapping[str, str]) -> None:
@@ -371,8 +380,8 @@ def open_session() -> aiohttp.ClientSession:
 async def get_json(http: aiohttp.ClientSession, url: str, headers: Mapping[str, str], shape: type[_T]) -> _T:
     """Fetch `url` and decode its JSON body as `shape`.
 
-    Raise `aiohttp.ClientError`, `OSError`, `TimeoutError` or `ValueError`, which `describe_failure` turns into a
-    message.
+    On failure, raise `aiohttp.ClientError`, `OSError`, `TimeoutError` or `ValueError`. Use `describe_failure` to turn
+    any of these into a message.
     """
     async with http.get(url, headers=headers, allow_redirects=False) as response:
         if response.status != HTTPStatus.OK:

@@ -44,7 +44,7 @@ from raftq_k8s.state.document import NoKeysError
 from raftq_k8s.state.json_text import InvalidJson, validate_document, validate_value
 
 MAX_LARGE_READS = 4
-"""Maximum number of concurrent downloads of a large document."""
+"""Maximum number of concurrent responses to `GET /v1/data` while the document is larger than `CHUNK_BYTES`."""
 
 _ACCEPT_PATCH = {"Accept-Patch": "application/merge-patch+json"}
 
@@ -148,9 +148,10 @@ class DataApi:
             raise problems.not_json(error) from None
 
     def _document_chunks(self, request: web.BaseRequest) -> Callable[[], Iterable[bytes]]:
-        """Snapshot the document, and return a function that produces the response body from it on every call.
+        """Take a snapshot of the document, and return a function that yields the response body in chunks.
 
-        Raise `Problem` if a prefix is requested but the document is not an object.
+        The function can be called repeatedly, and always uses the same snapshot. Raise `Problem` if a prefix is
+        requested but the document is not a JSON object.
         """
         snapshot, prefix = self._raftq.state.document.snapshot(), request.query.get("prefix")
         if snapshot.segments is None:
@@ -237,11 +238,11 @@ _REVISION = re.compile(r"0|[1-9][0-9]{0,18}")
 
 
 def write_conditions(request: web.BaseRequest, key: str | None) -> tuple[commands.RevisionCondition, ...]:
-    """Convert `If-Match` and `If-None-Match` (RFC 9110 §13) to conditions on `key`, or on the document if it is `None`.
+    """Convert the headers `If-Match` and `If-None-Match` (RFC 9110 §13) to conditions for a write.
 
-    The state machine checks the conditions when it applies the write. A check here, before the write enters the log,
-    would prove nothing. Weak tags never match, nor do tags that this API cannot have issued. Raise `Problem` if a
-    header is malformed or can never match.
+    The conditions apply to `key`, or to the whole document if `key` is `None`. The state machine checks them when it
+    applies the write, because the revision may change until then. Only strong entity tags that contain a revision can
+    match. Raise `Problem` if a header is malformed or can never match.
     """
     conditions: tuple[commands.RevisionCondition, ...] = ()
     if hdrs.IF_MATCH in request.headers:
@@ -252,7 +253,7 @@ def write_conditions(request: web.BaseRequest, key: str | None) -> tuple[command
 
 
 def is_unchanged(request: web.BaseRequest, revision: int) -> bool:
-    """Return whether `If-None-Match` matches this revision. Raise `Problem` if `If-Match` requires another one."""
+    """Return whether `If-None-Match` matches `revision`. Raise `Problem` (412) if `If-Match` does not match it."""
     headers = request.headers
     if hdrs.IF_MATCH in headers and not _lists_revision(request, hdrs.IF_MATCH, revision, weak=False):
         raise problems.precondition_failed(
@@ -275,7 +276,7 @@ def _if_match(request: web.BaseRequest, key: str | None) -> commands.RevisionCon
         weak = next((revision for is_weak, revision in _entity_tags(request, hdrs.IF_MATCH) if is_weak), None)
         if weak is not None:
             raise problems.precondition_failed(
-                f'the weak entity tag W/"{weak}" never matches (a compressing proxy may have added W/): send '
+                f'If-Match does not accept the weak entity tag W/"{weak}" (a proxy may have added the W/): send '
                 f'If-Match: "{weak}", or use the condition "revision": {weak} in a transaction'
             )
         raise problems.precondition_failed("If-Match does not contain a valid revision")
@@ -301,7 +302,7 @@ def _lists_revision(request: web.BaseRequest, header: str, revision: int, *, wea
 
 
 def _entity_tags(request: web.BaseRequest, header: str) -> Iterator[tuple[bool, int]]:
-    """Yield `(is_weak, revision)` for each entity tag in the header that this API could have issued."""
+    """Yield `(is_weak, revision)` for each entity tag in the header. Skip tags that are not revision numbers."""
     text, position = _header_value(request, header), 0
     while position < len(text):
         found = _ENTITY_TAG.match(text, position)
@@ -324,7 +325,7 @@ def _bad_condition(detail: str) -> Problem:
 
 
 def whole_document(segments: Sequence[dict[str, VersionedValue]]) -> Iterator[bytes]:
-    """Yield the document as JSON in chunks. Building 64 MiB in one step would delay heartbeats for too long."""
+    """Yield the document as JSON in chunks, so that encoding a large document does not delay Raft heartbeats."""
     yield b"{"
     yield from _join(
         (b"%s:%s" % (encode_json(key), value) for key, (value, _) in segment.items()) for segment in segments
@@ -353,9 +354,10 @@ def keys_with_revisions(
 
 
 def _join(segments: Iterable[Iterable[bytes]]) -> Iterator[bytes]:
-    """Join JSON object members with commas, and yield a chunk after `CHUNK_BYTES` and after each segment.
+    """Join encoded `"key":value` pairs with commas, and yield the result in chunks.
 
-    An empty segment yields an empty chunk, so that the event loop can serve other clients.
+    A chunk is yielded when it reaches `CHUNK_BYTES`, and at the end of each inner iterable of `segments`. That last
+    chunk may be empty: it still gives the caller a chance to yield to the event loop.
     """
     separator = b""
     for members in segments:

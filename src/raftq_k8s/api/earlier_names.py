@@ -24,12 +24,13 @@ PROBLEM_KINDS: Final[Mapping[str, str]] = MappingProxyType(
         "too-many-streams": "too-many-listeners",
     }
 )
-"""Maps the current kind of an error (the last part of its `type`) to the deprecated one."""
+"""Maps the current name of an error type (the last part of `type`) to its deprecated name."""
 FRAME_KINDS: Final[Mapping[str, str]] = MappingProxyType({"tls-dialed": "tls-dialled"})
-"""Maps the label `kind` of `raftq_invalid_frames_total` to that of the deprecated `raftq_bad_frames_total`."""
+"""Maps a `kind` label value of `raftq_invalid_frames_total` to its spelling in the deprecated `raftq_bad_frames_total`.
+"""
 OUTCOMES: Final[Mapping[str, str]] = MappingProxyType({"rejected": "refused"})
-"""Maps the current name of a write outcome in `/v1/status` to the deprecated one. Metric labels use only the current
-names, because with both names every sum over the metric would count a rejection twice.
+"""Maps the current name of a write outcome to its deprecated name. `/v1/status` reports both names. Metrics use only
+the current one, so that a sum does not count a write twice.
 """
 
 

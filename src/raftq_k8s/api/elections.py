@@ -1,6 +1,6 @@
-"""HTTP routes for singletons, which the `raftq run --election` wrapper calls on the Raft leader.
+"""HTTP routes for singletons. The wrapper (`raftq run --election`) calls them on the Raft leader.
 
-Each response to a wrapper lists the IP addresses of all members, so that the wrapper needs no DNS afterwards.
+Successful responses to a wrapper list the members' IP addresses, so that it needs no DNS afterwards.
 
 A pod authenticates with a projected service account token when it joins an election, and when it reports that an
 earlier instance of its container has exited. The election belongs to the pod's namespace. All other requests
@@ -35,7 +35,8 @@ from raftq_k8s.run.wrapper import ELECTION_NAME, KEEPS_MS
 
 SHORTEST_LEASE: Final = 5000
 _ABOUT_POD_TOKEN: Final = {"token_kind": "pod"}
-"""Tells `raftq run` that a problem concerns the pod's projected token, and not the API token.
+"""Extra field for error responses. It tells `raftq run` that the pod's service account token is at fault, and not the
+API token.
 
 Wrappers of the second 0.2.0 release ignore this field and look for the word "pod" in `detail` instead, so the
 `detail` of these problems must contain that word.
@@ -49,14 +50,16 @@ _Hold = Annotated[Milliseconds, msgspec.Meta(ge=0, le=_MAX_HOLD)]
 
 
 class _Whereabouts(msgspec.Struct, frozen=True, kw_only=True):
-    """Where a candidate runs."""
+    """The request fields that identify the pod and container of a `raftq run --election` process."""
 
     container: _Place = ""
-    """The container as `POD-UID/NAME`. It is set only if a restart of the container proves that this instance has
-    exited.
+    """The caller's container, as `POD-UID/NAME`. The caller leaves it empty if its program could survive a restart of
+    the container.
     """
     pod: _Place = ""
-    """Name of the pod or machine. The name in a projected token takes precedence."""
+    """Name of the caller's pod or machine. It is ignored if the request has a service account token, which contains the
+    pod's name.
+    """
     namespace: _Place = ""
 
 
@@ -64,11 +67,13 @@ class JoinRequest(_Whereabouts, frozen=True, kw_only=True):
     key: _Key
     """Random secret that identifies this candidate."""
     stops_within_ms: Annotated[int, msgspec.Meta(ge=SHORTEST_LEASE, le=KEEPS_MS)] = 10_000
-    """Length of the lease in milliseconds, within which the program stops if it cannot renew. From 5,000 to 60,000, or
-    10^12 for a program that keeps running while the agents are unreachable.
+    """Duration of the singleton's lease in milliseconds, from 5,000 to 60,000. The program stops within this time if
+    the lease cannot be renewed. The special value 10^12 means that it keeps running (`--on-outage keep`).
     """
     hold_ms: _Hold = 0.0
-    """Maximum time in milliseconds for which the agent may hold the request before it responds."""
+    """Maximum milliseconds for which the agent may delay its response while the candidate is not yet allowed to start
+    (long polling).
+    """
     began_at: float = 0.0
     """Start time of the wrapper, in seconds since the epoch."""
 
@@ -79,13 +84,17 @@ class JoinAnswer(msgspec.Struct, frozen=True):
     namespace: str
     """Namespace of the candidate's pod. Empty outside of Kubernetes."""
     token: int | None = None
-    """Fencing token granted to the candidate, which may start once it has renewed the token. If `None`, the candidate
-    must join again.
+    """Fencing token granted to the candidate. The candidate must send one successful renewal with it before starting
+    the program. `None` if no token was granted, in which case the candidate must join again.
     """
     previous: int | None = None
-    """Fencing token of an earlier instance of this container, which the candidate must first report as stopped."""
+    """Fencing token of a program that ran in this container before the container restarted. If it is set, the candidate
+    must report that program as stopped, and then join again.
+    """
     problem: str | None = None
-    """A configuration problem and its remedy, which a waiting candidate should log."""
+    """Description of a configuration problem and its remedy, for the waiting candidate to log. `None` if there is no
+    problem.
+    """
 
 
 class RenewRequest(msgspec.Struct, frozen=True):
@@ -98,8 +107,8 @@ class RenewRequest(msgspec.Struct, frozen=True):
 class RenewAnswer(msgspec.Struct, frozen=True):
     members: tuple[str, ...]
     lease_ms: Milliseconds | None
-    """Milliseconds for which the program may run, counted from before the request was sent. If `None`, the program must
-    stop immediately.
+    """Milliseconds for which the program may run, counted from just before the wrapper sent the request. If `None`, the
+    program must stop immediately.
     """
     stop: bool
     """Whether the program should stop, because another candidate is to take over."""
@@ -108,8 +117,8 @@ class RenewAnswer(msgspec.Struct, frozen=True):
 class StopReport(_Whereabouts, frozen=True, kw_only=True):
     token: Annotated[int, msgspec.Meta(ge=1)]
     key: _Key | None = None
-    """Key of the candidate that ran the program. Without it, a report from a new instance of the same container proves
-    that the program has exited.
+    """Secret key of the candidate that ran the program. A restarted container no longer has that key, so it omits this
+    field and is identified by `container` instead.
     """
 
 
@@ -166,12 +175,12 @@ class ElectionApi:
     # ------------------------------------------------------------------------------------------------------- candidates
 
     async def join(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Add a candidate to the election. Respond as soon as it may start, or after `hold_ms`."""
+        """Add a candidate to a singleton's election. Respond as soon as it may start, or after `hold_ms`."""
         asked = await self._joins.read(request)
         if LONGEST_LEASE < asked.stops_within_ms < KEEPS_MS:
             detail = (
-                f"stops_within_ms is {asked.stops_within_ms}, which exceeds the maximum of {LONGEST_LEASE}; nothing "
-                "was done"
+                f"cannot join the election: the requested lease (stops_within_ms) of {asked.stops_within_ms} ms "
+                f"exceeds the maximum of {LONGEST_LEASE} ms; nothing was done"
             )
             raise Problem(422, "bad-lease", "Invalid lease duration", detail)
         pod = await self._identify(request, asked)
@@ -213,7 +222,7 @@ class ElectionApi:
         return json_response(RenewAnswer(self._members(request), renewal.lease_ms, renewal.stop))
 
     async def report_stopped(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Record that a program has exited, and respond once that is in the log."""
+        """Record that a singleton's program has exited. Respond once the record is in the Raft log."""
         report = await self._stops.read(request)
         namespace, digest = report.namespace, None if report.key is None else _digest(report.key)
         container = ""
@@ -230,8 +239,9 @@ class ElectionApi:
         return json_response({"members": self._members(request)})
 
     async def _identify(self, request: web.BaseRequest, claimed: _Whereabouts) -> PodIdentity:
-        """Identify the calling pod by its projected token or, without one, by what an authorized client claims.
+        """Identify the calling pod by its service account token.
 
+        If the request has no such token, trust the names in `claimed`, provided that the client is allowed to write.
         Raise `Problem` if the token is invalid or the client is not authorized.
         """
         scheme, _, token = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")
@@ -252,15 +262,16 @@ class ElectionApi:
         return pod
 
     def _container(self, claimed: _Whereabouts, pod: PodIdentity) -> str:
-        """Return the claimed container if its restart can prove that this instance has exited, otherwise "".
+        """Return the container ID from the request if it can be trusted, and otherwise an empty string.
 
-        In Kubernetes this requires a projected token. Only the token shows which pod the container belongs to, because
-        static pods have the same UID on every node.
+        A later restart of this container is taken as proof that the program has exited. In Kubernetes, the ID is
+        therefore trusted only if the request has a service account token. The ID alone is ambiguous, because static
+        pods have the same UID on every node.
         """
         return claimed.container if pod.uid or self._tokens is None else ""
 
     def _check_client(self, request: web.BaseRequest) -> None:
-        """Authorize a client that has no projected token. Raise `Problem` unless it may write."""
+        """Authorize a client that sent no service account token. Raise `Problem` unless it has write access."""
         try:
             self._auth.check(request, Access.WRITE)
         except Problem as problem:
@@ -312,7 +323,10 @@ class ElectionApi:
         return json_response({"holder": pod})
 
     async def release(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Record, on an operator's word, that a singleton has exited. Respond once that is in the log."""
+        """Record an operator's confirmation that a singleton with `--on-outage keep` has exited.
+
+        The agent cannot verify the exit. Respond once the record is in the Raft log.
+        """
         redirect_to_leader(self._raftq, request)
         wanted = await self._releases.read(request)
         name = self._find(path_parameter(request), wanted.namespace)
@@ -325,13 +339,19 @@ class ElectionApi:
         return json_response({"released": pod})
 
     def _find(self, name: str, namespace: str | None) -> str:
-        """Return the full name of an existing election. Raise `Problem` if there is none or the name is ambiguous."""
+        """Return `NAMESPACE/NAME` of an existing election, or just `NAME` outside of Kubernetes.
+
+        Raise `Problem` if no election matches, or if several do.
+        """
         named = [each.namespace for each in self._elections.list() if each.name == name]
         return full_name(find_namespace(name, namespace, named, "election", "election"), name)
 
 
 def _end_with_connection(request: web.BaseRequest) -> None:
-    """Cancel this request when the client disconnects, so that a candidate is not chosen if it cannot be told."""
+    """Cancel the current request handler when the client disconnects.
+
+    This prevents the leader from choosing a candidate that can no longer receive the response.
+    """
     connection, task = request.protocol, asyncio.current_task()
     if isinstance(connection, Connection) and task is not None:
         connection.call_at_end(partial(_cancel, task))
@@ -348,10 +368,13 @@ def _own_address(request: web.BaseRequest) -> str | None:
 
 
 def _named(request: web.BaseRequest, namespace: str) -> str:
-    """Return the full name of the election in the path. Raise `Problem` if the name is invalid."""
+    """Return the election name from the URL, prefixed with `namespace` if any. Raise `Problem` if it is invalid."""
     name = path_parameter(request)
     if ELECTION_NAME.fullmatch(name) is None:
-        detail = f"{name[:100]!r} is not a valid election name: use letters, digits, dots and dashes; nothing was done"
+        detail = (
+            f"{name[:100]!r} is not a valid election name: use letters, digits, dots and dashes, and start and end "
+            "with a letter or digit; nothing was done"
+        )
         raise Problem(422, "bad-name", "Invalid election name", detail)
     return full_name(namespace, name)
 

@@ -8,13 +8,15 @@ Each document event is one revision, with everything that its write changed. The
 
 A change of the whole document is sent as `{"document": ...}`. A client that reconnects to any node with `Last-Event-ID`
 (or `after`) misses no event and receives none twice. If the changes since that revision are no longer kept, the client
-gets 410 and must read the document first. With `prefix`, a client receives only changes to keys with that prefix. IDs
-without an event advance its position, so that it can resume even if its keys seldom change.
+gets 410 and must read the document first. With `prefix`, a client receives only changes to keys with that prefix.
+Keep-alive messages carry the current revision as their ID, so that such a client can resume even if its keys seldom
+change.
 
-Slow clients delay neither each other nor the event loop. Events are encoded once and written to a few clients at a
-time. After each round the sender sleeps for as long as it worked, so it uses at most half of the event loop's time. A
-client with too much unread data is disconnected, and resumes from the last event that it received. When a snapshot
-replaces the document, the changes in between are unknown, so all clients are disconnected and get 410 when they resume.
+Slow clients delay neither each other nor the event loop. Events are encoded once and written to 8 clients at a time.
+After writing to all clients, the sender sleeps for as long as it worked, so it uses at most half of the event loop's
+time. A client with too much unread data is disconnected, and resumes from the last event that it received. When a Raft
+snapshot replaces the document, the changes in between are unknown. All clients are then disconnected, and get 410 when
+they resume.
 """
 
 import asyncio
@@ -41,14 +43,14 @@ from raftq_k8s.raft.types import NO_INDEX, Index
 from raftq_k8s.state.document import HistoryCompacted, KeyChange
 
 KEEP_ALIVE_S = 15.0
-"""Interval between keep-alive messages, which show idle clients that the connection works."""
+"""Seconds between keep-alive messages on an event stream."""
 CLIENTS_PER_TURN = 8
 """Number of clients to write to before yielding to the event loop."""
 CATCH_UP_EVENTS = 64
 """Number of past events sent in one batch to a client that resumes."""
 MAX_UNREAD_BYTES = 32 << 20
-"""Maximum total size of the events that the clients of one `Broadcast` have not read yet. Each client gets an equal
-share, but at least `MIN_SHARE_BYTES`.
+"""Limit on the bytes buffered for slow clients of one `Broadcast`. It is divided equally among the clients, but each
+may buffer at least `MIN_SHARE_BYTES`.
 """
 MIN_SHARE_BYTES = 16 << 10
 
@@ -70,7 +72,7 @@ log = logging.getLogger(__name__)
 
 
 class EventStream:
-    """The event stream to one client."""
+    """A stream of server-sent events to one client."""
 
     def __init__(self, request: web.BaseRequest, *, position: int = 0, prefix: str = "") -> None:
         self.position = position
@@ -93,9 +95,10 @@ class EventStream:
         return response
 
     def send(self, data: bytes, max_unread_bytes: int = MAX_UNREAD_BYTES) -> None:
-        """Write without waiting, or disconnect the client if it has more than `max_unread_bytes` of unread data.
+        """Queue `data` for the client without waiting.
 
-        `data` is queued without being copied, so all clients share one buffer.
+        If more than `max_unread_bytes` are already queued, disconnect the client instead. `data` is not copied, so all
+        clients can share one buffer.
         """
         transport = self._request.transport
         if transport is None or transport.is_closing():
@@ -109,7 +112,7 @@ class EventStream:
             transport.write(data)
 
     async def drain(self) -> None:
-        """Wait until the client has read most of what was sent. Raise `ConnectionError` if it is too slow or gone."""
+        """Wait until the send buffer has drained. Raise `ConnectionError` if the client is too slow or disconnects."""
         try:
             async with asyncio.timeout(RESPONSE_GRACE_S):
                 await self._request.writer.drain()
@@ -136,9 +139,9 @@ class Broadcast:
     def __init__(self, start_feed: Callable[[], Feed], keep_alive: Callable[[EventStream], bytes]) -> None:
         """Create a broadcast without clients.
 
-        `start_feed` is called when the first client connects. The feed that it returns runs as long as there are
-        clients, and must send everything that happens after that call. `keep_alive` returns the message for an idle
-        client.
+        `start_feed` is called when the first client connects, and returns a coroutine function that produces the
+        events. That function runs as long as there are clients. It must send every event that occurs after the call of
+        `start_feed`. `keep_alive` returns the keep-alive message for a client.
         """
         self._start_feed = start_feed
         self._keep_alive = keep_alive
@@ -160,7 +163,7 @@ class Broadcast:
             self._cancel_tasks()
 
     async def send(self, events_for: Callable[[EventStream], bytes]) -> None:
-        """Send each client what `events_for` returns for it, if that is not empty."""
+        """Call `events_for` for each client's stream, and send the result to that client unless it is empty."""
         loop = asyncio.get_running_loop()
         worked_s = 0.0
         streams = tuple(self._streams)
@@ -175,7 +178,7 @@ class Broadcast:
         await asyncio.sleep(worked_s)
 
     def end(self) -> None:
-        """End all streams."""
+        """Finish the streams of all clients."""
         for stream in self._streams:
             stream.end()
 
@@ -185,7 +188,7 @@ class Broadcast:
             await self.send(self._keep_alive)
 
     async def _run(self, feed: Feed) -> None:
-        """Run a feed. When it returns or fails, disconnect all clients so that they can reconnect."""
+        """Run `feed`, which produces events. When it returns or fails, make all clients reconnect."""
         try:
             await feed()
         except Exception:
@@ -218,7 +221,7 @@ class EventApi:
         yield Route("GET", "/v1/leader/events", Access.READ, self.stream_leaders)
 
     def close(self) -> None:
-        """End all streams."""
+        """Finish the streams of all clients."""
         self._changes.end()
         self._leaders.end()
 
@@ -234,8 +237,8 @@ class EventApi:
             self._revisions_after(position)
         except HistoryCompacted as error:
             detail = (
-                "the requested changes are no longer available, because the change history starts at revision "
-                f"{error.oldest}: read the document, and then resume from its revision"
+                "cannot resume from the requested revision, because the stored change history starts at revision "
+                f"{error.oldest}: read the document again, and then resume from the document's revision"
             )
             raise Problem(
                 410, "compacted", "Change history compacted", detail, members={"oldest": error.oldest}
@@ -273,12 +276,18 @@ class EventApi:
     # --------------------------------------------------------------------------------------------------------- changes
 
     def _revisions_after(self, position: int) -> list["Revision"]:
-        """Return the changes after `position`, grouped by revision. Raise `HistoryCompacted` if some are gone."""
+        """Return the document's changes after revision `position`, grouped by revision.
+
+        Raise `HistoryCompacted` if some of these changes are no longer stored.
+        """
         changes = self._raftq.state.changes.since(position)
         return [Revision(index, tuple(group)) for index, group in groupby(changes, key=lambda change: change.revision)]
 
     async def _catch_up(self, stream: EventStream) -> None:
-        """Send past events, a few at a time and to one client at a time."""
+        """Send a resuming client the events that it missed, in batches of `CATCH_UP_EVENTS`.
+
+        Only one client's batch is encoded at a time, so that many resuming clients cannot stall the event loop.
+        """
         stream.send(_position(stream.position))
         while stream.position < self._raftq.state.document.applied_index:
             applied_index = self._raftq.state.document.applied_index
@@ -337,7 +346,7 @@ def _requested_position(request: web.BaseRequest, applied_index: int) -> int:
             400,
             "bad-revision",
             "Invalid revision",
-            "the query parameter after and the header Last-Event-ID must be revision numbers",
+            'the query parameter "after" and the header Last-Event-ID must be revision numbers',
         )
     return int(position)
 
@@ -351,9 +360,10 @@ class Revision(NamedTuple):
 
 
 def _new_events(revisions: Sequence[Revision], applied_index: Index) -> Callable[[EventStream], bytes]:
-    """Return a function that gives each stream the events that it lacks, and advances the stream's position.
+    """Return a function that encodes the events that a given stream has not received yet.
 
-    `revisions` holds all changes up to `applied_index`. Streams with the same position and prefix share one encoding.
+    The function also advances the stream's position to `applied_index`. `revisions` must hold all new changes up to
+    that index. Streams with the same position and prefix share the encoded bytes.
     """
     encoded: dict[tuple[int, str], bytes] = {}
 
@@ -373,7 +383,7 @@ def encode_events(revisions: Iterable[Revision], position: int, prefix: str) -> 
 
 
 def _position(position: int) -> bytes:
-    """Encode an ID without an event, which tells the client that it has missed nothing up to that revision."""
+    """Encode a message that only sets the client's last event ID to the revision `position`."""
     return b":\nid: %d\n\n" % position
 
 

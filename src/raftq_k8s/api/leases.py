@@ -1,6 +1,6 @@
-"""The HTTP route that lists the Kubernetes Leases that the agents may release.
+"""The route `GET /v1/leases`. It lists the Kubernetes Leases that the agents release when their holder exits.
 
-The Raft leader has the most accurate list, because it is the member that releases them.
+Only the Raft leader releases Leases, so its list is the most accurate.
 """
 
 from collections.abc import Iterator

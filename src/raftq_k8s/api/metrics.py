@@ -227,7 +227,7 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_label_pending",
             "gauge",
-            "1 if the pods' role labels may not yet match the result of the Raft election, otherwise 0",
+            "1 if the pods' role labels may not yet reflect the current Raft leader, otherwise 0",
         ),
         MetricInfo(
             "raftq_labelled_leaders",
@@ -255,7 +255,7 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_direct_route_pending",
             "gauge",
-            "1 if the direct route's EndpointSlices may not yet match the result of the Raft election, otherwise 0",
+            "1 if the direct route's EndpointSlices may not yet reflect the current Raft leader, otherwise 0",
         ),
         MetricInfo(
             "raftq_leader_service_led",
@@ -292,8 +292,8 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_leases_ran_out_total",
             "counter",
-            "Number of times that a Kubernetes Lease listed in release_leases expired instead of being released "
-            "early, by the reason why the agent could not confirm that its holder had exited",
+            "Number of times that a Kubernetes Lease in release_leases expired without an early release; the reason "
+            "label shows why its holder's exit could not be confirmed",
             ("lease", "reason"),
         ),
         MetricInfo(
@@ -384,19 +384,24 @@ _REQUEST_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.05, 0.25, 2.5)
 _DISK_TIMEOUT_S = 0.5
 
 _OTHER = "other"
-"""Label value for the route and method of requests that match no route, so that clients cannot create new series."""
+"""Value of the labels `route` and `method` for requests that match no route. Using one fixed value stops clients from
+creating unlimited series.
+"""
 
 
 class RequestStatistics:
-    """Statistics of the HTTP requests since this process started. `observe` runs for every request, so it
-    must be fast.
+    """Counts and durations of the HTTP requests since this process started.
+
+    `observe` runs for every request, so it must be fast.
     """
 
     def __init__(self) -> None:
         self.counts: Counter[tuple[str, str, int]] = Counter()
         """Number of requests by route, method and status code."""
         self.durations = {access: histograms.Histogram(_REQUEST_BUCKETS_S) for access in Access}
-        """Request durations by kind of access. One histogram per route would dominate the time of a scrape."""
+        """Histograms of request durations, one for each `Access` category. One for each route would make scrapes too
+        slow.
+        """
 
     def observe(self, route: Route | None, response: web.StreamResponse, seconds: float) -> None:
         if route is None:
@@ -415,7 +420,7 @@ class _VolumeSpace:
         self._measurement: asyncio.Task[dict[str, int]] | None = None
 
     async def measure(self) -> Mapping[str, int]:
-        """Return the `used` and `free` bytes, or nothing if the volume does not exist yet or the disk hangs."""
+        """Return the `used` and `free` bytes. Return an empty mapping if measuring fails or takes over 0.5 seconds."""
         if self._measurement is None or self._measurement.done():  # a hanging disk blocks at most one thread
             self._measurement = asyncio.create_task(asyncio.to_thread(self._measure))
         done, _ = await asyncio.wait({self._measurement}, timeout=_DISK_TIMEOUT_S)
@@ -499,7 +504,10 @@ class Metrics(Collector):
         yield from _part_metrics(self._parts)
 
     def _failover_metrics(self) -> Iterator[Metric]:
-        """Yield the metrics of the last failover. It is cached, because its computed time varies between calls."""
+        """Yield the time and duration of the last failover.
+
+        The failover is cached, because its timestamp would otherwise vary slightly from one scrape to the next.
+        """
         failovers = self._raftq.failovers()
         if not failovers or failovers[-1].from_ is None:  # the first election is not a failover
             return
@@ -528,7 +536,7 @@ def _node_metrics(status: NodeStatus) -> Iterator[Metric]:
 
 
 def _member_metrics(status: NodeStatus, members: Sequence[MemberStatus]) -> Iterator[Metric]:
-    """Yield the metrics about members. Only the leader knows most of them, so other nodes lack those series."""
+    """Yield the metrics about members. Only the leader reports lag, round-trip times and tolerable failures."""
     yield _metrics("raftq_members", {"voter": len(status.voters), "connected": len(status.connected)})
     yield _info("raftq_member_info", {(member.name,) for member in members})
     if status.role is RaftRole.LEADER:
@@ -624,12 +632,15 @@ def _part_metrics(parts: AgentParts) -> Iterator[Metric]:
 
 
 def _metric(name: str, value: float) -> Metric:
-    """Build a declared counter or gauge that has no labels."""
+    """Build the counter or gauge `name` from `METRICS`, for a metric without labels."""
     return _metrics(name, {(): value})
 
 
 def _metrics(name: str, values: Mapping[Any, float]) -> Metric:
-    """Build a declared counter or gauge. Each key of `values` is a label value, or a tuple of all label values."""
+    """Build the counter or gauge `name` from `METRICS`.
+
+    Each key of `values` is a tuple of label values, or a single value if the metric has one label.
+    """
     _, kind, description, labels = declared = METRICS[name]
     family_type = CounterMetricFamily if kind == "counter" else GaugeMetricFamily
     family = family_type(name, description, labels=labels, unit=declared.unit)
@@ -639,7 +650,7 @@ def _metrics(name: str, values: Mapping[Any, float]) -> Metric:
 
 
 def _info(name: str, series: Iterable[tuple[str, ...]]) -> Metric:
-    """Build a declared info metric. Each item of `series` has the values of all its labels."""
+    """Build the info metric `name` from `METRICS`. Each item of `series` is the tuple of label values of one series."""
     declared = METRICS[name]
     family = InfoMetricFamily(name.removesuffix("_info"), declared.help, labels=declared.labels)
     for label_values in sorted(series):
@@ -652,7 +663,7 @@ def _histogram(name: str, durations: histograms.Histogram) -> Metric:
 
 
 def _histograms(name: str, durations: Mapping[Any, histograms.Histogram]) -> Metric:
-    """Build a declared histogram. Each key of `durations` is a tuple of all label values."""
+    """Build the histogram `name` from `METRICS`. Each key of `durations` is a tuple of label values."""
     declared = METRICS[name]
     family = HistogramMetricFamily(name, declared.help, labels=declared.labels, unit=declared.unit)
     for key, histogram in durations.items():

@@ -1,7 +1,7 @@
 """The OpenAPI 3.1 document at `/v1/openapi.json`.
 
-Paths come from the routes, schemas of responses from the structs that handlers send, and the rest from `OPERATIONS`.
-Tests check that each route is described, and that the server responds as the document says.
+The paths come from the server's routes, and the response schemas from the structs that the handlers send. Everything
+else is declared in `OPERATIONS`. Tests check that each route is described, and that the server responds as described.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -64,7 +64,9 @@ class Operation(NamedTuple):
     summary: str
     responses: Mapping[int, Json]
     problems: Mapping[int, str] = MappingProxyType({})
-    """Error responses by status code, in addition to those that all routes with the same kind of access have."""
+    """Descriptions of this operation's error responses, by status code. They add to or override those from
+    `_common_problems`.
+    """
     parameters: tuple[Json, ...] = ()
     body: Json | None = None
 
@@ -92,10 +94,7 @@ def _common_problems(route: Route, operation: Operation) -> dict[int, str]:
     if route.access is not Access.PROBE:
         problems |= {
             401: "the request has no bearer token",
-            403: (
-                "the API token is invalid, or the agent has no API token configured and does not allow this request "
-                "without one"
-            ),
+            403: ("the API token is invalid, or the request requires an API token but the agent has none configured"),
             503: "the agent temporarily cannot serve the request; nothing was done, so it is safe to retry",
         }
     if route.access in (Access.WRITE, Access.ADMINISTER):
@@ -287,14 +286,14 @@ _REDIRECT = _parameter(
     "query",
     "redirect",
     {"enum": ["0", "1"], "default": "0"},
-    "if 1, a follower redirects the client to the leader instead of forwarding the request",
+    "if 1, a follower redirects the client to the leader instead of handling the request itself",
 )
 _LOOK = _parameter(
     "query",
     "look",
     {"enum": ["0", "1"], "default": "0"},
-    "if 1, only read the state, for example for monitoring; if 0, the agent assumes that the caller is the "
-    "application and will start if the response allows it",
+    "set to 1 to read the state without side effects, as monitoring should; with 0, the agent assumes that the caller "
+    "is the application, and that it will start if the response allows it",
 )
 _PREFIX = _parameter("query", "prefix", _TEXT, "include only keys that start with this prefix")
 _ENTITY_TAG = r'^(\*|"[0-9]{1,18}")$'
@@ -436,7 +435,7 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
     ),
     ("GET", "/v1/events"): Operation(
         "Stream changes to the document as server-sent events of type `change`, one per revision",
-        {200: _response(_TEXT, content_type=_EVENTS, X_Raftq_Applied_Index="revision at which the stream starts")},
+        {200: _response(_TEXT, content_type=_EVENTS, X_Raftq_Applied_Index="current revision when the stream opened")},
         {
             410: (
                 "the changes after the requested revision are no longer available: read the document, and then resume "

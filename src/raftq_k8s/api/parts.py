@@ -1,4 +1,4 @@
-"""The parts of an agent whose state the HTTP API shows."""
+"""The agent components that the HTTP API reads in order to report status and metrics."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -37,7 +37,7 @@ class LoopStatistics(Protocol):
 
 
 class KubernetesParts(Protocol):
-    """The parts that an agent has only on Kubernetes, implemented in the `agent` package."""
+    """The components that an agent has only on Kubernetes. The `agent` package implements this protocol."""
 
     client: KubeClient
     label: LabelController
@@ -49,7 +49,7 @@ class KubernetesParts(Protocol):
 
 
 class Handovers(Protocol):
-    """The handover controller, implemented in the `agent` package."""
+    """The controller that moves leadership away from an unhealthy pod. The `agent` package implements it."""
 
     blocked: StayReason | None
 
@@ -62,7 +62,7 @@ class Handovers(Protocol):
 
 
 class AgentParts(NamedTuple):
-    """The parts of an agent whose state the HTTP API shows. A field is `None` if the agent has no such part."""
+    """The agent components that the HTTP API reads. A field is `None` if the agent does not have that component."""
 
     volume: Path | None = None
     transport: WebsocketTransport | None = None
@@ -77,7 +77,7 @@ class AgentParts(NamedTuple):
     """Returns the failovers that this member remembers, including those from before its process last started."""
 
     def health(self, status: NodeStatus) -> HealthReport:
-        """Return what the agent with this status knows about its pod and its application."""
+        """Return the readiness of this agent's pod and the health of its application. `status` is the agent's own."""
         readiness = None if self.pods is None else self.pods.readiness
         pod = None if readiness is None else readiness.health(status.member)
         blocked = None if self.handover is None else self.handover.blocked

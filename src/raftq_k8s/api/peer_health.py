@@ -1,8 +1,8 @@
-"""An agent's response to `GET /is-application-healthy`, which a leader checks before it hands over to that agent.
+"""The response to `GET /is-application-healthy`. A leader checks it before it hands leadership to another agent.
 
 The status code shows whether the application passes its health check. The other values are in two headers, so that
-agents of earlier releases still understand the response. The route needs no token. Times are sent as ages, so clocks
-need not be synchronized.
+agents of earlier versions still understand the response. The route needs no API token. Past events are sent as ages in
+seconds, so clocks need not be synchronized.
 """
 
 import asyncio
@@ -22,9 +22,10 @@ HANDOVERS_HEADER: Final = "X-Raftq-Handovers"
 class PeerHealth(NamedTuple):
     application_healthy: bool = True
     may_lead: bool = True
-    """False for a member that has the setting `nofailover`, or is shutting down."""
+    """Whether the member is willing to become the leader. False if it has the setting `nofailover` or is shutting down.
+    """
     handover_ages_s: tuple[float, ...] = ()
-    """Time since each of the member's recent handovers."""
+    """Seconds since each recent occasion on which the member handed over its leadership."""
 
     def headers(self) -> dict[str, str]:
         ages = ",".join(f"{age_s:.1f}" for age_s in self.handover_ages_s)
@@ -35,12 +36,15 @@ class PeerHealth(NamedTuple):
         """Parse a response from its status code and headers. Raise `ValueError` if a header is invalid."""
         ages_s = tuple(map(float, filter(None, headers.get(HANDOVERS_HEADER, "").split(","))))
         if not all(0 <= age_s < math.inf for age_s in ages_s):
-            raise ValueError(f"{HANDOVERS_HEADER} has an invalid age")
+            raise ValueError(f"the header {HANDOVERS_HEADER} must list finite, non-negative numbers of seconds")
         return cls(status == HTTPStatus.OK, headers.get(MAY_LEAD_HEADER) != "false", ages_s)
 
 
 async def ask_peer(address: str, timeout_s: float) -> PeerHealth | None:
-    """Query the health of the agent at `host:port`. Return `None` if it gives no valid response or lacks the route."""
+    """Query `/is-application-healthy` of the agent at `address` (`host:port`).
+
+    Return `None` if the request fails, the response is invalid, or the agent's version does not have this route.
+    """
     try:
         async with (
             asyncio.timeout(timeout_s),

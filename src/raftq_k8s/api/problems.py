@@ -1,8 +1,8 @@
-"""Error responses as problem details (RFC 9457): a machine-readable type, a title, and a description of the case.
+"""Error responses in the problem details format (RFC 9457), with a machine-readable type, a title and a detail.
 
-Handlers raise `Problem`, and the server sends it. Errors of the node and of the state machine are mapped to status
-codes only here. After 429 or 503, nothing was done and the client may retry. After a 504 with `"outcome": "unknown"`,
-the write may or may not take effect, so the client should read before it retries.
+Handlers raise `Problem`, and the server sends it. This module also maps the common errors of the node and the state
+machine to status codes. After 429 or 503, a write was not applied and the client may retry. After a 504 with
+`"outcome": "unknown"`, the write may or may not take effect, so the client should read before it retries.
 """
 
 from collections.abc import Mapping
@@ -27,9 +27,8 @@ _encode = msgspec.json.Encoder().encode
 class Problem(Exception):
     """An error that is sent to the client as problem details.
 
-    `kind` is the last part of the type, `urn:raftq:problem:KIND`. `members` are additional members of the JSON object.
-    `close` closes the connection after the response, for cases where its remaining input is unreliable or not worth
-    reading.
+    `kind` is the last part of the type, `urn:raftq:problem:KIND`. `members` are extra fields for the JSON body. Set
+    `close` to close the connection after the response, for example if the rest of the request will not be read.
     """
 
     def __init__(
@@ -79,7 +78,7 @@ def body_too_large(limit_bytes: int) -> Problem:
 
 
 def too_many_connections(members: Mapping[str, object] | None = None) -> Problem:
-    """Return the problem for an exceeded connection limit. `members` are added to the JSON object."""
+    """Return the 503 error for an exceeded connection limit. `members` are extra fields for its JSON body."""
     detail = "this agent has too many open connections (see the setting connection_limit); nothing was done"
     return Problem(
         503, "too-many-connections", "Too many connections", detail, headers=RETRY_AFTER, members=members, close=True
@@ -106,7 +105,7 @@ def no_leader(advice: str = "nothing was done") -> Problem:
 
 
 def not_caught_up() -> Problem:
-    detail = "this member has not caught up with the leader since it started, so its data may be stale"
+    detail = "this member cannot serve data yet, because it has not caught up with the leader since it started"
     return Problem(503, "not-caught-up", "Not caught up", detail, headers=RETRY_AFTER)
 
 
@@ -125,7 +124,7 @@ def no_such_key(headers: Mapping[str, str], members: Mapping[str, object] | None
 
 
 def from_error(error: Exception) -> Problem:
-    """Convert an error that `Raftq` documents to a problem. Any other exception becomes an internal error."""
+    """Convert an exception raised by `Raftq` to an HTTP error. An unexpected exception becomes status 500."""
     match error:
         case errors.NoLeader() | errors.NotLeader() | errors.NotStarted():
             return no_leader()
@@ -164,8 +163,8 @@ def from_document_rejection(
             command, commands.FinishUpload
         ) and condition == len(command.conditions):
             detail = (
-                f"only {found} of {command.keys} keys were uploaded, possibly because another upload started or the "
-                "session expired: upload the document again; nothing changed"
+                f"cannot finish the upload: {command.keys} keys were expected, but it has {found} (another upload may "
+                "have started, or the session may have expired); upload the document again; nothing changed"
             )
             return Problem(409, "upload-incomplete", "Upload incomplete", detail, members={"revision": revision})
         case commands.DocumentNotObject(revision):
@@ -175,7 +174,7 @@ def from_document_rejection(
             return Problem(507, "document-full", "Document full", detail, members={"revision": revision})
         case commands.PatchTooExpensive(revision, limit_bytes):
             detail = (
-                f"applying the patch would require parsing more than {limit_bytes >> 20} MiB of stored values: "
+                f"cannot apply the patch, because it would parse more than {limit_bytes >> 20} MiB of stored values: "
                 "replace those values instead of patching them; nothing changed"
             )
             return Problem(413, "patch-too-expensive", "Patch too expensive", detail, members={"revision": revision})
@@ -200,5 +199,9 @@ def _key_of_condition(command: commands.DocumentCommand | commands.UploadCommand
 
 def _describe_found(key: str | None, found: int) -> str:
     if key is None:
-        return f"the document is at revision {found}"
-    return f"{key!r} is at revision {found}" if found else f"there is no key {key!r}"
+        return f"the write's condition failed: the document is at revision {found}"
+    return (
+        f"the write's condition failed: the key {key!r} is at revision {found}"
+        if found
+        else f"the write's condition failed: there is no key {key!r}"
+    )

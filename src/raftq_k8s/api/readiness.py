@@ -1,13 +1,13 @@
-"""Readiness: whether a pod receives requests, and whether a rollout may continue with the next pod.
+"""Decides whether this member is ready. A ready pod receives requests, and lets a rollout proceed to the next pod.
 
 A member is ready once it has caught up with a leader since its start. It stays ready if it later loses the leader or
 the quorum, and it does not have to be the leader.
 
-A member that finds no leader becomes ready after a minute, so that a rollout that repairs a lost quorum can continue.
-The exception is when another pod leads. Then a quorum exists that this member cannot join, perhaps because of its new
-release, so the member stays unready and the rollout stops at the first pod. Only the Kubernetes API can show whether
-another pod leads, so the member also stays unready until the API has responded. No pod has the leader label during a
-leader change, so a leader counts as present until it is missing from several consecutive pod lists.
+A member that finds no leader becomes ready after 60 seconds, so that a rollout can repair a lost quorum. It stays
+unready, however, if another pod is the leader. In that case a quorum exists that this member cannot join, perhaps
+because of its new version, and the rollout should stop at this pod. Only the Kubernetes API can show whether another
+pod leads, so the member also stays unready until the API has responded. No pod has the leader label during a leader
+change, so a leader counts as present until it is missing from 3 consecutive pod lists.
 
 A member without a leader also stays unready while some peers belong to another cluster, because it is unclear which
 cluster is the right one (see `raft.other_clusters`). A member that is already serving stays ready and logs an error.
@@ -27,22 +27,20 @@ from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds
 
 READY_WITHOUT_LEADER_MS: Milliseconds = 60_000.0
 _REPORT_AFTER_MS: Milliseconds = 10_000.0
-"""Time without a leader after which the missing voters are logged."""
+"""Milliseconds without a leader after which this member logs a warning that lists the unreachable voters."""
 _CHECK_INTERVAL_S = 5.0
 _LISTS = 3
-"""Number of consecutive pod lists that must show no leader. Listing starts early enough for them to be complete after
-`READY_WITHOUT_LEADER_MS`.
-"""
+"""Number of consecutive pod lists that must show no leader before this member concludes that no other pod leads."""
 
 _log = logging.getLogger(__name__)
 
 ListReadyLeaders: TypeAlias = Callable[[], Awaitable[tuple[str, ...]]]
-"""Returns the names of the Ready pods with the leader label. Raises `KubeError` if they cannot be listed."""
+"""A function that returns the names of the Ready pods with the leader label. It raises `KubeError` on failure."""
 
 
 class Readiness:
     def __init__(self, raftq: Raftq, list_ready_leaders: ListReadyLeaders | None = None) -> None:
-        """Create the check. Without `list_ready_leaders`, it assumes that no other pod leads."""
+        """Create the readiness check. Without `list_ready_leaders`, it assumes that no other pod is the leader."""
         self._raftq = raftq
         self._list_ready_leaders = list_ready_leaders
         self._lists: deque[tuple[str, ...]] = deque([()] if list_ready_leaders is None else [], _LISTS)
@@ -67,8 +65,11 @@ class Readiness:
             await asyncio.sleep(_CHECK_INTERVAL_S)
 
     async def check(self) -> None:
-        """Log peers that belong to other clusters. Without a leader, log the missing voters and list the
-        leader pods.
+        """Log warnings about the cluster, and refresh the data that readiness depends on.
+
+        Peers that belong to another cluster are always logged. After 10 seconds without a leader, the unreachable
+        voters are logged too. After 45 seconds, a member that has not caught up also lists the pods with the leader
+        label.
         """
         status = self._raftq.status()
         self._report_other_clusters(status)
@@ -122,15 +123,15 @@ def unready_reason(status: NodeStatus, ready_leaders: tuple[str, ...] | None) ->
     problem = f"no leader for {status.leaderless_ms / 1000:.0f} s: {_describe_connections(status)}"
     if status.leaderless_ms < READY_WITHOUT_LEADER_MS:
         return (
-            f"{problem}; this member will become ready without a leader after {READY_WITHOUT_LEADER_MS / 1000:.0f} s, "
-            "unless another pod is the leader"
+            f"{problem}; this member will become ready anyway once it has had no leader for "
+            f"{READY_WITHOUT_LEADER_MS / 1000:.0f} s in total, unless another pod is the leader"
         )
     if ready_leaders is None:
         return f"{problem}; waiting for the Kubernetes API to report whether another pod is the leader"
     if ready_leaders:
         return (
-            f"{problem}; {', '.join(ready_leaders)} is the leader, but this member cannot join it: compare this "
-            "member's raftq version, shared secret and network access with those of the other members"
+            f"{problem}; {', '.join(ready_leaders)} is the leader, but this member cannot join it: check that this "
+            "member can reach the others, and has the same shared secret and a compatible raftq version"
         )
     return None
 

@@ -24,11 +24,13 @@ class HealthReport(msgspec.Struct, frozen=True):
     application_healthy: bool | None = None
     """Whether the application passes `application_health_check`. `None` without that setting."""
     leader_endpoints: tuple[str, ...] | None = None
-    """The Ready pods with the leader label, which are the endpoints of a Service that selects that label. `None`
-    outside of Kubernetes, and until the pods have been read."""
+    """Names of the Ready pods with the leader label. A Service that selects the label routes to these pods. `None`
+    outside of Kubernetes, and until the pods have been read.
+    """
     handover_blocked: str | None = None
-    """Why this agent keeps the leadership although it should hand over: `disabled`, `paused`, `starting`,
-    `no-successor`, `back-off`, `api-unavailable` or `transfer-failed`."""
+    """Why this agent remains the leader although its pod or application is unhealthy: `disabled`, `paused`, `starting`,
+    `no-successor`, `back-off`, `api-unavailable` or `transfer-failed`. `None` if no handover is blocked.
+    """
 
 
 class RoutingProblem(msgspec.Struct, frozen=True):
@@ -39,13 +41,18 @@ class RoutingProblem(msgspec.Struct, frozen=True):
     message: str
     """Human-readable description of the problem."""
     handover_blocked: str | None = None
-    """Why the leader does not hand over, as in `health.handover_blocked` of its status."""
+    """Why the unhealthy leader does not transfer its leadership. The values are those of `health.handover_blocked` in
+    `/v1/status`.
+    """
 
 
 def find_routing_problems(
     leader: MemberId | None, health: HealthReport, leader_endpoints: Sequence[str] | None
 ) -> Iterator[RoutingProblem]:
-    """Yield the problems, causes first. `health` is the leader's own report, and is empty if there is none."""
+    """Yield the reasons why traffic does not reach a healthy application on the leader, root causes first.
+
+    `health` is the leader's report about itself. Pass an empty `HealthReport` if that report is unavailable.
+    """
     blocked = next((each for each in StayReason if each == health.handover_blocked), None)
     stays = "" if blocked is None else f" Leadership stays there because {blocked.description}."
     if health.pod_ready is False:

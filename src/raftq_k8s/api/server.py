@@ -47,12 +47,13 @@ from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import RaftRole
 
 SHUTDOWN_GRACE_S = 3.0
-"""Time that running requests get to finish when the server closes."""
+"""Seconds that requests in progress get to finish when the server closes."""
 BACKLOG = 1024
 _READS = frozenset({hdrs.METH_GET, hdrs.METH_HEAD})
 _SERVED_BEYOND_LIMIT = frozenset({Access.PROBE, Access.CANDIDATE})
-"""Kinds of access that are served beyond the connection limit. Candidates are included because a singleton stops if it
-cannot renew its lease. The join handler already rejects waiting candidates before the limit is reached.
+"""The categories of route that are still served on connections beyond the connection limit. `CANDIDATE` is included
+because a singleton stops if it cannot renew its lease. Standbys cannot use up these connections, because the join
+handler turns them away before the limit is reached.
 """
 
 log = logging.getLogger(__name__)
@@ -62,9 +63,9 @@ class HttpLimits(msgspec.Struct, frozen=True):
     body_bytes: int = 1 << 20
     connections: int = 2048
     idle_timeout_s: float = 75.0
-    """Time after which a connection is closed if its client sends no request or reads no response."""
+    """Seconds after which a connection is closed if its client sends no request or does not read its response."""
     operation_timeout_s: float = 5.0
-    """Maximum time that a write waits to be committed, or that a read waits for a leader."""
+    """Maximum seconds that a write waits to be committed, or that a read waits for a leader."""
 
 
 class HttpApi:
@@ -165,7 +166,7 @@ class HttpApi:
         self.connections.is_draining = self._readiness.is_draining = True
 
     def role_changed(self, role: RaftRole) -> None:
-        """Make clients reconnect when this node loses leadership, so that they reach the new leader."""
+        """Make clients reconnect when this node loses leadership, so that a Service routes them to the new leader."""
         if role is RaftRole.LEADER:
             self.connections.outdated_before = -inf
         elif self._was_leader:
@@ -224,7 +225,7 @@ class HttpApi:
         return json_response(await asyncio.to_thread(self._describe))
 
     def _describe(self) -> Mapping[str, object]:
-        """Build the OpenAPI document. Call this in a thread: it is too slow for the event loop, mainly the import."""
+        """Build the OpenAPI document. Call this in a thread, because importing `openapi` would block the event loop."""
         from raftq_k8s.api import openapi
 
         return openapi.document(self.routes, version=self._version, needs_token=self._auth.needs_token)

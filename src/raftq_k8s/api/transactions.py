@@ -9,8 +9,9 @@ get the same revision:
 A condition without `key` applies to the whole document, whose revision is that of its last change.
 
 To make each write take effect exactly once, a client opens a session and sends `Idempotency-Key: SESSION/SEQUENCE` with
-each write, using increasing sequence numbers. A write that is retried on any node gets the original response again.
-Idle sessions expire, so a client that lost the response to `POST /v1/sessions` can simply open another one.
+each write, using increasing sequence numbers. A write that is retried on any node gets the original response again, as
+long as the session still stores that response. Idle sessions expire, so a client that lost the response to
+`POST /v1/sessions` can simply open another one.
 """
 
 import re
@@ -64,7 +65,7 @@ _decode = msgspec.json.Decoder(TransactionBody).decode
 
 
 class DocumentWriter:
-    """Submits a request's changes to the document, within a session if the request has an `Idempotency-Key`."""
+    """Submits writes of the document to Raft. A request with an `Idempotency-Key` is applied at most once."""
 
     def __init__(self, raftq: Raftq, timeout_s: float) -> None:
         """Create a writer. `timeout_s` limits how long a write waits to be committed."""
@@ -96,7 +97,7 @@ class DocumentWriter:
         raise from_document_rejection(result, command)
 
     def leader_header(self) -> dict[str, str]:
-        """Return the header `X-Raftq-Leader`, or no header if no leader is known."""
+        """Return a dict with the header `X-Raftq-Leader`, or an empty dict if no leader is known."""
         leader = self._raftq.leadership().leader
         if leader != self._leader:
             self._leader = leader
@@ -190,8 +191,8 @@ def _condition(body: ConditionBody) -> commands.RevisionCondition:
             return commands.RevisionCondition(body.key, (NO_INDEX,))
         case _:
             raise _bad_transaction(
-                "a condition must have a key and either revision or exists, or only revision if it applies to the "
-                "whole document"
+                'a condition must have the fields "key" and "revision", or "key" and "exists", or only "revision" to '
+                "check the whole document"
             )
 
 
@@ -210,8 +211,8 @@ def _operation(body: OperationBody) -> commands.Operation:
                 return commands.ReplaceDocument(validate_document(bytes(document)))
             case _:
                 raise _bad_transaction(
-                    "an operation must have exactly one of the fields put (together with value), delete, patch and "
-                    "replace"
+                    'an operation must have exactly one of the fields "put", "delete", "patch" and "replace", and '
+                    '"put" also requires "value"'
                 )
     except InvalidJson as error:
         raise not_json(error) from None

@@ -25,10 +25,10 @@ from raftq_k8s.node.errors import NotStarted
 from raftq_k8s.node.raftq import Raftq
 
 REFRESH_S = 1.0
-"""Interval between the events sent to a page while the leader does not change."""
+"""Seconds between updates of the web UI while the leader does not change."""
 MIN_REFRESH_S = 0.1
 ROUND_S = 0.25
-"""Maximum time that an event waits for members to respond."""
+"""Maximum seconds that an update of the web UI waits for the other members to respond."""
 
 _FILES = Path(raftq_k8s.__file__).parent / "ui"
 _CONTENT_TYPES = {
@@ -55,8 +55,7 @@ class PageApi:
     def __init__(self, raftq: Raftq, own_answer: Callable[[], Answer], max_pages: int, *, needs_token: bool) -> None:
         """Create the handlers.
 
-        `own_answer` returns this agent's part of the cluster view. `needs_token` is true if reads require the API
-        token.
+        `own_answer` returns this agent's own status report. `needs_token` is true if reads require the API token.
         """
         self._raftq = raftq
         self._own_answer = own_answer
@@ -65,11 +64,11 @@ class PageApi:
         self._files = {file.name: file for folder in (_FILES, _FILES / "vendor") for file in folder.iterdir()}
         self._pages = Broadcast(lambda: self._feed, lambda _: b":\n\n")
         self._polls: set[EventStream] = set()
-        """Streams that are closed after one event."""
+        """The streams that were requested with `?once=1`. Each is closed after one event."""
         self._authorization: dict[str, str] = {}
-        """`Authorization` header of the page that connected last. It is used to query the other members."""
+        """`Authorization` header of the browser that connected last. This agent uses it to query the other members."""
         self._latest = b""
-        """The most recent event, which is sent to a page that connects between two rounds."""
+        """The most recent event. A newly connected browser gets it immediately, without waiting for the next update."""
 
     def routes(self) -> Iterator[Route]:
         yield Route("GET", "/", Access.PROBE, self.redirect_to_page)
@@ -78,7 +77,7 @@ class PageApi:
         yield Route("GET", "/ui/events", Access.READ, self.stream_cluster)
 
     def close(self) -> None:
-        """End all streams."""
+        """Finish the event streams of all open web UI pages."""
         self._pages.end()
 
     async def redirect_to_page(self, request: web.BaseRequest) -> web.StreamResponse:
@@ -94,7 +93,10 @@ class PageApi:
         return _file_response(file)
 
     async def stream_cluster(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Stream the cluster view. With `?once=1`, send only one event, for pages behind a buffering proxy."""
+        """Stream the state of all members as server-sent events.
+
+        With `?once=1`, send one event and close the stream. The web UI polls in this way if a proxy buffers the stream.
+        """
         stream = EventStream(request)
         if stream.is_head:
             return web.Response(headers={hdrs.CONTENT_TYPE: "text/event-stream"})

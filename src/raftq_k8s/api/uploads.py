@@ -1,8 +1,9 @@
-"""HTTP routes of `/v1/upload`, which replace the document with one that is too large for a single request.
+"""The routes of `/v1/upload`. They replace the document with new contents that are too large for one request.
 
-Each `POST` adds the members of a JSON object to the upload of the client's session. `PUT` then replaces the document
-with the upload, provided that the upload has the number of keys given in the body: `{"keys": 41}`. Both methods require
-`Idempotency-Key`, so a retried request takes effect only once. Readers see either the old document or the new one.
+Each `POST` adds the keys of a JSON object to the pending upload of the client's session. `PUT` then replaces the
+document with the uploaded keys. Its body, such as `{"keys": 41}`, must give the total number of these keys. Both
+methods require `Idempotency-Key`, so a retried request takes effect only once. Readers see either the old document or
+the new one.
 """
 
 from collections.abc import Iterator
@@ -29,7 +30,7 @@ class FinishRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class UploadApi:
     def __init__(self, raftq: Raftq, bodies: BodyReader, writer: DocumentWriter, timeout_s: float) -> None:
-        """Create the handlers. `timeout_s` limits how long the first upload waits for the cluster version to rise."""
+        """Create the handlers. `timeout_s` limits the wait for the cluster version upgrade that uploads require."""
         self._raftq = raftq
         self._bodies = bodies
         self._writer = writer
@@ -64,17 +65,17 @@ class UploadApi:
         return json_response({"revision": result.revision}, headers=self._writer.leader_header())
 
     async def _prepare(self, request: web.BaseRequest) -> None:
-        """Raise the cluster version to one that supports uploads, unless it already does.
+        """Upgrade the cluster version to `UPLOAD_VERSION` if it is lower.
 
-        Only the leader can do this, so other nodes raise `Redirect`. Raise `Problem` if the version cannot be raised.
+        Only the leader can upgrade the version, so other nodes raise `Redirect` in that case. Raise `Problem` if the
+        upgrade is not possible.
         """
         if self._raftq.members.version >= UPLOAD_VERSION:
             return
         redirect_to_leader(self._raftq, request)
         if not await self._raftq.members.raise_version(UPLOAD_VERSION, self._timeout_s):
             detail = (
-                "uploads cannot be enabled while a member runs a raftq version that does not support them, a member "
-                "is unavailable, or the cluster is paused: finish the upgrade, and make sure that all members are up "
-                "and the cluster is not paused; nothing was done"
+                "cannot enable uploads in this cluster yet: make sure that all members are up, that they all run a "
+                "raftq version that supports uploads, and that the cluster is not paused; nothing was done"
             )
             raise Problem(409, "version-not-supported", "Version not supported", detail)

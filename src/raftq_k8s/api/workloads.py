@@ -21,7 +21,9 @@ from raftq_k8s.programs.election_controller import Elections
 from raftq_k8s.programs.election_status import ElectionList, ElectionStatus
 
 MOST: Final = 200
-"""Maximum number of elections, and of leader Services, in one response. Those with a problem come first."""
+"""Maximum length of each of the two lists in the response: singletons and leader Services. Entries with a problem are
+listed first.
+"""
 
 _T = TypeVar("_T", ElectionStatus, ServiceStatus)
 
@@ -30,7 +32,7 @@ class Workloads(msgspec.Struct, frozen=True):
     elections: tuple[ElectionStatus, ...]
     services: tuple[ServiceStatus, ...]
     problem: str | None
-    """Why the elections could not be listed, or `None` if they were listed."""
+    """Why the singletons could not be listed, or `None` if they were listed."""
     namespaces: dict[str, str]
     """Namespaces whose leader Services cannot be read, each with a message that gives the remedy."""
 
@@ -39,7 +41,7 @@ class WorkloadApi:
     def __init__(
         self, raftq: Raftq, elections: Elections | None, services: LeaderServices | None, *, needs_token: bool
     ) -> None:
-        """Create the handler. If reads require the API token (`needs_token`), it is passed on to the leader."""
+        """Create the handler. If `needs_token` is true, the client's API token is passed on to the leader."""
         self._raftq = raftq
         self._elections = elections
         self._services = services

@@ -1,4 +1,6 @@
-"""Fills and copies the Secret `NAME-auth`, which holds the members' shared secret and the clients' API token.
+"""Generates the values of the Secret `NAME-auth`, and copies them to the agent's volume.
+
+The Secret holds the members' shared secret and the clients' API token.
 
 The chart renders the Secret without data, so that rendering is reproducible and upgrades keep the values. The first
 agent generates the values. Every write is conditional on the resourceVersion that the agent read, so the Kubernetes API
@@ -45,15 +47,16 @@ log = logging.getLogger(__name__)
 
 
 class AuthTimings(msgspec.Struct, frozen=True):
-    """Intervals for reading and filling the Secret `NAME-auth`, in seconds."""
+    """Timings for reading the Secret `NAME-auth` and restoring its values, in seconds."""
 
     retry: float = 0.5
     """Delay after the first failed attempt to get the Secret's values at startup. It doubles up to `poll`."""
     poll: float = 5.0
     """Interval between two reads of the mounted Secret."""
     write_back: float = 180.0
-    """Time that the members get to restore an emptied Secret from their copies. The kubelet can take up to 90 seconds
-    to show them that the Secret is empty."""
+    """Seconds that a starting agent waits for other members to restore an emptied Secret, before it generates new
+    values. The other members may need 90 seconds to see the change in their mounts.
+    """
     check: float = 60.0
     """Initial interval between API requests while the mounted Secret lacks a value. It doubles up to `rare_check`."""
     rare_check: float = 900.0
@@ -72,7 +75,10 @@ class AuthSecret:
         data: Path,
         timings: AuthTimings = AuthTimings(),  # noqa: B008 (it is frozen)
     ) -> None:
-        """Copy the Secret from `mount`, its mount directory, to `data`, the agent's volume. `mount` may be empty."""
+        """Prepare to copy the Secret from its mount directory `mount` to the data directory `data`.
+
+        The mount directory need not contain any files yet.
+        """
         self._client = client
         self._pods = pods
         self._name = object_names.auth_secret(pods.statefulset)
@@ -81,7 +87,9 @@ class AuthSecret:
         self._timings = timings
         self._loop = ControlLoop(log)
         self._may_draw_at = float("inf")
-        """Time after which this agent generates missing values instead of waiting for members to restore them."""
+        """Event loop time after which this agent stops waiting for other members to restore the Secret's missing
+        values, and generates new ones.
+        """
 
     async def obtain(self) -> None:
         """Wait until the volume has a copy of the Secret's values.
@@ -151,10 +159,9 @@ class AuthSecret:
         return any(CLUSTER_ANNOTATION in pod.annotations for pod in await self._client.list_pods(self._pods.selector))
 
     def _is_older(self, copied: Values) -> bool:
-        """Return whether this member's volume was created by a version that did not have the Secret.
+        """Return whether this member's volume was created by a raftq version that predates the Secret `NAME-auth`.
 
-        Later versions copy the Secret before they create the database, so only such a volume has a database but no
-        copy.
+        Such a volume has a database but no copy of the Secret. Later versions always write the copy first.
         """
         return not copied and (self._data / DATABASE_FILE).exists()
 

@@ -1,9 +1,9 @@
 """Reads and writes the bootstrap record in the ConfigMap `NAME-bootstrap`, following the rules in `bootstrap_record`.
 
-While a node belongs to no cluster, the controller passes it the contents of the ConfigMap every few seconds, and
-immediately when the node proposes a cluster. No cluster is bootstrapped while the ConfigMap cannot be read and written.
-Once the cluster exists, the leader updates the record after each election and checks it every 10 minutes. Raft never
-waits for these updates.
+While the local node belongs to no cluster, the controller reads the ConfigMap every 2 seconds and passes the contents
+to the node. It also does so as soon as the node proposes a new cluster. A cluster cannot be bootstrapped unless the
+ConfigMap can be read and written. Once the cluster exists, the leader updates the record after each election and checks
+it every 10 minutes. Raft never waits for these updates.
 """
 
 import asyncio
@@ -45,7 +45,9 @@ from raftq_k8s.raft.types import NO_TERM, ClusterId, Milliseconds, Term
 log = logging.getLogger(__name__)
 
 _MAX_ROUNDS: Final = 10
-"""Maximum number of consecutive decisions before a pause. An update needs two, plus one for each competing write."""
+"""Maximum number of times that one update reads the ConfigMap and tries to write it. An update normally needs two
+reads, and one more after each write conflict.
+"""
 
 
 class BootstrapTimings(msgspec.Struct, frozen=True):
@@ -54,15 +56,17 @@ class BootstrapTimings(msgspec.Struct, frozen=True):
     poll: float = 0.2
     """Interval at which the local node's state is polled while it belongs to no cluster."""
     upkeep: float = 1.0
-    """Interval at which the local node's state is polled once it belongs to a cluster. A state is recorded only after
-    two consecutive polls have shown it, so that a new leader writes its label and its address first."""
+    """Seconds between polls of the local node's state once it belongs to a cluster. A change is written to the
+    ConfigMap only after two consecutive polls have shown it. This delay lets a new leader update the routing first.
+    """
     lookup: float = 2.0
     """Interval between reads of the ConfigMap while the node belongs to no cluster."""
     check: float = 600.0
     """Interval at which the leader checks the bootstrap record."""
     leaderless_check: float = 60.0
-    """Interval between checks of the bootstrap record while there is no leader. These checks detect that an
-    administrator has recovered the cluster."""
+    """Seconds between reads of the bootstrap record while there is no leader. From these reads, a member learns that an
+    administrator has replaced its cluster through a recovery.
+    """
     retry: float = 1.0
     """Delay after the first failed check of the bootstrap record. It doubles up to `leaderless_check`."""
 
@@ -81,8 +85,9 @@ class BootstrapController:
     ) -> None:
         """Create the controller of the bootstrap record for `node`.
 
-        `join` is called with the ID of a recovered cluster if that cluster has replaced this node's cluster and the
-        node has seen no leader for `leaderless_ms`. `recovered` is the last recovery recorded on this node's volume.
+        `join` is called when this node should switch to a recovered cluster, with that cluster's ID. That happens once
+        the ConfigMap shows the recovery and the node has had no leader for `leaderless_ms`. `recovered` is the last
+        recovery recorded on this node's volume.
         """
         self._client = client
         self._node = node
@@ -95,10 +100,10 @@ class BootstrapController:
         self._timings = timings
         self._loop = ControlLoop(log)
         self._may_ask_at = float("-inf")
-        """Earliest time for the next request, according to the `Retry-After` header of the Kubernetes API."""
+        """Event loop time before which no request is sent, because the Kubernetes API responded with `Retry-After`."""
 
     async def run(self) -> None:
-        """Take part in the bootstrap, and then keep the bootstrap record up to date until cancelled."""
+        """Help the node to create or find its cluster, and then maintain the bootstrap record until cancelled."""
         await self._bootstrap()
         await self._maintain()
 
@@ -139,13 +144,20 @@ class BootstrapController:
         return RecordUnavailable(f"cannot write ConfigMap {self._name} because other writers keep changing it")
 
     async def _read(self) -> BootstrapConfigMap:
-        """Read the ConfigMap. If it has no data, first migrate the record from `NAME-birth`. Raises `KubeError`."""
+        """Read and parse the bootstrap ConfigMap. Raises `KubeError`.
+
+        If it has no data, first copy the record from the legacy ConfigMap `NAME-birth`, if that exists.
+        """
         found = await self._client.get_config_map(self._name)
         earlier = None if found.data else await self._read_earlier()
         while earlier is not None and (patch := earlier_record_patch(found, earlier)):
             with contextlib.suppress(KubeConflict):
                 await self._client.patch_config_map(self._name, patch)
-                log.info("ConfigMap %s: copied the record of ConfigMap %s", self._name, self._earlier_name)
+                log.info(
+                    "ConfigMap %s: copied the bootstrap record from the legacy ConfigMap %s",
+                    self._name,
+                    self._earlier_name,
+                )
             found = await self._client.get_config_map(self._name)
         return parse_config_map(found)
 
@@ -160,7 +172,10 @@ class BootstrapController:
             return None
 
     async def _highest_pod_term(self) -> Term:
-        """Return the highest term in the annotations of the agents' pods, or `NO_TERM` if listing them is rejected."""
+        """Return the highest Raft term annotated on the agents' pods.
+
+        Return `NO_TERM` if no pod has a term, or if the Kubernetes API rejects the list request.
+        """
         try:
             pods = await self._client.list_pods(self._pods.selector)
         except KubeRejected:

@@ -1,4 +1,4 @@
-"""The bootstrap record, which identifies the cluster outside its volumes, in the ConfigMap `NAME-bootstrap`.
+"""Rules for the bootstrap record: the ConfigMap `NAME-bootstrap`, which records that a Raft cluster exists.
 
 Each volume records which cluster it belongs to. If all volumes are lost, only this ConfigMap remembers the cluster. It
 prevents an empty cluster from silently replacing the old one and reusing its terms. The ConfigMap holds the cluster's
@@ -46,11 +46,11 @@ _TERM: Final = "term"
 _RECOVERED_FROM: Final = "recovered-from"
 
 _EARLIER_KEYS: Final = {_CLUSTER: "cluster", _RECORD: "birth", _TERM: "term", _RECOVERED_FROM: "former"}
-"""Maps each key to its name in the ConfigMap `NAME-birth` of the first 0.1.0 release."""
+"""Maps each key of the bootstrap ConfigMap to its name in `NAME-birth`, the ConfigMap of the first 0.1.0 release."""
 
 
 class RecoveryRecord(msgspec.Struct, frozen=True):
-    """The IDs of a recovered cluster and of the cluster from which an administrator recovered it."""
+    """The result of a recovery: the ID of the new cluster, and the ID of the cluster that it replaces."""
 
     cluster: ClusterId
     recovered_from: ClusterId
@@ -66,7 +66,7 @@ class BootstrapConfigMap(msgspec.Struct, frozen=True):
     """The bootstrap record, or `None` if no cluster is recorded."""
     term: Term = NO_TERM
     recovered_from: tuple[ClusterId, ...] = ()
-    """The clusters that the recorded cluster has replaced through recoveries, oldest first."""
+    """IDs of the earlier clusters that were replaced through recoveries, oldest first."""
     invalid: str | None = None
     """The reason why the ConfigMap's data is invalid, or `None`. If it is set, ignore the other parsed fields."""
 
@@ -75,7 +75,7 @@ class BlankNode(msgspec.Struct, frozen=True):
     """The state of a node that does not belong to a cluster yet."""
 
     proposal: BootstrapRecord | None
-    """The record of the cluster that this node may create now, or `None` if it may not create one."""
+    """The bootstrap record of the new cluster that this node proposes, or `None` if it cannot create a cluster now."""
     highest_term: Term = NO_TERM
     """The highest term in the annotations of the agents' pods."""
 
@@ -85,15 +85,15 @@ class ClusterNode(msgspec.Struct, frozen=True):
 
     record: BootstrapRecord
     leading_term: Term | None = None
-    """The term in which this node leads with a quorum, or `None` if it does not."""
+    """This node's term if it is the leader and has a quorum, otherwise `None`."""
     recovered_from: ClusterId | None = None
-    """The cluster from which an administrator recovered this node's cluster, if any."""
+    """If this node's cluster was created by a recovery, the ID of the cluster that it replaced. Otherwise `None`."""
     leaderless: bool = False
     """Whether the node has seen no leader for so long that the quorum may be lost."""
 
 
 class InformNode(msgspec.Struct, frozen=True):
-    """The decision to pass the contents of the ConfigMap to a node that belongs to no cluster."""
+    """The decision to write nothing, and to tell the local Raft node what the bootstrap ConfigMap contains."""
 
     lookup: RecordLookup
 
@@ -108,7 +108,7 @@ class RecordWrite(msgspec.Struct, frozen=True):
 
 
 class JoinRecovered(msgspec.Struct, frozen=True):
-    """The decision to leave this node's cluster and join the cluster that was recovered from it."""
+    """The decision to leave this node's cluster and join `cluster`, which has replaced it through a recovery."""
 
     cluster: ClusterId
 
@@ -170,7 +170,8 @@ def _appended(clusters: tuple[ClusterId, ...], cluster: ClusterId | None) -> tup
 def _plausible(term: Term) -> Term:
     """Return `term`, or `NO_TERM` if it is implausibly large (`MAX_TERM_JUMP` or more).
 
-    No leader can have written such a term, and a new cluster could not start above it.
+    Such a term is assumed to be corrupt. Accepting it could prevent a new cluster from starting, because the new
+    cluster needs a higher term.
     """
     return term if term < MAX_TERM_JUMP else NO_TERM
 
@@ -209,7 +210,10 @@ def earlier_record_patch(found: ConfigMap, earlier: ConfigMap) -> dict[str, Any]
 
 
 def record_patch(write: RecordWrite) -> dict[str, Any]:
-    """Return the merge patch (RFC 7396) for a write. It applies only if the ConfigMap is still in state `write.on`."""
+    """Return the merge patch (RFC 7396) for `write`.
+
+    The patch takes effect only if the ConfigMap still has the uid and resourceVersion of `write.on`.
+    """
     record = write.record
     members = _RecordData({member.name: member.incarnation for member in record.members}, record.first_term)
     return {

@@ -36,7 +36,8 @@ LONGEST_LIMIT_S: Final = 15.0
 LONGEST_RETRY_AFTER_S: Final = 10.0
 
 RequestKey: TypeAlias = tuple[str, ...]
-"""Identifies requests that share a timeout: the method, the URL and the query values."""
+"""Identifies a Kubernetes API request by its method, URL and query values. Requests with the same key share a timeout.
+"""
 
 
 def request_key(method: str, url: str, query: Mapping[str, str] | None) -> RequestKey:
@@ -44,15 +45,16 @@ def request_key(method: str, url: str, query: Mapping[str, str] | None) -> Reque
 
 
 class TimeLimits:
-    """Tracks the timeout of each Kubernetes API request, which grows when the request times out (rules 1 to 3)."""
+    """Tracks a separate timeout for each Kubernetes API request, and doubles it whenever the request times out."""
 
     def __init__(self, first_s: float = FIRST_LIMIT_S) -> None:
         self._first_s = first_s
         self._timeouts: Counter[RequestKey] = Counter()
         """The number of consecutive timeouts of each request."""
         self._running: set[asyncio.Timeout] = set()
-        """The timers of the requests in flight. Requests that began before the last `start_again` are excluded, so that
-        their timeouts are not counted."""
+        """The timers of the requests in flight. `start_again` clears this set, so that older requests cannot lengthen
+        the timeouts that it has just reset.
+        """
 
     def limit_s(self, request: RequestKey) -> float:
         """Return the timeout for the next attempt of a request, in seconds."""
@@ -77,7 +79,10 @@ class TimeLimits:
         del self._timeouts[request]
 
     def start_again(self) -> None:
-        """Reset all timeouts, and shorten those of requests in flight. Call this when the member's role changes."""
+        """Reset all timeouts to their initial value, and limit the requests in flight to that much more time.
+
+        Call this when the member's role changes.
+        """
         self._timeouts.clear()
         latest = loop_time() + self._first_s
         for timeout in self._running:
@@ -89,8 +94,8 @@ class TimeLimits:
 def requested_delay_s(status: int, headers: Mapping[str, str]) -> float:
     """Return the seconds to wait according to a response's `Retry-After` header, up to `LONGEST_RETRY_AFTER_S`.
 
-    Return 0 if the header is missing or the status is not 429 or 503. The header may also contain a date, but the API
-    server never sends one.
+    Return 0 if the status is not 429 or 503, or if the header is missing or not a whole number. The date form of the
+    header is not supported, because the API server never sends it.
     """
     seconds = headers.get("Retry-After", "")
     if status not in (429, 503) or not (seconds.isascii() and seconds.isdecimal()):

@@ -41,8 +41,9 @@ _METADATA_LIST: Final = "application/json;as=PartialObjectMetadataList;g=meta.k8
 _REVIEW: Final = {"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview"}
 
 KEEP_ALIVE_S: Final = 80.0
-"""Seconds after which the client closes an idle connection. This exceeds the interval between checks of the pods, so
-that a new leader already has a connection. The API server closes idle connections after 90 seconds."""
+"""Seconds after which the client closes an idle connection. It is longer than the interval between pod checks, so that
+a new leader already has an open connection. It is shorter than the API server's idle timeout of 90 seconds.
+"""
 
 if sys.platform == "darwin":
     KEEP_IDLE: Final = socket.TCP_KEEPALIVE
@@ -137,7 +138,7 @@ class StatefulSet(msgspec.Struct, frozen=True):
 
 
 class PodReference(msgspec.Struct, frozen=True):
-    """The `targetRef` of an endpoint. In an endpoint that no agent wrote, `kind` may be something other than `Pod`."""
+    """The `targetRef` of an endpoint. The agents always refer to a Pod, but other writers may use another `kind`."""
 
     name: str = ""
     uid: Uid = ""
@@ -269,7 +270,7 @@ class KubeError(Exception):
     """A request to the Kubernetes API failed."""
 
     retry_after_s = 0.0
-    """Seconds to wait before the next attempt, from the `Retry-After` header and capped by `busy_api`."""
+    """Seconds to wait before the next attempt, from the `Retry-After` header. At most 10, and 0 without the header."""
 
 
 class KubeUnreachable(KubeError):
@@ -289,7 +290,7 @@ class KubeNotFound(KubeError):
 
 
 class KubeConflict(KubeError):
-    """The object's uid or resourceVersion differs from the one in the write. Nothing was written, so read it again."""
+    """The write had no effect (status 409), because the object has changed since it was read or already exists."""
 
 
 class KubeRejected(KubeError):
@@ -305,7 +306,7 @@ class KubeForbidden(KubeRejected):
 
 
 class KubeInvalid(KubeRejected):
-    """The request itself is invalid."""
+    """The Kubernetes API rejected the request as invalid, for example with status 400 or 422."""
 
 
 _ERRORS_BY_STATUS: dict[int, type[KubeError]] = {
@@ -316,7 +317,9 @@ _ERRORS_BY_STATUS: dict[int, type[KubeError]] = {
     409: KubeConflict,
     429: KubeBusy,
 }
-"""Error types by HTTP status. Any other 4xx status means `KubeInvalid`, and all the rest mean `KubeUnreachable`."""
+"""Exception types by HTTP status. An unlisted 4xx status raises `KubeInvalid`, and any other unlisted error status
+raises `KubeUnreachable`.
+"""
 
 
 class _Response(NamedTuple):
@@ -337,8 +340,9 @@ class KubeClientConfig(msgspec.Struct, frozen=True):
     token: Path | None = None
     """The file with the service account token. It is reloaded when the kubelet replaces it."""
     authority: Path | None = None
-    """The file with the API server's CA certificates. It is reloaded when the kubelet replaces it, and is not used for
-    an `http://` URL."""
+    """The file with the API server's CA certificates, which is reloaded when it changes. It is ignored for an `http://`
+    URL.
+    """
 
     @classmethod
     def in_cluster(
@@ -380,8 +384,9 @@ class KubeClient:
         )
         self.time_limits = TimeLimits(first_limit_s)
         self.last_success = time.time()
-        """Unix time of the last request that the Kubernetes API processed, including responses with status 404 or 409.
-        Initially, it is the time at which the client was created."""
+        """Unix time of the last successful request, or of the client's creation if there was none. Responses with
+        status 404 or 409 count as successful.
+        """
         self.requests: Counter[tuple[str, str]] = Counter()
         """Request counts by method and status code. The code is `none` if there was no response."""
 
@@ -444,7 +449,7 @@ class KubeClient:
         return await self._call("GET", f"{self._secrets}/{name}", _OBJECT, Secret)
 
     async def patch_secret(self, name: str, patch: Mapping[str, Any]) -> Secret:
-        """Apply a merge patch (RFC 7396), in which `bytes` become Base64, and return the new Secret."""
+        """Apply a merge patch (RFC 7396) and return the new Secret. `bytes` values in the patch are sent as Base64."""
         return await self._patch(f"{self._secrets}/{name}", patch, _OBJECT, Secret)
 
     async def list_services(self) -> tuple[Service, ...]:
@@ -473,7 +478,7 @@ class KubeClient:
     async def apply_endpoint_slice(self, name: str, fields: Mapping[str, Any]) -> EndpointSlice:
         """Create an EndpointSlice, or set the given fields on an existing one, with a server-side apply.
 
-        A server-side apply is the only way to create an object under a Role that is limited to certain names.
+        Unlike a `create` request, a server-side apply can be authorized by a Role that is limited with `resourceNames`.
         """
         return await self._patch(f"{self._endpoint_slices}/{name}", fields, _OBJECT, EndpointSlice, _APPLY_PATCH)
 
@@ -506,7 +511,7 @@ class KubeClient:
         await self._call("POST", self._events, _METADATA, PartialObjectMetadata, body=msgspec.json.encode(event))
 
     async def get_token_keys(self) -> tuple[dict[str, Any], ...]:
-        """Fetch the public keys (RFC 7517) that verify service account tokens. Any ServiceAccount may read them."""
+        """Fetch the public keys (RFC 7517) that verify service account tokens. By default, any pod may read them."""
         return (await self._call("GET", f"{self.config.url}/openid/v1/jwks", "*/*", TokenKeys)).keys
 
     async def is_allowed(self, verb: str, resource: str, name: str = "") -> bool:

@@ -1,4 +1,4 @@
-"""Determines from the pod status that the kubelet writes whether all processes of a container have exited.
+"""Checks whether a pod's status proves that all processes of a container have exited.
 
 An *instance* is one run of a container, from a start to the next exit. When PID 1 of an instance exits, the kernel
 kills all other processes in its PID namespace before it reports the exit (pid_namespaces(7)). The kubelet then records
@@ -26,9 +26,13 @@ import msgspec
 from raftq_k8s.kube.client import ObjectMeta
 
 _OVER: Final = ("PodCompleted", "PodFailed")
-"""Reasons of the `Ready` condition that only the kubelet writes, together with the containers' final states."""
+"""Values of `reason` in a pod's `Ready` condition that show that the kubelet has terminated the pod. Only the kubelet
+writes them, and it records the containers' final states in the same update.
+"""
 _SEEN: Final = ("Completed", "Error", "OOMKilled")
-"""The termination reasons that container runtimes report for an exit that they have observed."""
+"""Values of a terminated container's `reason` that show that the container runtime actually saw it exit. Other reasons,
+such as `ContainerStatusUnknown`, do not prove an exit.
+"""
 _LOST_EXIT_CODE: Final = 255
 
 
@@ -105,7 +109,8 @@ class PodStatus(msgspec.Struct, frozen=True, rename="camel"):
 
 class PodMeta(ObjectMeta, frozen=True, rename="camel"):
     generate_name: str = ""
-    """The prefix of the pod's name if the Kubernetes API added a random suffix to it. Otherwise empty."""
+    """The pod's `generateName`: the prefix to which Kubernetes adds a suffix to form the name. Empty if it is not set.
+    """
 
 
 class PodRecord(msgspec.Struct, frozen=True):
@@ -117,7 +122,7 @@ class PodRecord(msgspec.Struct, frozen=True):
 
     @property
     def is_over(self) -> bool:
-        """Whether the kubelet has terminated the pod, and so will never start one of its containers again.
+        """Whether the kubelet has terminated the pod permanently, so that none of its containers will start again.
 
         This happens after a deletion, an eviction or the exit of the last container. The phase alone is not enough,
         because the control plane also marks the pods of a lost node as failed.
@@ -127,7 +132,7 @@ class PodRecord(msgspec.Struct, frozen=True):
 
     @property
     def programs(self) -> tuple[str, ...]:
-        """The names of the regular, sidecar and ephemeral containers. Other init containers exit before these start."""
+        """The names of the pod's regular, sidecar and ephemeral containers. Ordinary init containers are excluded."""
         sidecars = [each for each in self.spec.init_containers if each.restart_policy == "Always"]
         return tuple(each.name for each in (*self.spec.containers, *sidecars, *self.spec.ephemeral_containers))
 
@@ -137,7 +142,7 @@ class PodRecord(msgspec.Struct, frozen=True):
         return frozenset(each.container_id for each in self._statuses if each.state.running is not None)
 
     def container(self, name: str) -> ContainerStatus:
-        """Return the status of a container. The status has no instances if the kubelet has not reported on it."""
+        """Return the status of the container `name`, or an empty status if the kubelet has not reported on it."""
         return next((each for each in self._statuses if each.name == name), ContainerStatus(name))
 
     @property
@@ -155,7 +160,7 @@ class Doubt(StrEnum):
 
 
 class Unproven(Exception):
-    """A process cannot be proven to have exited, so it may still be running. The message explains why to the user."""
+    """Raised if there is no proof that a process has exited, so it may still be running. The message is for users."""
 
     def __init__(self, reason: StrEnum, message: str) -> None:
         super().__init__(message)
@@ -163,7 +168,10 @@ class Unproven(Exception):
 
 
 def check_isolation(pod: PodRecord) -> None:
-    """Raise `Unproven` if the pod has a setting that lets processes outlive their container."""
+    """Raise `Unproven` if the pod's processes might outlive their container.
+
+    That is the case if the pod sets `hostPID`, `shareProcessNamespace` or `runtimeClassName`.
+    """
     settings = {
         "hostPID": pod.spec.host_pid,
         "shareProcessNamespace": pod.spec.share_process_namespace,
@@ -179,9 +187,10 @@ def check_isolation(pod: PodRecord) -> None:
 def recorded_end(
     pod: PodRecord, container: str, is_instance: Callable[[Running | Terminated], bool] = lambda instance: True
 ) -> Terminated:
-    """Return the recorded exit of a container's newest instance (run) for which `is_instance` is true.
+    """Return the kubelet's record of how one run of a container exited.
 
-    Raises `Unproven` if the pod's status does not prove that the instance has exited.
+    `is_instance` selects the run. If several runs match, the newest is used. Raises `Unproven` if the pod's status does
+    not prove that this run has exited.
     """
     check_isolation(pod)
     named = f"container {container} of pod {pod.metadata.name}"
@@ -191,6 +200,7 @@ def recorded_end(
     if not found.container_id or found.reason not in _SEEN or found.exit_code == _LOST_EXIT_CODE:
         raise Unproven(
             Doubt.UNSEEN_END,
-            f"the container runtime may have lost track of {named}, so its recorded {found} cannot be trusted",
+            f"cannot confirm that {named} has exited: its status shows {found}, but the container runtime may have "
+            "lost track of it",
         )
     return found

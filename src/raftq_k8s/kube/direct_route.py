@@ -28,11 +28,11 @@ requests, so a write may arrive hours late. `tests/unit/kube/test_direct_route_m
 address there, until its leader lease expires or the new leader overwrites the address. A slice is owned by the pod
 whose address it contains and is deleted with that pod, so that no client waits for a pod that is gone. Before
 Kubernetes 1.34, the garbage collector may delete a slice just after a new leader has taken it over
-(kubernetes/kubernetes#114603). The leader therefore checks the slices again a few seconds after its election.
+(kubernetes/kubernetes#114603). The leader therefore checks the slices again 6 seconds after its election.
 
 *Stepping down.* A deposed leader leaves its address in place for the successor to replace. It forwards requests in the
 meantime, and an empty slice would delay the switch by another second. It removes the address only if no leader is known
-for several seconds, or if its pod has an application that must no longer receive traffic.
+for 5 seconds, or if its pod has an application that must no longer receive traffic.
 """
 
 import asyncio
@@ -68,7 +68,9 @@ from raftq_k8s.raft.types import MemberId, Term
 log = logging.getLogger(__name__)
 
 _MAX_ROUNDS: Final = 10
-"""Maximum number of consecutive decisions before a pause. The first election needs three: read, create and write."""
+"""Maximum number of read-or-write steps in one reconciliation. If they are not enough, the controller retries after a
+delay.
+"""
 
 # --------------------------------------------------------------------------------------------------------------- rules
 
@@ -94,29 +96,35 @@ class OwnRoute(msgspec.Struct, frozen=True):
 
 
 class Serving(msgspec.Struct, frozen=True):
-    """The role of a member that leads and is ready to receive client traffic."""
+    """Role in the direct route: this member is the leader, and should publish its address."""
 
     leader: LeaderAnnotations
 
 
 class Promoting(msgspec.Struct, frozen=True):
-    """The role of a member that leads, but whose application has not been promoted in this term."""
+    """Role in the direct route: this member is the leader, but its application is not yet serving as the leader.
+
+    The EndpointSlices stay empty in the meantime.
+    """
 
     leader: LeaderAnnotations
 
 
 class Following(msgspec.Struct, frozen=True):
-    """The role of a member that does not lead."""
+    """Role in the direct route: this member is not the leader, and may only remove addresses."""
 
     withdrawn: frozenset[Uid] = frozenset()
-    """The pods whose addresses must be removed from the route without waiting for a new leader to replace them."""
+    """UIDs of the pods whose addresses this member should remove now, instead of leaving that to the next leader."""
 
 
 RouteRole: TypeAlias = Serving | Promoting | Following
 
 
 class HigherTerm(msgspec.Struct, frozen=True):
-    """The EndpointSlice has a term that supersedes this leader's, so Raft must step down and advance to `term`."""
+    """The decision that this leader must step down, because a newer leader has written the EndpointSlice.
+
+    `term` is the Raft term to which this member must advance.
+    """
 
     term: Term
 
@@ -125,7 +133,7 @@ RouteDecision: TypeAlias = SliceWrite | HigherTerm | None
 
 
 def decide_route_write(observed: EndpointSlice | None, own: OwnEndpoint, role: RouteRole) -> RouteDecision:
-    """Return the next write to an EndpointSlice, or `None` if the slice is already correct.
+    """Return the next write to an EndpointSlice, or `None` if this member has nothing to write.
 
     Return `HigherTerm` if a newer leader has written the slice. Pass `None` as `observed` if the slice does not exist.
     """
@@ -147,7 +155,7 @@ def decide_route_write(observed: EndpointSlice | None, own: OwnEndpoint, role: R
 
 
 def _withdraw(observed: EndpointSlice | None, pods: frozenset[Uid]) -> WriteSlice | None:
-    """Return a write that empties the slice if it contains the address of one of `pods` (rule 4)."""
+    """Return a write that empties the EndpointSlice if it routes to one of `pods`. Otherwise return `None`."""
     if observed is None or not any(pod.uid in pods for pod in observed.pods):
         return None
     return WriteSlice(observed, ())
@@ -179,10 +187,13 @@ class RouteTimings(RetryDelays, frozen=True):
 
     rejected_cap: float = 60.0
     leaderless: float = 5.0
-    """Time without a known leader after which a stale address is removed from the route."""
+    """Seconds without a known leader after which a member removes its own address, or that of a deleted pod, from the
+    direct route.
+    """
     recheck: float = 6.0
-    """Delay between a change of leader and the next check for addresses that must be removed. The check also refreshes
-    the cached slices, so that the next leader needs only a single request."""
+    """Seconds after a change of leader at which the EndpointSlices are read again. This finds stale addresses, and
+    refreshes the cached slices so that the next leader can write without reading first.
+    """
     check: float = 600.0
     """Interval between checks of the EndpointSlices while nothing changes."""
     release: float = 1.0
@@ -190,8 +201,10 @@ class RouteTimings(RetryDelays, frozen=True):
 
 
 class DirectRouteController:
-    """Keeps the leader's address in the EndpointSlices of one Service. API errors are logged and retried, not
-    raised."""
+    """Keeps the leader's address in the EndpointSlices of one Service.
+
+    Failed Kubernetes API requests are logged and retried.
+    """
 
     def __init__(
         self,
@@ -210,7 +223,7 @@ class DirectRouteController:
         self._slices: dict[str, EndpointSlice] | None = None
         """The EndpointSlices by name, as the API last returned them, or `None` if they must be read again."""
         self._leadership: tuple[RouteRole, MemberId | None] | None = None
-        """This member's role and the known leader, as of the last change of either."""
+        """The last observed pair of this member's role and the known leader. It is used to detect changes."""
         self._may_be_routed = True
         """Whether an EndpointSlice may contain this pod's address, according to the latest API responses."""
         self._releasing = False
@@ -228,7 +241,8 @@ class DirectRouteController:
     async def release(self) -> None:
         """Stop publishing this pod's address, because the process is about to exit.
 
-        If no other member leads, also try to remove the address, for a limited time.
+        If no other member has become the leader, also try to remove the address from the EndpointSlices. That attempt
+        times out after `RouteTimings.release` seconds.
         """
         self._releasing = True
         try:
@@ -290,7 +304,7 @@ class DirectRouteController:
                 self._slices = None
 
     async def _reconcile(self) -> bool:
-        """Write until the EndpointSlices are correct. Return `False` if that is not possible yet."""
+        """Update the EndpointSlices to match this member's role. Return `True` if nothing is left to write."""
         for _ in range(_MAX_ROUNDS):
             slices = self._slices
             if slices is None:
@@ -301,8 +315,8 @@ class DirectRouteController:
             decisions = [decide_route_write(slices.get(own.slice_name), own, role) for own in self._own.endpoints]
             if terms := [each.term for each in decisions if isinstance(each, HigherTerm)]:
                 self._loop.report(
-                    f"the Service {self._own.service} was written by a newer leader, so this member steps down; "
-                    "new term",
+                    f"stepping down as leader, because a newer leader has updated the Service {self._own.service}; "
+                    "this member's new Raft term",
                     max(terms),
                 )
                 self._node.observe_term(max(terms))
@@ -338,18 +352,16 @@ class DirectRouteController:
                 self._slices[written.metadata.name] = written
             if isinstance(write, WriteSlice):
                 address = " ".join(address for each in write.endpoints for address in each.addresses)
-                log.info(
-                    "EndpointSlice %s: the leader's address is now %s", written.metadata.name, address or "removed"
-                )
+                log.info("EndpointSlice %s now routes to %s", written.metadata.name, address or "no pod")
 
 
 def _describe(error: KubeError) -> str:
     match error:
         case KubeForbidden():
             return (
-                "the Kubernetes API refused access to the EndpointSlices of the direct route (403); routing by label "
-                "is not affected: bind the Role NAME-leader-direct of the chart to this pod's ServiceAccount, or set "
-                "directRoute.enabled=false"
+                "cannot update the direct route, because access to its EndpointSlices was refused (403): bind the Role "
+                "NAME-leader-direct of the chart to this pod's ServiceAccount, or set directRoute.enabled=false "
+                "(routing by label is not affected)"
             )
         case KubeRejected():
             return "the Kubernetes API rejected a request to update the direct route; routing by label is not affected"

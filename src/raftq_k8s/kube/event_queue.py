@@ -23,7 +23,7 @@ class _Event(NamedTuple):
 
 class EventQueue:
     def __init__(self, about: str) -> None:
-        """Create an empty queue. `about` describes the topic of its Events, for the warning logged after a failure."""
+        """Create an empty queue. `about` completes the warning "cannot create a Kubernetes Event about ..."."""
         self._about = about
         self._waiting: asyncio.Queue[_Event] = asyncio.Queue(_MAX_WAITING)
         self._loop = ControlLoop(log)
@@ -31,9 +31,9 @@ class EventQueue:
     def create(
         self, client: KubeClient, subject: EventSubject, reason: str, message: str, *, is_warning: bool = False
     ) -> None:
-        """Queue a Kubernetes Event for a single attempt to create it. `client` must be for the subject's namespace.
+        """Queue a Kubernetes Event. `client` must be a client for the namespace of `subject`.
 
-        If the queue is full, the Event is dropped. The agent's log has the same information.
+        The Event is dropped if the queue is full or the request fails. The agent's log has the same information.
         """
         if not self._waiting.full():
             self._waiting.put_nowait(_Event(client, subject, reason, message, is_warning))

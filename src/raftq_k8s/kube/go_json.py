@@ -18,7 +18,7 @@ def decode(encoded: bytes, kind: type[_Decoded]) -> _Decoded:
 
 
 def convert(decoded: Any, kind: type[_Decoded]) -> _Decoded:
-    """Convert parsed JSON to the type `kind`, ignoring `null` values. Raises `ValueError` if it does not fit."""
+    """Convert parsed JSON to the type `kind`, ignoring `null` values. Raises `ValueError` on a type mismatch."""
     return msgspec.convert(_without_nulls(decoded), kind)
 
 

@@ -39,7 +39,9 @@ class MemberTimings(msgspec.Struct, frozen=True):
     retry: float = 0.5
     """Delay between attempts of `complete_scaling` to read the StatefulSet while the Kubernetes API is busy."""
     complete: float = 15.0
-    """Timeout of `complete_scaling`. If an agent exits before it has been removed, the cluster may lose its quorum."""
+    """Maximum seconds that a shutdown waits in `complete_scaling`. The wait matters because the cluster may lose its
+    quorum if a member exits before it has been removed.
+    """
 
 
 def is_scaled_away(member: MemberId, statefulset: StatefulSet | None) -> bool:
@@ -66,7 +68,7 @@ class MemberController:
         *,
         may_lead: bool = True,
     ) -> None:
-        """Create the member controller. `may_lead` is whether the agent's settings allow this member to lead."""
+        """Create the member controller. `may_lead` is false if the agent's settings forbid it to become the leader."""
         self._client = client
         self._node = node
         self._member = member
@@ -86,19 +88,21 @@ class MemberController:
             try:
                 await self._remove_departed_members()
             except KubeError as error:
-                self._loop.report("cannot check whether the disconnected members were removed by a scale-down", error)
+                self._loop.report("cannot check whether a scale-down deleted the pods of disconnected members", error)
                 await asyncio.sleep(error.retry_after_s)
             else:
                 self._loop.resolved()
             await self._loop.rest(self._timings.check)
 
     async def complete_scaling(self) -> None:
-        """Wait until all members affected by a scale-down have left the cluster. Await this at the end of a shutdown.
+        """Wait until the members that a scale-down removes have left the cluster. Await this at the end of a shutdown.
 
-        If this member is affected, it requests its own removal. Otherwise, the departing members may need its vote,
-        because an upgrade that also changes the pod template stops a remaining member at the same time. That member
-        then becomes eligible for election again, although it is shutting down: only a leader can remove members, and
-        all other members may be about to exit.
+        If the scale-down removes this member, it requests its own removal. Otherwise, it keeps running while departing
+        members are connected, because they may need its vote. This case arises when one upgrade both scales down and
+        changes the pod template. The member then also becomes eligible for election again, because only a leader can
+        remove members.
+
+        After `MemberTimings.complete` seconds, or if the StatefulSet cannot be read, log a warning and return.
         """
         if self._node.status().cluster is None:
             return
@@ -116,19 +120,22 @@ class MemberController:
                     await asyncio.sleep(_POLL_S)
         except TimeoutError:
             log.warning(
-                "cannot complete a possible scale-down before shutdown, so the leader will remove any surplus members "
-                "later: %s",
+                "cannot finish the scale-down check before shutdown: %s; if the StatefulSet was scaled down, the "
+                "leader will remove the surplus members later",
                 waiting_for,
             )
         except KubeError as error:
             log.warning(
-                "cannot complete a possible scale-down before shutdown, so the leader will remove any surplus members "
-                "later: %s",
+                "cannot finish the scale-down check before shutdown: %s; if the StatefulSet was scaled down, the "
+                "leader will remove the surplus members later",
                 error,
             )
 
     def _is_scaling(self, statefulset: StatefulSet | None) -> bool:
-        """Return whether this member has yet to leave, or whether other departing members may need its vote."""
+        """Return whether a scale-down is still in progress, so that this member should delay its exit.
+
+        A departing member waits for its own removal. A remaining member waits while departing members are connected.
+        """
         if is_scaled_away(self._member, statefulset):
             return self._node.status().fenced is None  # until it is fenced, its removal may be uncommitted
         connected = [member.name for member in self._node.members.statuses() if member.connected]
@@ -162,7 +169,7 @@ class MemberController:
             return None
 
     async def _is_pod_leaving(self, name: MemberId) -> bool:
-        """Return whether the pod is gone or terminating. While the pod still runs, the scale-down may be reverted."""
+        """Return whether the pod is gone or terminating. Until then, the scale-down may still be undone."""
         try:
             return (await self._client.get_pod(name)).deletion_timestamp is not None
         except KubeNotFound:

@@ -1,9 +1,10 @@
-"""After a new leader has labelled its pod, creates a Kubernetes Event and checks that the Service routes to the pod.
+"""The steps after a new leader has labelled its pod: create a Kubernetes Event, and verify the Service's endpoints.
 
-The EndpointSlice controller of Kubernetes reads its own last write from a cache. If it sees the new label before that
-cache reflects the removal of the previous leader, it backs off for a second, and after several attempts for minutes,
-unless the label changes again. Therefore, whenever the endpoints have changed but are still wrong, the leader removes
-and reapplies its label. This leaves no pod labelled for a moment.
+The verification works around a race in the EndpointSlice controller of Kubernetes, which reads its own last write from
+a cache. If it sees the new label before the cache shows the removal of the previous leader, it backs off. The back-off
+starts at one second and can grow to minutes, but a further label change cuts it short. The leader therefore removes and
+reapplies its label whenever the endpoints have changed but are still wrong. No pod has the label for a moment when it
+does so.
 """
 
 import asyncio
@@ -21,13 +22,13 @@ from raftq_k8s.raft.types import MemberId, Term
 log = logging.getLogger(__name__)
 
 _MAX_LOOKS: Final = 60
-"""Maximum number of checks of the endpoints after an election, which take 2 minutes in total. After an outage of its
-API, Kubernetes may need more than a minute to resume updating endpoints."""
+"""Maximum number of times that a new leader checks the Service's endpoints. The checks span about 2 minutes, because
+Kubernetes may need over a minute to resume updating endpoints after an API outage.
+"""
 
 
 class EndpointLooks(NamedTuple):
-    """Delays between checks of the Service's endpoints, in seconds. They start at `first` and double up to
-    `longest`."""
+    """Seconds between checks of the Service's endpoints. The delay starts at `first` and doubles up to `longest`."""
 
     first: float
     longest: float
@@ -63,7 +64,7 @@ class NewLeader:
         self._labelled: asyncio.Queue[tuple[Term, Uid]] = asyncio.Queue()
 
     def labelled(self, term: Term, uid: Uid) -> None:
-        """Report that this agent's pod, which has this uid, received the leader label in this term."""
+        """Notify `run` that this agent's pod has received the leader label in `term`. `uid` is the pod's uid."""
         self._labelled.put_nowait((term, uid))
 
     async def run(self) -> None:
@@ -87,7 +88,11 @@ class NewLeader:
             self._loop.resolved(source="events")
 
     async def _check_endpoints(self, term: Term, uid: Uid) -> None:
-        """Poll the Service's endpoints until it routes only to this pod, and reapply the label if they are wrong."""
+        """Poll the Service's endpoints until this pod is the only agent pod among them.
+
+        Reapply the leader label each time that the endpoints change but are still wrong. Give up after `_MAX_LOOKS`
+        checks, or when this member stops being the leader.
+        """
         seen: set[Uid] | None = None
         requested_s = 0.0
         for look in range(1, _MAX_LOOKS + 1):

@@ -1,6 +1,6 @@
-"""The names that the Helm chart gives to the Kubernetes objects that the agents use.
+"""Names of the Kubernetes objects that the Helm chart creates for the agents.
 
-The parameter `release` is the name of the StatefulSet, which is also the name of each pod without its ordinal.
+In each function, `release` is the name of the agents' StatefulSet, such as `raftq` for the pod `raftq-0`.
 """
 
 

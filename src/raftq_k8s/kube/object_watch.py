@@ -31,7 +31,7 @@ _STOP_TIMEOUT_S: Final = 1.0
 _AUTHORITY_CHECK_S: Final = 10.0
 """Interval in seconds at which the file with the CA certificates is checked for changes."""
 _REQUEST_DELAYS_S: Final = (0.5, 1.0, 2.0, 5.0)
-"""Delays in seconds between the attempts of a failing request. After the last, kopf exits or restarts the watch."""
+"""Seconds between kopf's retries of a failed request. If the last retry fails too, kopf exits or restarts the watch."""
 
 
 class WatchedKind(NamedTuple):
@@ -39,10 +39,12 @@ class WatchedKind(NamedTuple):
     version: str
     plural: str
     decode: Callable[[Any], Any]
-    """Decodes each object, in kopf's thread. The result is passed to the listener."""
+    """Function that converts each raw object to the value that the listener receives. It runs in kopf's thread."""
     selector: str | None = None
     name: str | None = None
-    """The name of the only object to watch, if any. A Role can then restrict the permission to that object."""
+    """Name of the only object to watch, or `None` for no such restriction. With a name, the watch also works under a
+    Role that is limited with `resourceNames`.
+    """
 
 
 ObjectListener: TypeAlias = Callable[[Any, bool], None]
@@ -105,8 +107,8 @@ class ObjectWatch:
 def _no_diffs() -> Any:
     """Return a kopf storage backend that disables diffs, which no handler here uses.
 
-    To compute diffs, kopf copies each object several times. That takes longer than the rest of an event's processing,
-    just when a new leader needs the CPU.
+    No handler needs diffs, and computing them takes kopf longer than all other processing of an event. That work would
+    compete for the CPU with a newly elected leader.
     """
     import kopf
 
@@ -132,12 +134,12 @@ async def _obey_retry_after(request: aiohttp.ClientRequest, send: aiohttp.Client
 
 
 class _KopfThread(threading.Thread):
-    """A thread that runs kopf once. It is a daemon thread, so that it cannot prevent the process from exiting."""
+    """A daemon thread that runs kopf until it exits or is stopped. It does not restart kopf."""
 
     def __init__(
         self, config: KubeClientConfig, tls: TlsOption, kinds: Sequence[WatchedKind], on_event: ObjectListener
     ) -> None:
-        """Prepare the thread. `on_event` will be called in the event loop that is running now."""
+        """Prepare the thread. `on_event` will run in the caller's event loop, not in the new thread."""
         super().__init__(name=f"watch-{config.namespace}"[:15], daemon=True)
         self._config = config
         self._tls = tls
@@ -185,7 +187,10 @@ class _KopfThread(threading.Thread):
 
         @kopf.on.login(registry=registry, errors=kopf.ErrorsMode.PERMANENT)
         async def login(**_: Any) -> kopf.AiohttpSession:
-            """Return the credentials at startup and after a 401. kopf exits if it gets the same credentials again."""
+            """Return the credentials for kopf, which calls this at startup and after each 401 response.
+
+            If the token has not changed, return the same object as before, which makes kopf exit.
+            """
             nonlocal credentials, last_token
             token = self._config.token.read_text().strip() if self._config.token is not None else ""
             if credentials is None or token != last_token:

@@ -1,8 +1,8 @@
 """Tracks which pods of the StatefulSet are Ready.
 
-The source is the watch of the pods, so an idle agent sends no request for this. A watch can be late or broken. The pods
-are therefore listed before a decision is based on them (`refresh`), and when the label controller's periodic list shows
-a version of a pod that the watch has not delivered.
+The data normally comes from the pod watch, so an idle agent sends no extra requests. Because a watch can lag or break,
+the pods are also listed in two cases: before a decision that depends on their readiness (`refresh`), and when the label
+controller's periodic list shows a change that the watch has missed.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ from raftq_k8s.node.handover import PodHealth
 from raftq_k8s.raft.types import MemberId
 
 _WATCH_DELAY_S: Final = 2.0
-"""Seconds to wait for the watch to deliver a change that a list of the pods has already shown."""
+"""Seconds that the watch gets to deliver a change before it is considered to have missed that change."""
 
 log = logging.getLogger(__name__)
 
@@ -47,7 +47,10 @@ class PodReadiness:
         self.on_change: Callable[[], object] = lambda: None
 
     def health(self, name: MemberId) -> PodHealth | None:
-        """Return the last known state of a pod, or `None` if the pod is unknown."""
+        """Return whether a pod is Ready and whether it is terminating, as last observed.
+
+        Return `None` if the pod is unknown or does not belong to the agents' StatefulSet.
+        """
         pod = self._pods.get(name)
         return pod.health if pod is not None and pod.metadata.ours else None
 
@@ -56,15 +59,15 @@ class PodReadiness:
         return frozenset(name for name, pod in self._pods.items() if not pod.health.ready)
 
     def ready_leaders(self) -> tuple[MemberId, ...] | None:
-        """Return the Ready pods with the leader label, which are the endpoints of a Service that selects that label.
+        """Return the names of the Ready pods with the leader label, or `None` if no pods are known yet.
 
-        Like such a Service, this includes pods of other owners. Return `None` before any pod is known.
+        Pods outside the StatefulSet are included if they match its selector, because a Service would route to them too.
         """
         ready = (name for name, pod in self._pods.items() if pod.metadata.role == LEADER and pod.health.ready)
         return tuple(sorted(ready)) if self._pods else None
 
     def pod_changed(self, pod: WatchedPod, deleted: bool) -> None:
-        """Record an event of the watch."""
+        """Update the stored state of a pod from a watch event."""
         name = pod.metadata.name
         self._changed.add(name)
         self._events += 1
@@ -75,7 +78,7 @@ class PodReadiness:
         self.on_change()
 
     async def refresh(self) -> None:
-        """List the pods. Raises `KubeError`."""
+        """List the pods through the Kubernetes API, and update their stored state. Raises `KubeError`."""
         async with self._listing:
             self._changed.clear()
             found = await self._client.list_pods_with_status(self._pod_set.selector)
@@ -87,11 +90,11 @@ class PodReadiness:
         self.on_change()
 
     def pods_listed(self) -> None:
-        """Compare the pods with those that the label controller has just listed."""
+        """Schedule a check for missed watch events. Call this after the label controller has listed the pods."""
         self._loop.wake()
 
     async def run(self) -> None:
-        """Repair what the watch has missed, until cancelled."""
+        """List the pods again whenever the watch appears to have missed a change. Run until cancelled."""
         while True:
             await self._loop.rest(None)
             self._loop.start_round()

@@ -1,8 +1,8 @@
 """Authenticates pods by their projected service account tokens for the audience `raftq`.
 
-The kubelet mounts such a token in the pod. The agent verifies it against the public keys of the Kubernetes API, which
-it fetches periodically. Tokens therefore remain valid until they expire, even while the Kubernetes API is unavailable
-and it is impossible to check whether the pod still exists.
+The kubelet mounts such a token in the pod. The agent verifies it locally, with public keys that it fetches from the
+Kubernetes API every hour. Verification therefore keeps working during an API outage. The agent does not check whether
+the pod still exists, so a token is accepted until it expires.
 """
 
 import asyncio
@@ -18,8 +18,9 @@ from raftq_k8s.kube.client import KubeClient, KubeError
 AUDIENCE: Final = "raftq"
 _REFRESH_S: Final = 3600.0
 _MIN_REFRESH_S: Final = 10.0
-"""Minimum seconds between fetches of the keys. A token with an unknown key triggers a fetch, because Kubernetes may
-have rotated its key, but that token may also be forged."""
+"""Minimum seconds between two fetches of the public keys. A token with an unknown key ID triggers a fetch, so this
+limit stops forged tokens from flooding the Kubernetes API.
+"""
 _CLOCK_DIFFERENCE_S: Final = 30
 _ALGORITHMS: Final = ["RS256", "RS384", "RS512", "ES256", "ES384", "ES512"]
 

@@ -12,13 +12,15 @@ class RetryDelays(msgspec.Struct, frozen=True):
     retry: float = 0.1
     """Initial retry delay when the Kubernetes API is unavailable. It doubles up to `retry_cap`."""
     retry_cap: float = 0.8
-    """Maximum retry delay. It is short so that the leader is labelled within a second after an API outage."""
+    """Maximum retry delay while the Kubernetes API is unavailable. It is short, so that the leader's pod is labelled
+    within about a second after the API returns.
+    """
     rejected: float = 1.0
     """Initial retry delay when the Kubernetes API rejects a request. It doubles up to `rejected_cap`."""
     rejected_cap: float = 10.0
 
     def after_failure(self, loop: ControlLoop, error: KubeError | None = None) -> float:
-        """Count a failure, and return the seconds until the next attempt. `Retry-After` is left to the caller."""
+        """Count a failure in `loop`, and return the seconds until the next attempt. This ignores `Retry-After`."""
         if isinstance(error, KubeRejected):
             return loop.retry_delay(self.rejected, self.rejected_cap)
         return loop.retry_delay(self.retry, self.retry_cap)

@@ -35,9 +35,10 @@ class CreateSlice(msgspec.Struct, frozen=True):
 
 
 class WriteSlice(msgspec.Struct, frozen=True):
-    """A write that replaces an EndpointSlice's endpoints if it is still in the state `on`.
+    """A conditional write that replaces the endpoints of an EndpointSlice.
 
-    Fields that are `None` are left unchanged.
+    `on` is the slice as it was last read. The write has no effect if the slice has changed since then. Fields that are
+    `None` are left unchanged.
     """
 
     on: EndpointSlice
@@ -49,7 +50,7 @@ class WriteSlice(msgspec.Struct, frozen=True):
     """The pods that own the EndpointSlice. Kubernetes deletes the slice when none of them exists any more."""
 
     def patch(self) -> dict[str, Any]:
-        """Return the merge patch (RFC 7396). It applies only if the EndpointSlice is still in the state `on`."""
+        """Return the merge patch (RFC 7396). The API rejects it if the EndpointSlice has changed since it was read."""
         metadata: dict[str, Any] = {"uid": self.on.metadata.uid, "resourceVersion": self.on.metadata.resource_version}
         if self.annotations is not None:
             metadata["annotations"] = self.annotations
