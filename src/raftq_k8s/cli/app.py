@@ -19,7 +19,10 @@ _UsageError = cast("type[typer.BadParameter]", typer.BadParameter.__bases__[0])
 """Base class of typer's usage errors, which typer does not export."""
 
 KUBECTL_PLUGIN = "kubectl-raftq"
-"""Executable name of the kubectl plugin (`kubectl raftq status`). The plugin always uses the kubeconfig."""
+"""Executable name under which this tool runs as a kubectl plugin, as in `kubectl raftq status`.
+
+Under this name, commands reach the agents through the kubeconfig even without an option such as `--namespace`.
+"""
 
 _COMMANDS = {
     "status": ["status"],
@@ -43,13 +46,16 @@ _COMMANDS = {
 
 
 _WITHOUT_CLUSTER = ("agent", "run", "demo", "storage", "certs", "simulate", "version")
-"""Commands that do not connect to a cluster, and therefore reject the kubeconfig options."""
+"""Commands that never connect to a cluster. Passing `--context` or another kubeconfig option to them is an error."""
 
 _FIND_AGENTS_THEMSELVES = ("raftq services create", "raftq adopt")
-"""Commands that open the kubeconfig themselves, because they need no agent or use agents in another namespace."""
+"""Commands that read the kubeconfig options themselves, so no connection to the agents is set up for them.
+
+`raftq services create` needs no agent. `raftq adopt` may use agents in any namespace.
+"""
 
 _WITHOUT_PODS = "doctor"
-"""The command that also runs when there are no agent pods, because it explains why they are missing."""
+"""Name of the command that works even if the namespace has no agent pods."""
 
 
 if hasattr(typer.core.TyperOption, "display_type_rich"):
@@ -80,7 +86,10 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def load_application(command: str = "") -> typer.Typer:
-    """Build the typer application with only the module of `command`, or with all modules if the command is unknown."""
+    """Build the typer application, and import only the module that defines `command`.
+
+    If `command` is empty or unknown, all command modules are imported.
+    """
     application = typer.Typer(
         name="raftq",
         help="Leader election and leader routing on Kubernetes with Raft.",
@@ -98,7 +107,10 @@ def load_application(command: str = "") -> typer.Typer:
 
 
 def _without_options(arguments: Sequence[str]) -> Sequence[str]:
-    """Return the arguments from the command name onwards. `--version` counts as a command name."""
+    """Drop the global options that precede the command name, and return the remaining arguments.
+
+    `--version` counts as a command name.
+    """
     for index, (before, argument) in enumerate(pairwise(("", *arguments))):
         if argument == "--version" or not (argument.startswith("-") or before in _CLUSTER_OPTIONS):
             return arguments[index:]
@@ -106,9 +118,10 @@ def _without_options(arguments: Sequence[str]) -> Sequence[str]:
 
 
 def cluster_options_first(application: Any, arguments: Sequence[str]) -> list[str]:
-    """Move the kubeconfig options in front of the command name, so that users can put them anywhere, as with kubectl.
+    """Return the arguments with kubeconfig options such as `--namespace` moved in front of the command name.
 
-    An option is not moved if the command defines an option of the same name.
+    This lets users put these options anywhere, as with kubectl. An option is not moved if the command defines its own
+    option of that name.
     """
     moved: list[str] = []
     kept: list[str] = []
@@ -211,9 +224,13 @@ def _global_options(
     is_chosen = bool(context.obj) or release is not None
     if context.invoked_subcommand in _WITHOUT_CLUSTER:
         if is_chosen:
-            raise typer.BadParameter(
-                f"raftq {context.invoked_subcommand} does not connect to a cluster, so remove the kubeconfig options",
-                param_hint="'--namespace'",
+            given = [
+                each.opts[0]
+                for each in context.command.params
+                if each.opts[0] in _CLUSTER_OPTIONS and context.params[each.name or ""] not in (None, (), [])
+            ]
+            raise _UsageError(
+                f"the command {context.invoked_subcommand} does not connect to a cluster, so remove {', '.join(given)}"
             )
     elif path not in _FIND_AGENTS_THEMSELVES and (is_chosen or Path(sys.argv[0]).name == KUBECTL_PLUGIN):
         _use_cluster(context, release)

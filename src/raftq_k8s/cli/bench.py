@@ -1,8 +1,9 @@
 """`raftq bench`: measures durable puts and linearizable gets on a running cluster.
 
 Each client has one connection, and sends its next request as soon as it receives a response. This process generates the
-load, so it affects the results if it shares a CPU with the agent. All other benchmarks are in `python -m benchmarks`,
-in the repository. For compatibility, `raftq bench` without `--server` runs those.
+load, so it affects the results if it shares a CPU with the agent.
+
+For compatibility, `raftq bench` without `--server` runs `python -m benchmarks`, the repository's full benchmark suite.
 """
 
 import asyncio
@@ -103,7 +104,8 @@ def bench(
         raise typer.Exit(_run_benchmarks(workloads or [], clients, seconds, rounds, beside, json))
     if beside not in ("all", "none"):
         print(
-            f"raftq: --beside is ignored with --server; to compare, run python -m benchmarks --peers {beside}",
+            "raftq: --beside is ignored with --server; to compare raftq with other systems, run python -m "
+            f"benchmarks --peers {beside}",
             file=sys.stderr,
         )
     wanted = workloads or list(get_args(Workload))
@@ -120,9 +122,9 @@ def bench(
 def _run_benchmarks(
     workloads: Sequence[str], clients: str, seconds: float, rounds: int, beside: str, as_json: bool
 ) -> int:
-    """Run `python -m benchmarks`, which starts its own agents and compares them with other systems.
+    """Run the repository's benchmark suite (`python -m benchmarks`), and return its exit code.
 
-    This keeps the command lines of earlier versions working, in which `--server` was optional.
+    This handles `raftq bench` without `--server`, which earlier versions supported. The suite starts its own agents.
     """
     arguments = [*(workloads or ("puts", "gets", "failover"))]
     arguments += ["--clients", clients, "--seconds", f"{seconds:g}", "--rounds", str(rounds)]
@@ -200,17 +202,26 @@ def _paths() -> list[str]:
 
 
 async def fill(server: Server, requests: Sequence[Request]) -> None:
-    """Send each request once. Raises `LoadFailed` if any is rejected, or `ServerUnreachable`."""
+    """Send each request once, to create the benchmark's keys.
+
+    Raises `LoadFailed` if a request fails, and `ServerUnreachable` if a connection cannot be opened.
+    """
     result = await load(server, iter(requests), _FILL_CLIENTS, _FILL_TIMEOUT_S)
     if result.failed:
         hint = "check that this is an agent's HTTP port, 7480 by default"
         if not server.authorization:
             hint = f"if the agent requires an API token, pass --token-file FILE; also {hint}"
-        raise LoadFailed(f"{server.host}:{server.port} rejected {result.failed} of {len(requests)} requests ({hint})")
+        raise LoadFailed(
+            f"cannot write the benchmark's keys: {server.host}:{server.port} rejected {result.failed} of "
+            f"{len(requests)} requests ({hint})"
+        )
 
 
 async def load(server: Server, requests: Iterator[Request], clients: int, seconds: float) -> Load:
-    """Send requests for `seconds`, or until `requests` is exhausted. Raises `ServerUnreachable`."""
+    """Send `requests` over `clients` concurrent connections, and return the throughput and latency.
+
+    Stops after `seconds`, or when no requests are left. Raises `ServerUnreachable`.
+    """
     loop = asyncio.get_running_loop()
     encoded = (_encode(server, request) for request in requests)
     began = time.perf_counter()

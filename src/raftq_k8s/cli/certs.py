@@ -100,7 +100,10 @@ def _certificate_names(members: Sequence[str], service: str, namespace: str) -> 
 
 
 def load_or_create_authority(folder: Path) -> CertificateAuthority:
-    """Load the CA from `folder`, or create one if there is none. Raises `CertificateError` if it is unusable."""
+    """Load the certificate authority (CA) from `folder`, or create one there if there is none.
+
+    Raises `CertificateError` if the existing CA files are unusable.
+    """
     certificate, key = folder / "ca.crt", folder / "ca.key"
     if not certificate.exists() and not key.exists():
         created = _create_authority()
@@ -113,14 +116,15 @@ def load_or_create_authority(folder: Path) -> CertificateAuthority:
     except (ValueError, TypeError, OSError) as error:
         raise CertificateError(f"cannot load the certificate authority from {certificate} and {key}: {error}") from None
     if not isinstance(found, ec.EllipticCurvePrivateKey) or found.public_key() != read.public_key():
-        raise CertificateError(f"the key {key} is not an elliptic-curve key that matches the certificate {certificate}")
+        raise CertificateError(
+            f"cannot use the certificate authority: {key} is not an elliptic-curve key that matches the "
+            f"certificate {certificate}"
+        )
     return CertificateAuthority(read, found)
 
 
 def issue_certificate(authority: CertificateAuthority, folder: Path, dns_names: Sequence[str], days: float) -> Path:
-    """Issue a certificate for `dns_names`, write it to `folder` with its key and the CA certificate, and return
-    `folder`.
-    """
+    """Issue a certificate for `dns_names`, write `tls.crt`, `tls.key` and `ca.crt` to `folder`, and return `folder`."""
     key = ec.generate_private_key(ec.SECP256R1())
     builder = _builder(dns_names[0], authority.certificate.subject, key, timedelta(days=days))
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]

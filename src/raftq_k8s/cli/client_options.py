@@ -26,12 +26,15 @@ if TYPE_CHECKING:
 
 
 def _parse_path(text: str) -> Path | None:
-    """Parse a path, which may come from an environment variable with a trailing newline. Return `None` if empty."""
+    """Parse a path without its surrounding whitespace, or return `None` if the text is blank."""
     return Path(trim(text)) if trim(text) else None
 
 
 CALL_TIMEOUT_S = 9.0
-"""Timeout of a client call. It exceeds an agent's wait for a leader, so that the agent's error arrives first."""
+"""Default timeout of a request to the agents, in seconds.
+
+An agent waits up to 5 s for a leader. This timeout is longer, so that the user sees the agent's error message.
+"""
 
 Servers: TypeAlias = Annotated[
     list[str] | None,
@@ -57,13 +60,13 @@ AsJson: TypeAlias = Annotated[bool, typer.Option("--json", help="Print the outpu
 
 
 _remote: "RemoteCluster | None" = None
-"""The cluster selected by the kubeconfig options, or `None` if no such option was given."""
+"""The connection to the agents through the kubeconfig, or `None` if commands connect to `--server` directly."""
 
 
 def use_cluster(options: "ClusterOptions", release: str | None, *, needs_pods: bool = True) -> None:
-    """Make all commands connect to the cluster that the kubeconfig options select. Raises `KubernetesError`.
+    """Make the commands in this process reach the agents through the Kubernetes API, using the kubeconfig.
 
-    If `needs_pods` is true, a namespace without agent pods is an error.
+    Raises `KubernetesError`. If `needs_pods` is true, a namespace without agent pods is an error.
     """
     global _remote
     from raftq_k8s.cli.remote_cluster import RemoteCluster  # imported late because it loads slowly
@@ -83,19 +86,20 @@ def leave_cluster() -> None:
 
 
 def chosen_cluster() -> "RemoteCluster | None":
-    """Return the cluster selected by the kubeconfig options, or `None` if no such option was given."""
+    """Return the connection to the agents through the kubeconfig, or `None` if the kubeconfig is not in use."""
     return _remote
 
 
 async def diagnose_release() -> "Diagnosis | None":
-    """Find out from Kubernetes why the selected cluster's pods are not ready. Return `None` if none is selected."""
+    """Use the Kubernetes API to find out why agent pods are not ready. Return `None` if no kubeconfig is in use."""
     return None if _remote is None else await asyncio.to_thread(_remote.diagnose)
 
 
 def reachable_address(host: str, port: int) -> tuple[str, int]:
     """Return the address at which this machine can reach a member's port.
 
-    Raises `OSError` if a cluster is selected through the kubeconfig and `host` is not one of its pods.
+    With a kubeconfig, this is a forwarded loopback port, and `OSError` is raised if `host` is not an agent pod.
+    Otherwise `host` and `port` are returned unchanged.
     """
     return (host, port) if _remote is None else _remote.local_address(host, port)
 
@@ -126,8 +130,8 @@ def client_command(
 ) -> Callable[[Callable[..., Awaitable[int | None]]], Callable[..., None]]:
     """Return a decorator that turns a coroutine into a command with the options --server, --token-file and --json.
 
-    The coroutine receives the client, the value of --json, and its own options as keyword arguments. It returns the
-    exit code. `timeout_s` applies to each client call. `first_server` restricts the command to the first --server.
+    The coroutine is called with the client, the value of --json, and the command's own options. It returns the exit
+    code. `timeout_s` applies to each client call. If `first_server` is true, only the first --server is used.
     """
 
     def decorate(work: Callable[..., Awaitable[int | None]]) -> Callable[..., None]:
@@ -152,7 +156,10 @@ def client_command(
 
 @contextmanager
 def switched_on_or(advice: str) -> Iterator[None]:
-    """Replace the agent's "no such resource" error with `advice`, which explains how to enable the missing feature."""
+    """Catch an agent's "no such resource" error, and raise it again with `advice` as its message.
+
+    Agents return this error for a disabled feature, so `advice` should explain how to enable the feature.
+    """
     try:
         yield
     except RequestRejected as error:
@@ -225,7 +232,7 @@ def _fail_with(error: ClientError) -> int:
 
 
 def refuse_group_options(context: typer.Context) -> None:
-    """Raise `BadParameter` if an option such as `--server` precedes the subcommand, where it would be ignored."""
+    """Raise `BadParameter` if an option such as `--server` is placed before the subcommand instead of after it."""
     for parameter in context.command.params:
         source = context.get_parameter_source(parameter.name or "")
         if source is not None and source.name == "COMMANDLINE":

@@ -12,7 +12,7 @@ from raftq_k8s.cli.output import Exit, Panel, confirm, fail, format_milliseconds
 from raftq_k8s.client import AgentStatus, Client, ClientError, MemberInfo
 
 _CHANGE_TIMEOUT_S = 15.0
-"""Timeout for membership changes and leadership transfers, which may have to wait for members to catch up."""
+"""Seconds to wait for a membership change or a leadership transfer, including the time for members to catch up."""
 _RESTART_TIMEOUT_S = 60.0
 _POLL_INTERVAL_S = 0.2
 
@@ -64,10 +64,10 @@ async def remove(
 ) -> None:
     """Permanently remove a member, for example after its pod and volume have been deleted.
 
-    A removed member cannot rejoin with its old volume. With an empty volume, it
-    joins as a new incarnation. Do not remove a member whose pod is only
-    restarting. The command is rejected if the remaining members would not have a
-    quorum.
+    A removed member cannot rejoin with its old volume. If it starts with an empty
+    volume, it joins as a new member under the same name. Do not remove a member
+    whose pod is only restarting. The command is rejected if the remaining members
+    would not have a quorum.
     """
     await client.remove_member(member, incarnation=incarnation)
     print_result(as_json, {"removed": member}, f"removed {member}")
@@ -78,8 +78,8 @@ async def remove(
 async def promote(client: Client, as_json: bool, member: MemberName) -> None:
     """Promote a learner to a voter.
 
-    You rarely need this command, because the leader promotes learners
-    automatically until there are max_voters voters.
+    You rarely need this command. The leader promotes learners automatically until
+    the number of voters reaches the setting max_voters.
     """
     await client.promote_member(member)
     print_result(as_json, {"promoted": member}, f"{member} is now a voter")
@@ -175,18 +175,19 @@ async def recover(
     join: Annotated[
         str | None,
         typer.Option(
-            metavar="CLUSTER", help="Archive the agent's volume and join this cluster instead of starting one."
+            metavar="CLUSTER",
+            help="ID of a cluster to join instead. The agent archives its data and joins with an empty volume.",
         ),
     ] = None,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
 ) -> int:
     """Recover from permanent quorum loss by making one agent the only member of a new cluster.
 
-    [bold]Warning:[/] Committed writes that this agent has not received are lost. Read
-    docs/recovery.md first for the steps before and after this command.
+    [bold]Warning:[/] Committed writes that this agent has not received are lost.
+    Read docs/recovery.md first for the steps before and after this command.
 
-    The command acts only on the first --server. It is rejected if the agent is,
-    or recently was, in contact with a leader.
+    Select the agent with --server. If you pass several, only the first is used.
+    The agent refuses to recover if it has a leader, or had one recently.
     """
     if (cluster is None) == (join is None):
         raise typer.BadParameter(
@@ -195,7 +196,9 @@ async def recover(
         )
     before = await client.status()
     if cluster is not None and before.cluster != cluster:
-        return fail(f"{before.member} belongs to cluster {before.cluster}, not to {cluster}", Exit.FAILURE)
+        return fail(
+            f"cannot recover: {before.member} belongs to cluster {before.cluster}, not to {cluster}", Exit.FAILURE
+        )
     consequence = _JOIN_CONSEQUENCE if join else _RECOVER_CONSEQUENCE
     if (refused := confirm(_facts(before), consequence, is_confirmed=yes)) is not None:
         return refused

@@ -11,7 +11,7 @@ from typing import BinaryIO, Final
 
 _SUFFIX: Final = ".incomplete"
 _FORGOTTEN_S: Final = 3600.0
-"""Seconds without a write after which a temporary file is assumed to be left over from a killed process."""
+"""Age in seconds after which an unmodified temporary file is deleted as a leftover of a killed process."""
 
 
 @contextmanager
@@ -49,7 +49,10 @@ def _mode_of_new_files() -> int:
 
 
 def _sync_folder(folder: Path) -> None:
-    """Sync a directory so that a rename survives a power failure. Ignore errors, as some network disks reject this."""
+    """Sync a directory so that a rename survives a power failure.
+
+    Errors are ignored, because some network file systems cannot sync directories.
+    """
     with suppress(OSError):
         descriptor = os.open(folder, os.O_RDONLY)
         try:

@@ -38,7 +38,7 @@ ReadConsistency: TypeAlias = Annotated[
     Consistency,
     typer.Option(
         metavar="linearizable|lease|local",
-        help="linearizable and lease reads see every acknowledged write. local reads may be stale.",
+        help="With linearizable or lease, the read sees every acknowledged write. With local, it may be stale.",
     ),
 ]
 IfRevision: TypeAlias = Annotated[

@@ -33,7 +33,7 @@ from raftq_k8s.node.status import NodeStatus, RaftRole
 
 _WRITERS = 4
 _WRITE_PAUSE_S = 0.01
-"""Pause after each acknowledged put. The load is high enough to reveal lost writes, but fine for a laptop."""
+"""Seconds for which each writing client pauses after an acknowledged put, to keep the CPU load moderate."""
 _FAILOVER_TIMEOUT_S = 15.0
 _POLL_INTERVAL_S = 0.1
 _RATE_INTERVAL_S = 0.125
@@ -83,9 +83,11 @@ def demo(
       [bold]rejected[/]: the put was not applied.
       [bold]unknown[/]: the put was sent, but may or may not have been applied.
 
-    The chart shows acknowledged puts per 125 ms; a red dot means none. The bar
-    next to each kill shows the time until the next acknowledged put; each ━ is 25
-    ms. Leadership often alternates between two agents, because ties in an
+    The chart shows the acknowledged puts in each 125 ms interval. A red dot marks
+    an interval without any. After each kill, a bar shows the time until the next
+    acknowledged put, with one ━ for every 25 ms.
+
+    Leadership often alternates between two agents, because ties in a Raft
     election are broken by name.
     """
     on_terminal = sys.stdout.isatty() and os.environ.get("TERM") != "dumb"
@@ -127,7 +129,7 @@ class DemoReport(msgspec.Struct, frozen=True):
         return not self.lost and not self.duplicates
 
     def lines(self) -> list[str]:
-        lines = [f"{self.lost} lost · {self.duplicates} applied twice · {self.acknowledged:,} puts acknowledged"]
+        lines = [f"{self.acknowledged:,} writes acknowledged · {self.lost} lost · {self.duplicates} applied twice"]
         if self.failover_seconds:
             slowest = max(self.failover_seconds)
             lines.append(f"failover median {median(self.failover_seconds):.2f} s, slowest {slowest:.2f} s")
@@ -211,7 +213,7 @@ async def _play(state: DemoState, settle_s: float, *, print_events: bool = False
             await asyncio.sleep(settle_s)
             kill = await _kill_leader(state)
             if print_events:
-                event = f"{kill.victim} killed in term {kill.term}: {kill.successor} took over"
+                event = f"{kill.victim} killed in term {kill.term}: {kill.successor} became the leader"
                 print(f"{number:3d}  {event}, next put acknowledged after {kill.failover_s:.3f} s", flush=True)
         state.activity = "writing"
         await asyncio.sleep(settle_s)
@@ -227,7 +229,8 @@ async def _play(state: DemoState, settle_s: float, *, print_events: bool = False
 async def _fail_over_endlessly(cluster: LocalCluster) -> NoReturn:
     """Cause failovers until cancelled, so that the user can watch them in the web UI.
 
-    The first agent serves the web UI, so it is never killed. Instead, it transfers leadership to the others in turn.
+    The leader is killed and restarted each time. The first agent is the exception, because it serves the web UI: when
+    it is the leader, it transfers leadership to another agent instead.
     """
     await cluster.leader()
     await cluster.all_ready()
@@ -254,7 +257,7 @@ async def _fail_over_endlessly(cluster: LocalCluster) -> NoReturn:
                 print(f"{leader.name} transferred leadership to {(await cluster.leader()).name}", flush=True)
                 continue
             await leader.kill()
-            print(f"{leader.name} killed: {(await cluster.leader()).name} took over", flush=True)
+            print(f"{leader.name} killed: {(await cluster.leader()).name} became the leader", flush=True)
             await asyncio.sleep(_PAGE_AWAY_S)
             leader.start()
             await cluster.all_ready()
@@ -382,7 +385,11 @@ def _draw_writes(state: DemoState) -> Iterable[Text]:
         level = _LEVELS[min(len(_LEVELS) - 1, int(rate / highest * len(_LEVELS)))]
         chart.append(level if rate else "·", "green" if rate else "red")
     yield chart
-    yield Text("        puts per 125 ms (· = none); rejected: not applied; unknown: no reply", style="dim")
+    yield Text(
+        "        chart: acknowledged puts per 125 ms (· = none)\n"
+        "        rejected puts were not applied; unknown puts may have been applied",
+        style="dim",
+    )
 
 
 def _draw_kills(state: DemoState) -> Iterable[Text]:

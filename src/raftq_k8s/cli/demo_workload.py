@@ -1,8 +1,8 @@
 """Clients that write continuously, and an audit that checks whether the cluster kept their writes.
 
-Every put has its own key and is sent at most once, so the document can be compared with the ledger. A put that was
-acknowledged with revision r must be in the document with its value and with revision r. A put that was applied twice
-either has a later revision, or found that its key already existed.
+Every put has its own key and is sent at most once. The audit compares the recorded results with the replicated
+document. An acknowledged put is lost if its value is missing from the document. It was applied twice if its key has a
+different revision than the acknowledged one, or if the response said that the key already existed.
 """
 
 import asyncio
@@ -15,17 +15,20 @@ from raftq_k8s.cli.local_cluster import LocalAgent
 from raftq_k8s.client.http import HttpResponse, NoResponse, RequestNotSent
 
 _PUT_TIMEOUT_S = 8.0
-"""Timeout of a put. It is longer than an agent waits before it reports that the outcome is unknown."""
+"""Seconds to wait for the response to a put. This is longer than the agent's own timeout for the write."""
 
 
 class Ledger:
-    """A record of the puts that were sent and their results. Ledgers that share a cluster need different names."""
+    """Sends puts to agents, and records each put and its result for a later audit.
+
+    If several ledgers write to one cluster, they need different names so that their keys differ.
+    """
 
     def __init__(self, name: str = "put", keys: int | None = None) -> None:
-        """Create an empty ledger whose keys start with `name`.
+        """Create an empty ledger. The keys that it writes start with `name`.
 
-        If `keys` is set, the ledger cycles through that many keys, so that an endless run does not fill the agents'
-        storage. It then records only the latest put for each key.
+        If `keys` is set, only that many different keys are used, so that an endless run does not fill the agents'
+        storage. The ledger then records only the latest put for each key.
         """
         self._name = name
         self._keys = keys
@@ -38,10 +41,10 @@ class Ledger:
         """Number of puts that got no response or status 504, and so may or may not have been applied."""
         self.rejected = 0
         self.already_present: set[str] = set()
-        """Keys that already existed when their only put was applied, which means that it was applied twice."""
+        """Keys that already existed when their put was applied. Unless keys are reused, the put was applied twice."""
 
     async def put(self, agent: LocalAgent) -> bool:
-        """Send one put with a new key. Returns whether it was acknowledged."""
+        """Send the next put to `agent`, record the result, and return whether the put was acknowledged."""
         value = next(self._values)
         key = f"{self._name}-{value if self._keys is None else value % self._keys:07d}"
         self.sent[key] = value
@@ -84,7 +87,7 @@ async def write_continuously(agents: Sequence[LocalAgent], ledger: Ledger, first
 
 
 async def first_accepting_agent(agents: Sequence[LocalAgent], ledger: Ledger, timeout_s: float) -> LocalAgent | None:
-    """Send new puts to all agents, and return the first agent that acknowledges one, or `None` on timeout."""
+    """Keep sending puts to all agents until one acknowledges a put. Return that agent, or `None` on timeout."""
 
     async def put_until_accepted(agent: LocalAgent) -> LocalAgent:
         while True:
@@ -108,9 +111,9 @@ class AuditResult(NamedTuple):
 
 
 async def audit(agents: Sequence[LocalAgent], ledger: Ledger) -> AuditResult:
-    """Find lost and duplicate puts by comparing the ledger with each agent's copy of the document.
+    """Find puts that were lost or applied twice, by comparing `ledger` with each agent's copy of the data.
 
-    Every agent must already have applied the whole log.
+    Every agent must already have applied the whole Raft log.
     """
     result = AuditResult(lost=set(), duplicates=set(ledger.already_present))
     for agent in agents:

@@ -24,9 +24,9 @@ from raftq_k8s.client import Client
 from raftq_k8s.programs.election_status import ElectionList, ElectionStatus
 
 _SILENT_MS = 3000.0
-"""Time without a heartbeat after which the table marks a holder as silent. Holders renew much more often."""
+"""Milliseconds without a heartbeat from a singleton's pod before the table shows "no heartbeat for …"."""
 MOVE_TIMEOUT_S = 60.0
-"""Timeout for moving a singleton, whose program may take a long time to stop."""
+"""Seconds that `raftq elections move` waits for the singleton to stop and to start in another pod."""
 
 commands = typer.Typer()
 elections = typer.Typer(name="elections")
@@ -109,24 +109,35 @@ async def release(
     ] = None,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
 ) -> int:
-    """Confirm that a singleton started with --on-outage keep has stopped, so that a standby can start.
+    """Allow a standby to start, after you have made sure that a singleton with --on-outage keep has stopped.
 
-    [bold]Warning:[/] If the program is still running, two instances will run at the same
-    time. First make sure that its node is powered off or permanently gone.
+    [bold]Warning:[/] This command cannot check whether the program has stopped.
+    If it is still running, two instances will run at the same time. First make
+    sure that its node is powered off or permanently gone.
 
-    Such a program keeps running when it cannot reach the agents, so the agents
-    cannot tell a lost node from a network partition, and do not start a standby.
-    The command is rejected while the agents still receive heartbeats from the
-    program's pod.
+    With --on-outage keep, a program keeps running when it cannot reach the
+    agents. The agents cannot tell a lost node from a network partition, so they
+    wait for this command before they start a standby.
+
+    The command is rejected until the agents have had no heartbeat from the
+    program's pod for 10 seconds.
     """
     elections = (await client.elections()).elections
     found = [each for each in elections if each.name == name and namespace in (None, each.namespace)]
-    facts = [f"{each.full_name}: {each.holder or 'no pod'}, no heartbeat for {_silence(each)}" for each in found]
-    consequence = "A standby will start. If the program is still running, two instances will run at the same time."
+    facts = [
+        f"the election {each.full_name} is held by {each.holder or 'no pod'}; no heartbeat for {_silence(each)}"
+        for each in found
+    ]
+    consequence = (
+        "A standby will start. raftq cannot check whether the program has stopped. If it is still running, two "
+        "instances will run at the same time."
+    )
     if (refused := confirm(facts, consequence, is_confirmed=yes)) is not None:
         return refused
     pod = await client.release_election(name, namespace=namespace)
-    print_result(as_json, {"released": pod}, f"recorded that {name} has stopped in {pod}; a standby can now start")
+    print_result(
+        as_json, {"released": pod}, f"released the election {name}, which was held by {pod}; a standby can now start"
+    )
     return 0
 
 
@@ -135,12 +146,15 @@ def _silence(election: ElectionStatus) -> str:
 
 
 def _essentials(found: ElectionList) -> object:
-    """Return the fields whose change makes `--watch` print the table again when the output is piped."""
+    """Return the fields that `--watch` monitors when its output is piped. A change in them reprints the table."""
     return [(each.namespace, each.name, each.token, each.problem, bool(each.waiting)) for each in found.elections]
 
 
 def draw(found: ElectionList) -> RenderableType:
-    """Draw the table of singletons. Red marks one that is not running, and yellow a missing standby or a problem."""
+    """Draw the table of singletons.
+
+    Singletons that are not running are red. Problems and missing standbys are yellow.
+    """
     if not found.elections:
         return Padding(Text("no singletons found; start one with raftq run --election NAME -- COMMAND"), (1, 1))
     style: Callable[[ElectionStatus], str] = lambda each: "" if each.runs else "red"  # noqa: E731
@@ -154,7 +168,10 @@ def draw(found: ElectionList) -> RenderableType:
 
 
 def _describe_silence(election: ElectionStatus) -> str:
-    """Return a note if the holder's heartbeats have stopped. Its program may keep running until its lease expires."""
+    """Return a note such as ", no heartbeat for 5 s" if the pod that runs the singleton has stopped sending heartbeats.
+
+    Returns an empty string if heartbeats still arrive, or if the silence is already reported as a problem.
+    """
     silent_ms = election.silent_ms or 0.0
     is_silent = election.runs and not election.is_lost and silent_ms >= _SILENT_MS
     return f", no heartbeat for {format_seconds(silent_ms / 1000)}" if is_silent else ""
@@ -167,5 +184,5 @@ _COLUMNS: dict[str, Callable[[ElectionStatus], str | Text]] = {
     "standbys": lambda each: ", ".join(each.waiting) or Text("none", "yellow"),
     "fencing token": lambda each: str(each.token or "-"),
 }
-"""For each column heading, the function that returns an election's cell."""
+"""Columns of the `raftq elections` table. Each heading maps to a function that formats the cell for one election."""
 _MIN_COLUMNS = 2

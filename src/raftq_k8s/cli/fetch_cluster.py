@@ -1,4 +1,4 @@
-"""Fetches the view of the whole cluster that `status`, `history` and other commands show. Any member can supply it."""
+"""Fetches the state of the whole cluster from any one agent, for commands such as `raftq status`."""
 
 import asyncio
 import contextlib
@@ -31,7 +31,10 @@ async def fetch_cluster(client: Client) -> ClusterView:
 
 
 async def _ask_members(client: Client) -> ClusterView:
-    """Build the cluster view by querying each reachable member, because version 0.1.0 has no `/v1/cluster` route."""
+    """Build the cluster view by querying each reachable member.
+
+    This is the fallback for agents of version 0.1.0, which have no `/v1/cluster` route.
+    """
     asked = await client.status()
     members = await client.members() if asked.cluster is not None else ()
     statuses = msgspec.convert(members, tuple[MemberStatus, ...], from_attributes=True)

@@ -1,6 +1,7 @@
 """`raftq history`: lists recent leader changes.
 
-Each member stores the leader changes that it has observed on its volume. The queried member merges those records.
+Each member records the leader changes that it observes in a file on its volume. The agent that receives the request
+merges the records of all members that it can reach.
 """
 
 import asyncio
@@ -20,14 +21,15 @@ from raftq_k8s.client import Client, ClientError, Failover
 from raftq_k8s.node.status import TransferCause
 
 _ATTEMPTS = 5
-"""Attempts to fetch the record of a new leader's failover, which a member may store just after announcing that leader.
+"""Number of times that `--watch` fetches the history after a leader change, until the change appears in it.
 
-A record that is still missing is printed with the next failover.
+A member may announce a new leader just before it records the change. If all attempts fail, the change is printed
+together with the next one.
 """
 _ATTEMPTS_FOR_CAUSE = 3
-"""Number of attempts that also wait for a transfer's cause, which the previous leader may record slightly later."""
+"""Number of attempts during which `--watch` holds back a leadership transfer whose cause is not yet recorded."""
 _RETRY_S = 0.1
-"""Seconds by which the delay grows with each attempt."""
+"""Seconds added to the delay before each further attempt to fetch the history."""
 
 commands = typer.Typer()
 
@@ -75,7 +77,11 @@ async def watch_failovers(client: Client, as_json: bool) -> None:
 
 
 async def _print_later(client: Client, last_term: int, as_json: bool, *, needs_cause: bool) -> int:
-    """Print the failovers after `last_term`, and return the latest term printed so far. Raises `ClientError`."""
+    """Print the leader changes whose term is higher than `last_term`, and return the highest term printed so far.
+
+    If `needs_cause` is true, the newest change is held back if it is a transfer without a recorded cause. Raises
+    `ClientError`.
+    """
     failovers = (await fetch_cluster(client)).failovers
     new = [failover for failover in failovers if failover.term > last_term]
     if needs_cause and new and new[-1].reason == "transfer" and new[-1].cause is None:
@@ -99,7 +105,7 @@ _REASONS = {
 
 
 def describe_reason(failover: Failover) -> str:
-    """Return why the leader changed. An unknown reason or cause from a newer version is returned unchanged."""
+    """Return a short description of why the leader changed. Codes that this version does not know are shown as is."""
     if failover.cause is None:
         return _REASONS.get(failover.reason, failover.reason)
     cause = next((each.description for each in TransferCause if each == failover.cause), failover.cause)

@@ -145,7 +145,10 @@ def read_kubeconfig(options: ClusterOptions) -> ClusterAccess:
 
 
 def _read_files(only: str, *, is_needed: bool) -> dict[Path, _File]:
-    """Read the non-empty kubeconfig files. If `only` is set, it overrides KUBECONFIG. Raises `KubernetesError`."""
+    """Read the kubeconfig files, and skip missing or empty ones. Raises `KubernetesError`.
+
+    If `only` is set, only that file is read. If no file exists, that is an error when `only` or `is_needed` is set.
+    """
     listed = [only] if only else os.environ.get("KUBECONFIG", "").split(os.pathsep)
     paths = [Path(path).expanduser().absolute() for path in listed if path] or [Path(_DEFAULT_FILE).expanduser()]
     found = [path for path in paths if path.exists()]
@@ -239,7 +242,7 @@ def _impersonate(user: User, options: ClusterOptions) -> User:
 
 
 def _service_account(options: ClusterOptions) -> ClusterAccess | None:
-    """Return access through this pod's service account, or `None` if this process does not run in a pod."""
+    """Return the API server and credentials of this pod's service account, or `None` outside a pod."""
     try:
         account = KubeClientConfig.in_cluster(SERVICE_ACCOUNT)
     except NotInCluster:

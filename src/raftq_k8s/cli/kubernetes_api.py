@@ -21,13 +21,16 @@ from raftq_k8s.kube.client import KEEP_IDLE, create_api_socket
 _TIMEOUT_S = 10.0
 _ACCESS_REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
 _PROBES = {KEEP_IDLE: 30, socket.TCP_KEEPINTVL: 30}
-"""TCP keepalive intervals in seconds, as in kubectl. Without keepalives, many load balancers drop idle connections."""
+"""TCP keepalive options: the idle time before the first probe and the interval between probes, in seconds.
+
+Without keepalives, many load balancers drop idle connections. The values are the same as in kubectl.
+"""
 _CHANNEL_PROTOCOL = "v4.channel.k8s.io"
 _STANDARD_OUTPUT = b"\1"
 
 
 class RequestRefused(KubernetesError):
-    """The Kubernetes API server responded with an error and did not carry out the request."""
+    """The Kubernetes API server responded with an error status, which is stored in `status`."""
 
     def __init__(self, message: str, status: int) -> None:
         super().__init__(message)
@@ -61,7 +64,8 @@ class KubernetesApi:
         if self._proxy is not None and self._proxy.scheme.startswith("socks"):
             if self._tls_server_name:
                 raise KubernetesError(
-                    "tls-server-name is not supported with a SOCKS proxy; run kubectl port-forward and use --server"
+                    "the kubeconfig's tls-server-name is not supported with a SOCKS proxy; instead, run kubectl "
+                    "port-forward and use --server"
                 )
             import aiohttp_socks  # installed by the pip extra `kubectl`
 
@@ -114,8 +118,9 @@ class KubernetesApi:
         return await self._ask(path, HTTPStatus.OK, query, headers=headers)
 
     async def read_log(self, pod: str, container: str, lines: int, *, previous: bool = False) -> str:
-        """Return the last lines of a container's log, or its previous instance's if `previous`. Raises
-        `KubernetesError`.
+        """Return the last `lines` lines of a container's log. Raises `KubernetesError`.
+
+        If `previous` is true, the log is from before the container's last restart.
         """
         path = f"/api/v1/namespaces/{self.namespace}/pods/{pod}/log"
         query = {"container": container, "tailLines": str(lines), **({"previous": "true"} if previous else {})}
@@ -130,15 +135,18 @@ class KubernetesApi:
         return await self._ask(path, HTTPStatus.CREATED, body=created)
 
     async def replace(self, path: str, changed: Mapping[str, Any], *, only_check: bool = False) -> dict[str, Any]:
-        """Replace an object unless it has changed since it was read, and return it as the API has stored it.
+        """Update an object with a PUT request, and return the stored result. Raises `KubernetesError`.
 
-        If `only_check` is true, the request is a dry run. Raises `KubernetesError`.
+        The request fails if the object has changed since `changed` was read. If `only_check` is true, it is a dry run.
         """
         query = {"fieldManager": "raftq", **({"dryRun": "All"} if only_check else {})}
         return await self._ask(path, HTTPStatus.OK, query, changed, method="PUT")
 
     async def delete(self, path: str, uid: str) -> None:
-        """Delete an object and then its dependents, if the object still has this UID. Raises `KubernetesError`."""
+        """Delete the object at `path`, but only if its UID is `uid`. Raises `KubernetesError`.
+
+        Kubernetes deletes the object's dependents in the background.
+        """
         options = {"propagationPolicy": "Background", "preconditions": {"uid": uid}}
         await self._ask(path, HTTPStatus.OK, body=options, method="DELETE")
 
@@ -240,7 +248,9 @@ class KubernetesApi:
         try:
             yield
         except aiohttp.WSServerHandshakeError as error:
-            raise KubernetesError(f"status {error.status} {error.message}") from error
+            raise KubernetesError(
+                f"cannot connect to the pod through the Kubernetes API: status {error.status} {error.message}"
+            ) from error
         except aiohttp.ClientHttpProxyError as error:
             raise KubernetesError(
                 f"{proxy} refused to connect to {self._server}: {error.status} {error.message}"

@@ -57,7 +57,10 @@ class Credentials:
         self._provider: Callable[[], str] | None = None
 
     async def identify(self) -> Identity:
-        """Return the headers and TLS context for a request, running the plugin if needed. Raises `KubernetesError`."""
+        """Return the headers and the TLS context that authenticate a request to the Kubernetes API.
+
+        Runs the kubeconfig's credential plugin if needed. Raises `KubernetesError`.
+        """
         user = self._access.user
         async with self._asking:
             is_known = user.token or user.token_file or user.username
@@ -212,9 +215,10 @@ def _describe_cluster(cluster: Cluster) -> dict[str, Any]:
 
 
 def _load_auth_provider(access: ClusterAccess) -> Callable[[], str]:
-    """Return a function that gives the current value of the Authorization header. Raises `KubernetesError`.
+    """Load the kubeconfig user's `auth-provider`, and return a function that gives the current Authorization header.
 
-    The `kubernetes` package refreshes OpenID Connect tokens and stores them in the kubeconfig.
+    The `kubernetes` package refreshes OpenID Connect tokens and stores them in the kubeconfig. Raises
+    `KubernetesError`.
     """
     from kubernetes.client import Configuration
     from kubernetes.config import load_kube_config

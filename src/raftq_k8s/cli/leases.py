@@ -34,9 +34,10 @@ async def leases(
     """Show the Kubernetes Leases that raftq releases early when their holder crashes.
 
     For each Lease, the table shows the current holder, how often raftq released
-    the Lease, and how often it expired instead. If a problem prevents raftq from
-    releasing a Lease, the problem is shown below the table and the exit code is
-    1.
+    the Lease, and how often the Lease expired instead.
+
+    If a problem prevents raftq from releasing a Lease, the problem is shown below
+    the table and the exit code is 1.
     """
     if watch:
         await LiveView(partial(_fetch, client), draw, _essentials).watch(as_json=as_json)
@@ -52,7 +53,7 @@ async def _fetch(client: Client) -> LeaseList:
 
 
 def _essentials(found: LeaseList) -> object:
-    """Return the fields whose change makes `--watch` print the table again when the output is piped."""
+    """Return the fields that `--watch` monitors when its output is piped. A change in them reprints the table."""
     return [(each.full_name, each.holder, each.last, each.problem, each.advice) for each in found.leases]
 
 
@@ -67,7 +68,10 @@ def draw(found: LeaseList) -> RenderableType:
 
 
 def _describe(each: LeaseStatus) -> str | None:
-    """Return a Lease's problem, the reason why it last expired instead of being released, or advice, if any."""
+    """Return the note to show below the table for a Lease, or `None` if there is nothing to report.
+
+    A current problem takes priority. Next comes the reason why the Lease last expired, and then any advice.
+    """
     if each.problem is None and each.last is not None and each.last.result == "ran-out":
         return f"expired instead of being released, because {each.last.why}"
     return each.problem or each.advice
@@ -87,5 +91,5 @@ _COLUMNS: dict[str, Callable[[LeaseStatus], str | Text]] = {
     "released": lambda each: str(each.released),
     "expired": lambda each: str(each.ran_out),
 }
-"""For each column heading, the function that returns a Lease's cell."""
+"""Columns of the `raftq leases` table. Each heading maps to a function that formats the cell for one Lease."""
 _MIN_COLUMNS = 2

@@ -1,4 +1,8 @@
-"""Implements `--watch`: redraws in place on a terminal, prints each change to a pipe, or prints JSON lines."""
+"""Implements `--watch`, which fetches a command's result once per second.
+
+On a terminal, the output is redrawn in place. In a pipe, it is printed again after each change. With `--json`, each
+result is printed as one line.
+"""
 
 import asyncio
 import os
@@ -24,12 +28,12 @@ class LiveView(NamedTuple, Generic[_View]):
     fetch: Callable[[], Awaitable[_View]]
     draw: Callable[[_View], RenderableType]
     essentials: Callable[[_View], object]
-    """Returns the significant parts of a view. When the output is piped, it is reprinted only if they change."""
+    """Function that extracts the fields to monitor when the output is piped. A change in them reprints the output."""
 
     async def watch(self, *, as_json: bool) -> None:
-        """Refresh the output until cancelled.
+        """Refresh the output once per second until cancelled.
 
-        Raises `RequestRejected` if a request is rejected before any has succeeded, because retrying would not help.
+        Errors are shown and retried. However, `RequestRejected` is raised if no request has succeeded yet.
         """
         on_terminal = sys.stdout.isatty() and os.environ.get("TERM") != "dumb"
         await (self._print_lines if as_json else self._redraw if on_terminal else self._print_changes)()

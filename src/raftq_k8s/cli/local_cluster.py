@@ -24,14 +24,17 @@ from raftq_k8s.node.status import NodeStatus, RaftRole
 
 HOST = "127.0.0.1"
 PORTS = range(20000, 32000)
-"""Ports for agents. They are below the kernel's ephemeral range, so that a restarted member finds its port free."""
+"""Range from which the agents' ports are chosen.
+
+It is below Linux's default ephemeral range, so an outgoing connection does not take the port of a restarting agent.
+"""
 _port_turns = count(random.randrange(len(PORTS)))
 _STOP_TIMEOUT_S = 30.0
 WAIT_S = 60.0
-"""Default timeout of each wait, in seconds. It is generous enough for a busy machine."""
+"""Default number of seconds to wait for a condition of the local cluster, such as having a leader."""
 _AGENT_VARIABLES = ("RAFTQ_", "POD_", "KUBERNETES_")
 start_process = subprocess.Popen
-"""The function that starts an agent process. The tests replace it, because they start hundreds of agents."""
+"""The function that starts an agent process. Tests can replace it with a faster implementation."""
 
 
 class ClusterFailed(Exception):
@@ -50,7 +53,7 @@ class LocalAgent:
         """Whether the process is expected to exit. If not, `LocalCluster.check` reports its exit as a failure."""
         self.arguments = [*arguments]
         self.command_prefix: list[str] = []
-        """Command that prepares an environment, such as a network namespace, and then runs the agent in it."""
+        """Arguments to put in front of the agent's command line, for example to run it in a network namespace."""
         self._http: HttpTransport | None = None
 
     @property
@@ -112,7 +115,7 @@ class LocalAgent:
         timeout_s: float = 5.0,
         headers: Mapping[str, str] = MappingProxyType({}),
     ) -> HttpResponse:
-        """Send one request, at most once. Raises `RequestNotSent` or `NoResponse`."""
+        """Send an HTTP request to this agent, without retrying. Raises `RequestNotSent` or `NoResponse`."""
         if self._http is None:
             self._http = HttpTransport()
         request = HttpRequest(method, path, headers=headers, body=body)
@@ -219,8 +222,10 @@ class LocalCluster:
 
 
 def free_ports(number: int) -> list[int]:
-    """Return unused loopback ports. They are not reserved, but this process cycles through all ports before reusing
-    one.
+    """Return `number` loopback ports that are currently unused.
+
+    The ports are not reserved. However, this process returns a port again only after it has tried all others in
+    `PORTS`.
     """
     ports: list[int] = []
     while len(ports) < number:

@@ -1,7 +1,7 @@
 """Entry point of the `raftq` command.
 
-`raftq agent` and `raftq run` start without typer and rich. The agent runs for the whole life of a pod, so those
-packages would waste memory. Most of the command line of `raftq run` belongs to the wrapped program.
+`raftq agent` and `raftq run` are started directly, without importing typer and rich. This saves memory in these
+long-running processes. It also leaves the command line of the program under `raftq run` unparsed.
 """
 
 import signal
@@ -23,7 +23,7 @@ _NEEDS_POSIX = (
 
 
 _NOT_ON_WINDOWS = {"fcntl", "resource", "uvloop"}
-"""Modules that agents and the storage code import, and that are unavailable on Windows."""
+"""Python modules that do not exist on Windows. A failure to import one is reported as "requires Linux or macOS"."""
 
 
 def main() -> None:

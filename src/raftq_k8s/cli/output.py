@@ -44,7 +44,7 @@ _BROKEN_PIPE = 141
 """The exit code that shells report for a process killed by SIGPIPE."""
 _OUTPUT_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
 _PIPE_WIDTH = 240
-"""Output width in columns when the output is piped, wide enough that tables are not truncated."""
+"""Line width, in characters, for tables and other formatted output when standard output is not a terminal."""
 
 _UNLIMITED_WIDTH = 10_000
 
@@ -126,11 +126,14 @@ def print_result(as_json: bool, result: object, text: RenderableType) -> None:
 
 
 plain_console = partial(Console, highlight=False, markup=False, emoji=False)
-"""Creates a console that prints text literally, so that IPv6 addresses are not mistaken for markup or emoji codes."""
+"""Factory for a rich `Console` that prints text literally.
+
+Markup and emoji codes are disabled, because IPv6 addresses can look like both.
+"""
 
 
 def show(picture: RenderableType) -> None:
-    """Print in colour at the terminal's width, or as plain, untruncated lines if the output is piped."""
+    """Print a rich renderable: in colour on a terminal, and as plain text of up to 240 columns otherwise."""
     if sys.stdout.isatty():
         plain_console().print(picture)
     else:
@@ -138,7 +141,7 @@ def show(picture: RenderableType) -> None:
 
 
 def as_text(picture: RenderableType) -> str:
-    """Render as plain text without colours, at a width that avoids truncating tables."""
+    """Convert a rich renderable to plain text without colours, up to 240 columns wide."""
     console = plain_console(width=_PIPE_WIDTH, color_system=None)
     with console.capture() as captured:
         console.print(picture)
@@ -158,7 +161,7 @@ class FittedTable(Generic[_Row]):
         style: Callable[[_Row], str],
         min_columns: int,
     ) -> None:
-        """Create a table. `columns` maps each heading to the function that returns a row's cell.
+        """Create a table. `columns` maps each heading to a function that formats the cell for one row.
 
         The first `min_columns` columns are never dropped. If they do not fit, their contents are wrapped.
         """

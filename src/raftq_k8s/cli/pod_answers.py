@@ -1,4 +1,7 @@
-"""Read-only loopback HTTP servers that stand in for agent pods when the account may not forward ports."""
+"""Local HTTP servers that give read-only access to the agents when the user lacks permission to forward ports.
+
+Each server listens on a loopback port and takes the place of one agent pod.
+"""
 
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -45,7 +48,7 @@ async def read(api: KubernetesApi, namespace: str, pod: str, port: int) -> int:
 
 
 async def tell(answers: Mapping[str, Callable[[], Awaitable[object]]], pod: str, port: int) -> int:
-    """Start a loopback server that responds without contacting the pod, and return its port.
+    """Start a loopback HTTP server that imitates an agent without contacting its pod, and return the server's port.
 
     `answers` maps each supported path to a function that returns the response body.
     """

@@ -19,7 +19,10 @@ _DATA, _ERRORS = b"\0", b"\1"
 
 
 async def forward(api: KubernetesApi, namespace: str, pod: str, port: int) -> int:
-    """Open a loopback port that forwards to a pod's port until the event loop stops, and return its number."""
+    """Start forwarding a free loopback port to `port` of the pod, and return the local port number.
+
+    Forwarding continues until the event loop stops.
+    """
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
@@ -76,7 +79,7 @@ async def _receive(channels: aiohttp.ClientWebSocketResponse, writer: asyncio.St
 
 
 async def _refuse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, reason: str) -> None:
-    """Respond with a 503 in raftq's error format, so that the client tries another pod and can report `reason`."""
+    """Send the local client a 503 response with `reason` as its detail. The client then tries another pod."""
     body = describe_problem(reason)
     head = "HTTP/1.1 503 Unavailable\r\nContent-Type: application/problem+json\r\nConnection: close\r\n"
     with suppress(ConnectionError):

@@ -150,7 +150,7 @@ class Proxy:
         self._changed = asyncio.Condition()
         self._open = 0
         self._sessions: set[asyncio.Task[None]] = set()
-        """One task for each connection that is being forwarded. Connections that wait for a leader have none."""
+        """The tasks that copy data between clients and the leader, one for each forwarded connection."""
 
     async def set_leader(self, leader: HostPort) -> None:
         """Forward new connections to `leader`, and close the connections to the previous leader."""
@@ -234,7 +234,7 @@ async def _copy(source: asyncio.StreamReader, sink: asyncio.StreamWriter) -> Non
 
 
 async def follow_leader(proxy: Proxy, client: Client, port: int) -> None:
-    """Point the proxy at `port` on the host of each new leader, until cancelled."""
+    """Watch for leader changes until cancelled, and make `proxy` forward to `port` on the current leader's host."""
     while True:
         try:
             async for leader in client.watch_leader():

@@ -1,7 +1,7 @@
 """Connects to the agents from outside Kubernetes, through the API server in the kubeconfig.
 
-`RemoteCluster` resolves pod names to forwarded ports on this machine (see `pod_ports.py`). This includes the pod names
-that members return in their responses, so every command can reach every agent.
+`RemoteCluster` resolves the name of each agent pod to a forwarded port on this machine (see `pod_ports.py`). A command
+can therefore reach every agent, and can follow the member addresses in the agents' responses.
 """
 
 import asyncio
@@ -35,7 +35,10 @@ _NAME = "app.kubernetes.io/name"
 _RELEASE = "app.kubernetes.io/instance"
 _AGENT_CONTAINER = "agent"
 _TOKEN_FOLDERS = ("/etc/raftq/token", "/etc/raftq/auth")
-"""Directories in which the chart mounts the API token's Secret. A Secret supplied by the user takes precedence."""
+"""Mount paths at which an agent pod may have the Secret with the API token, in the order in which they are tried.
+
+The first is for a Secret that the user supplies, and the second for the chart's own Secret.
+"""
 
 Pod = dict[str, Any]
 Listen: TypeAlias = Callable[[str, int], Coroutine[Any, Any, int]]
@@ -48,7 +51,10 @@ class NoPods(KubernetesError):
 
 
 class _ApiThread:
-    """Runs the Kubernetes API client in its own thread, because a command may use several event loops in sequence."""
+    """A background thread with its own event loop, in which the Kubernetes API client runs.
+
+    This keeps the client and its forwarded ports open while a command starts and stops other event loops.
+    """
 
     def __init__(self, options: ClusterOptions) -> None:
         """Read the kubeconfig and start the thread. Raises `KubernetesError`."""
@@ -64,7 +70,7 @@ class _ApiThread:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result()
 
     async def wait_for(self, work: Coroutine[Any, Any, T]) -> T:
-        """Like `run`, but without blocking the caller's event loop."""
+        """Run `work` in the Kubernetes API thread, and await its result without blocking the caller's event loop."""
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._loop))
 
     def close(self) -> None:
@@ -82,12 +88,15 @@ class _ApiThread:
 
 
 class RemoteCluster(AbstractResolver):
-    """The agents of a Helm release, reached through the kubeconfig. Resolves pod names until `disconnect` is called."""
+    """A connection to the agents of one Helm release through the Kubernetes API.
+
+    It serves as an aiohttp resolver that maps pod names to forwarded loopback ports. Call `disconnect` to close it.
+    """
 
     def __init__(self, options: ClusterOptions, release: str | None, *, needs_pods: bool = True) -> None:
         """Connect to the Kubernetes API and find the agent pods. Raises `KubernetesError`.
 
-        If `needs_pods` is false, it is not an error if there are no pods or the account may not list them.
+        If `needs_pods` is false, finding no pods is accepted, and so is a missing permission to list them.
         """
         self._release = release
         self._context = options.context
@@ -176,7 +185,9 @@ class RemoteCluster(AbstractResolver):
         @cache
         def explain_once() -> None:
             fail(
-                "your account may not connect to pods, so this output is based only on the pods' metadata and status", 0
+                "your account is not allowed to connect to pods, so this output is based only on the pods' "
+                "metadata and status",
+                0,
             )
 
         async def describe_cluster() -> object:
@@ -254,7 +265,7 @@ def _is_ready(pod: Pod) -> bool:
 
 
 def _is_agent_ready(pod: Pod) -> bool:
-    """Return whether the agent's container is ready, even if the application makes the pod unready."""
+    """Return whether the pod's agent is ready. This can be true while another container keeps the pod unready."""
     containers = pod["status"].get("containerStatuses") or ()
     conditions = {each["type"]: each["status"] for each in pod["status"].get("conditions") or ()}
     # When a node is lost, Kubernetes changes only the pod's Ready condition, and the containers still look ready.
@@ -264,7 +275,7 @@ def _is_agent_ready(pod: Pod) -> bool:
 
 
 def _label_key(pod: Pod) -> str:
-    """Return the key of the role label, which is the chart's value `roleLabel`."""
+    """Return the key of the leader label that this pod's agent uses (Helm value `roleLabel`, by default `role`)."""
     variables = (each for container in pod["spec"]["containers"] for each in container.get("env") or ())
     return next((each["value"] for each in variables if each["name"] == "RAFTQ_LABEL_KEY" and "value" in each), "role")
 

@@ -1,7 +1,7 @@
 """`raftq report`: collects diagnostics from all members into one archive, to attach to a bug report.
 
-The document is never read, and all text passes through `without_secrets` before it is added to the archive. Unreachable
-members are listed in the archive instead of aborting the command, so a report can be made during any outage.
+The replicated document is never read, and all text passes through `without_secrets` before it is added to the archive.
+An unreachable member does not abort the command, and is listed in the archive's README.txt.
 """
 
 import asyncio
@@ -51,7 +51,7 @@ _FILES = {
     "readiness.txt": "/readyz",
     "metrics.txt": "/metrics",
 }
-"""The HTTP path for each of a member's files. Error responses are saved too, because they explain missing data."""
+"""Files that the report contains for each member. Each file name maps to the HTTP path that supplies its content."""
 
 _MEMBERS = "members/"
 _CONTENTS = {
@@ -62,7 +62,7 @@ _CONTENTS = {
                 metrics, non-default settings, and recent log lines
 """,
 }
-"""The description in README.txt for each file name or path prefix in the archive."""
+"""Lines for the table of contents in the archive's README.txt, keyed by the file or directory that they describe."""
 
 commands = typer.Typer()
 
@@ -144,7 +144,7 @@ async def collect(servers: list[str] | None, token_file: Path | None) -> dict[st
 
 
 async def _name_servers(client: Client, servers: list[str]) -> dict[str, str]:
-    """Return each server's URL, keyed by its member name, or by its address if its status cannot be read."""
+    """Return the server URLs keyed by member name. If a server's status cannot be read, its address is the key."""
     addresses: dict[str, str] = {}
     for server in map(normalize_endpoint, servers):
         try:
@@ -207,7 +207,10 @@ _PATTERNS = (
 
 
 def without_secrets(text: str, secrets: Collection[str]) -> str:
-    """Redact the known `secrets` and anything that looks like a secret. When in doubt, redact too much."""
+    """Return `text` with the given `secrets`, and anything that resembles a secret, redacted.
+
+    The patterns are deliberately broad, so harmless text may be redacted too.
+    """
     # Longest first, because one secret may be a prefix of another.
     for secret in sorted(secrets, key=len, reverse=True):
         text = text.replace(secret, _REMOVED)
@@ -217,9 +220,10 @@ def without_secrets(text: str, secrets: Collection[str]) -> str:
 
 
 def find_secrets(token_file: Path | None) -> set[str]:
-    """Return the secrets to redact: the words in `RAFTQ_TOKEN` and in this machine's token and key files.
+    """Return the secrets that must be redacted from the report.
 
-    In an agent's pod, this includes the agent's own files. PEM headers are excluded, because `without_secrets` needs
+    They are the words of at least 8 characters in `RAFTQ_TOKEN` and `token_file`. In an agent's pod, the agent's API
+    token, shared secret and TLS key are included too. PEM header lines are left out, because `without_secrets` needs
     them to recognize other private keys.
     """
     files = [token_file]

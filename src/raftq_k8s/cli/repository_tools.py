@@ -1,7 +1,8 @@
-"""Commands from earlier versions that run tools which are in the repository, but not in the installed package.
+"""Deprecated commands that run the repository's simulator and benchmarks.
 
-`raftq simulate` runs `python -m simulator`, and `raftq bench` without `--server` runs `python -m benchmarks`. Both
-tools are available in a clone of the repository, or if the package was installed from one with `pip install -e`.
+`raftq simulate` runs `python -m simulator`, and `raftq bench` without `--server` runs `python -m benchmarks`. These
+tools are not part of the installed package. They are available in a clone of the repository, or if the package was
+installed from a clone with `pip install -e`.
 """
 
 import sys
@@ -24,7 +25,10 @@ def simulate(context: typer.Context) -> None:
 
 
 def run_tool(command: str, tool: str, arguments: Sequence[str]) -> int:
-    """Run `python -m TOOL` in this process in place of the deprecated `command`, and return the exit code."""
+    """Print that `command` is deprecated, run its replacement `python -m TOOL`, and return the exit code.
+
+    The tool runs in this process. If it cannot be imported, an error is printed instead.
+    """
     try:
         program = import_module(f"{tool}.__main__")
     except ModuleNotFoundError as error:

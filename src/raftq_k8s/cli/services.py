@@ -147,7 +147,7 @@ async def _fetch(client: Client) -> ServiceList:
 
 
 def _essentials(found: ServiceList) -> object:
-    """Return the fields whose change makes `--watch` print the table again when the output is piped."""
+    """Return the fields that `--watch` monitors when its output is piped. A change in them reprints the table."""
     states = [
         (each.namespace, each.name, each.leader, bool(each.spares), describe_problem(each)) for each in found.services
     ]
@@ -155,7 +155,10 @@ def _essentials(found: ServiceList) -> object:
 
 
 def draw(found: ServiceList) -> RenderableType:
-    """Draw the table of leader Services. Red means no healthy active pod, and yellow means no standby or a problem."""
+    """Draw the table of leader Services.
+
+    Services without a healthy active pod are red. Problems and missing standbys are yellow.
+    """
     parts: list[RenderableType] = []
     if found.services:
         parts.append(FittedTable(_COLUMNS, found.services, lambda each: "" if each.works else "red", _MIN_COLUMNS))
@@ -176,7 +179,7 @@ def draw(found: ServiceList) -> RenderableType:
 
 
 def describe_problem(each: ServiceStatus) -> str | None:
-    """Return what is wrong with a leader Service, or `None` if it routes to a healthy pod."""
+    """Return what is wrong with a leader Service, or `None` if it has no problem and routes to a healthy pod."""
     if each.problem is not None or each.works:
         return each.problem
     if each.leader is not None:
@@ -194,5 +197,5 @@ _COLUMNS: dict[str, Callable[[ServiceStatus], str | Text]] = {
     "node": lambda each: each.node or "-",
     "reason": lambda each: f"follows {each.follows}" if each.follows else describe(each.reason or "-"),
 }
-"""For each column heading, the function that returns a leader Service's cell."""
+"""Columns of the `raftq services` table. Each heading maps to a function that formats the cell for one Service."""
 _MIN_COLUMNS = 2

@@ -59,7 +59,7 @@ async def status(
 
 
 def _essentials(view: ClusterView) -> tuple[object, ...]:
-    """Return the fields whose change makes `--watch` print the status again when the output is piped."""
+    """Return the fields that `--watch` monitors when its output is piped. A change in them reprints the status."""
     members = tuple((each.name, each.role, each.pod_ready, each.application_healthy) for each in view.members)
     raft = view.cluster, view.waiting_for, view.term, view.leader, view.voters, view.tolerates, view.paused
     return raft, members, view.routing_problems
@@ -106,7 +106,7 @@ def _routing_problems(view: ClusterView) -> RenderableType:
 
 
 def describe_slow_disks(sync_times_ms: Mapping[MemberId, float]) -> str:
-    """Describe the members with slow disks. `sync_times_ms` maps each member to the duration of a disk write."""
+    """Format each member's disk write time, such as `raftq-0 takes 80 ms per write`, as a comma-separated list."""
     return ", ".join(f"{name} takes {format_milliseconds(taken)} per write" for name, taken in sync_times_ms.items())
 
 
@@ -140,7 +140,7 @@ def _count(count: int, what: str) -> str:
 
 
 class _Facts:
-    """A line of facts separated by dots. On a narrow terminal, it wraps between facts and never within one."""
+    """The headline of `raftq status`: short texts separated by " · ". Where possible, it wraps only between texts."""
 
     def __init__(self, *facts: Text) -> None:
         self._facts = facts
@@ -190,7 +190,7 @@ _COLUMNS: dict[str, Callable[[MemberView], str]] = {
     "address": lambda member: member.address or "-",
     "log entries": _log,
 }
-"""For each column heading, the function that returns a member's cell."""
+"""Columns of the `raftq status` table. Each heading maps to a function that formats the cell for one member."""
 _OPTIONAL = {"ready", "health check", "label", "node"}
 """Columns that are left out if no member has a value, for example outside of Kubernetes."""
 _MIN_COLUMNS = 2

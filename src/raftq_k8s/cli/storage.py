@@ -30,7 +30,7 @@ from raftq_k8s.storage.volume import VolumeUnusable, WriteFailed
 
 _DAMAGED = (SnapshotDamaged, VolumeNotRecoverable, VolumeUnusable, WriteFailed)
 _STANDARD_OUTPUT = ("-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1")
-"""Paths that refer to standard output. No summary is printed for these, because it would corrupt the backup."""
+"""File arguments that make `raftq snapshot save` write the snapshot to standard output, without a summary line."""
 
 commands = typer.Typer()
 snapshot = typer.Typer(name="snapshot", help="Back up a cluster, and inspect or restore backups.", no_args_is_help=True)
@@ -47,7 +47,11 @@ async def save(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="File to write, or - for standard output.")],
     force: Annotated[bool, typer.Option("--force", help="Replace an existing file.")] = False,
 ) -> int:
-    """Back up the document and the client sessions to a snapshot file while the cluster runs."""
+    """Save a backup of the running cluster's data to a snapshot file.
+
+    The snapshot includes the replicated JSON document, and the client sessions
+    that prevent duplicate writes.
+    """
     if str(file) in _STANDARD_OUTPUT:
         if sys.stdout.isatty():
             raise typer.BadParameter(
@@ -93,9 +97,9 @@ def show(
     document: Annotated[bool, typer.Option("--document", help="Print only the document, as JSON.")] = False,
     json: AsJson = False,
 ) -> None:
-    """Verify a snapshot and summarize its contents, without changing it.
+    """Verify a snapshot file or the volume of a stopped agent, and summarize its contents.
 
-    The exit code is 1 if the snapshot is damaged.
+    Nothing is changed. The exit code is 1 if the snapshot or volume is damaged.
     """
     try:
         contents = _read_volume(path) if path.is_dir() else _Contents(*offline_recovery.read_backup(path))
@@ -152,7 +156,10 @@ def _print_contents(path: Path, contents: _Contents) -> None:
         facts["paused"] = summary["paused"]
     _print_facts(f"{escape(str(path))} is a [green]valid[/] {'volume' if contents.is_volume else 'snapshot'}", facts)
     if contents.is_volume:
-        print("\n This summary may include uncommitted log entries, which a single volume cannot identify.")
+        print(
+            "\n This summary may include uncommitted writes, because a volume does not show which writes were "
+            "committed."
+        )
 
 
 def _print_facts(title: str, facts: dict[str, object]) -> None:
@@ -180,7 +187,8 @@ def restore(
     the other members with empty volumes, so that they join it and receive the
     data.
 
-    The new cluster's terms and revisions start well above those in the snapshot.
+    The new cluster's term starts at least 1000 above the snapshot's term, and its
+    new revisions start about 16 million higher.
     """
     if sys.platform == "win32":
         raise typer.Exit(fail("restoring a volume requires Linux or macOS", Exit.USAGE))
@@ -214,7 +222,7 @@ def restore(
 
 @storage.callback()
 def _storage_group() -> None:
-    """Keep `check` as a subcommand. Without this callback, typer would merge the only command into its group."""
+    """Do nothing. Without a callback, typer would turn `raftq storage check` into `raftq storage`."""
 
 
 @storage.command(epilog="For example:  [bold]raftq storage check /data[/]")
@@ -227,8 +235,10 @@ def check(
     """Verify every record on a volume and summarize its contents, without changing it.
 
     The check copies the volume, so it needs enough free space in the temporary
-    directory (TMPDIR). The exit code is 1 if the volume is damaged, and 2 if it
-    does not exist or an agent is using it.
+    directory (TMPDIR).
+
+    The exit code is 1 if the volume is damaged. It is 2 if the volume cannot be
+    checked, for example because it does not exist or an agent is using it.
     """
     try:
         report = inspect_volume(directory)

@@ -129,6 +129,24 @@ def test_only_an_option_before_the_command_is_called_misplaced(capsys, arguments
     snapshot(capsys.readouterr().err)
 
 
+@pytest.mark.parametrize(
+    ("typed", "named"),
+    [
+        ("--context prod version", ["--context"]),
+        ("--release shop version", ["--release"]),
+        ("version -n shop", ["--namespace"]),
+        ("--context= version", ["--context"]),
+        ("--as jane --as-group a --as-group b version", ["--as", "--as-group"]),
+        ("--kubeconfig f --cluster c --user u version", ["--kubeconfig", "--cluster", "--user"]),
+    ],
+)
+def test_command_without_cluster_rejects_the_kubeconfig_options_that_were_given(capsys, typed, named):
+    assert run(typed.split()) == 2
+    output = capsys.readouterr()
+    assert re.findall(r"--[a-z-]+", output.err) == [*named, "--help"]
+    assert output.out == ""
+
+
 def test_help_is_shown_without_command(capsys):
     assert run([]) == 0
     output = capsys.readouterr().out

@@ -95,11 +95,13 @@ def test_kills_are_shown_with_successor_and_time(state):
 
 def test_legend_explains_counts_and_bars(state, snapshot):
     text = picture(state)
-    snapshot(text.partition("▅█·▅\n")[2].splitlines()[0])
+    snapshot("\n".join(text.partition("▅█·▅\n")[2].splitlines()[:2]))
     assert re.search("━ .*25 ms", text)
 
 
-@pytest.mark.parametrize(("lost", "mark"), [(0, "✓ 0 "), (2, "✗ 2 ")])
+@pytest.mark.parametrize(
+    ("lost", "mark"), [(0, "✓ 1,203 writes acknowledged · 0 lost"), (2, "✗ 1,203 writes acknowledged · 2 lost")]
+)
 def test_result_is_shown(state, lost, mark):
     assert mark in picture(state, DemoReport(3, 1, [0.25], 1203, lost, 0))
 

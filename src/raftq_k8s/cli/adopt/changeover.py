@@ -1,15 +1,15 @@
 """Replaces the pod template of a Deployment so that old and new pods never run at the same time.
 
-A rolling update would scale up the old pods first, and then start the new pods while the old ones still run. So the
-Deployment is scaled to 0, and gets its new template only after all pods are gone, including terminating ones. Before it
-is scaled up again, the ReplicaSets that do not use the same election and agents as the new template are deleted,
-because `kubectl rollout undo` would run their pods alongside the new ones. Undoing an adoption is the same procedure
-with the original template.
+A rolling update would start the new pods while the old ones still run. So the Deployment is first scaled to 0, and gets
+its new template only after all pods are gone, including terminating ones. Next, the ReplicaSets whose `--election` or
+`--server` differs from the new template are deleted. Otherwise `kubectl rollout undo` could run their pods alongside
+the new ones. Finally, the Deployment is scaled up again. Undoing an adoption is the same procedure with the original
+template.
 
-Each write carries the resourceVersion that was last seen, so the Kubernetes API rejects it if anyone has changed the
-Deployment since. Each write also stores a step ID in the adoption record (the annotation `raftq.io/adopted`). If this
-process exits at any point, no pod starts unexpectedly, and the next run resumes the change. The step ID also shows
-whether a write succeeded when its response was lost.
+Each write carries the resourceVersion that was last seen, so the Kubernetes API rejects the write if anyone has changed
+the Deployment since. Each intermediate write also stores a step ID in the annotation `raftq.io/adopted`. If this
+process exits at any point, no pod starts unexpectedly, and the next run resumes the change. If the response to a write
+is lost, the step ID shows whether the write succeeded.
 """
 
 import asyncio
@@ -42,7 +42,7 @@ T = TypeVar("T")
 
 
 class ChangedMeanwhile(Exception):
-    """Another client changed the Deployment during the changeover, so the changeover stops without further writes."""
+    """Another client modified the Deployment while its pod template was being replaced. No further writes are made."""
 
 
 class PodsRemain(Exception):
@@ -50,7 +50,7 @@ class PodsRemain(Exception):
 
 
 class StepFailed(Exception):
-    """A step of the changeover failed. The message gives the reason. The original Deployment can still be restored."""
+    """A step in replacing the Deployment's pod template failed. The original Deployment can still be restored."""
 
 
 class Changeover:
@@ -65,7 +65,7 @@ class Changeover:
         self.current = deployment
         """The Deployment as it was last read or written."""
         self.has_begun = False
-        """Whether a write to the Deployment may have taken effect."""
+        """Whether this object may already have modified the Deployment. A write without a response counts too."""
         self._api = api
         self._report = report
         self._sleep = sleep
@@ -78,9 +78,9 @@ class Changeover:
         self._query = {"labelSelector": ",".join(f"{name}={value}" for name, value in labels.items())}
 
     async def check(self, target: Manifest) -> None:
-        """Check, without changing anything, that the Kubernetes API would allow the changeover to `target`.
+        """Check that the user may delete ReplicaSets, and try the update to `target` as a dry run.
 
-        Raises `KubernetesError` if it would not.
+        Nothing is changed. Raises `KubernetesError` if the permission is missing or the update is refused.
         """
         namespace = target["metadata"]["namespace"]
         if not await self._api.allows(namespace, "delete", resource="replicasets", group="apps"):
@@ -94,10 +94,10 @@ class Changeover:
                 raise
 
     async def change(self, target: Manifest, record: Record) -> None:
-        """Stop the Deployment's pods, and start it again with the spec and the adoption record of `target`.
+        """Stop all pods of the Deployment, and then restart the Deployment as the manifest `target`.
 
-        `record` is stored during the intermediate steps, so that an interrupted change can be undone. Raises
-        `StepFailed`, `PodsRemain`, `ChangedMeanwhile` or `KubernetesError`.
+        Until the last step, the annotation `raftq.io/adopted` holds `record`, so that an interrupted change can be
+        undone. Raises `StepFailed`, `PodsRemain`, `ChangedMeanwhile` or `KubernetesError`.
         """
         if not self.has_begun and self.current["spec"].get("replicas", 1):
             # Wait before stopping anything: a pod that is stuck terminating on a lost node would block the restart.
@@ -114,17 +114,18 @@ class Changeover:
         await self._write(target, target["spec"].get("replicas", 1), read_record(target), is_last=True)
 
     async def strangers(self, target: Manifest) -> list[Manifest]:
-        """Return the Deployment's ReplicaSets that do not use the same election and agents as `target`.
+        """Return the Deployment's ReplicaSets whose pods could run the program alongside the pods of `target`.
 
-        Their pods could run the program at the same time as the pods of `target`. Raises `KubernetesError`.
+        These ReplicaSets differ from `target` in whether they use `raftq run`, or in its `--election` or `--server`.
+        Raises `KubernetesError`.
         """
         guard = guard_of(target["spec"]["template"])
         return [each for each in (await self._replica_sets())[0] if guard_of(each["spec"]["template"]) != guard]
 
     async def delete_strangers(self) -> None:
-        """Delete the ReplicaSets that do not use the Deployment's current election and agents.
+        """Delete the old ReplicaSets whose pods could run the program alongside the Deployment's current pods.
 
-        Waits until they are gone. Raises `StepFailed` or `KubernetesError`.
+        Waits until the ReplicaSets are gone. Raises `StepFailed` or `KubernetesError`.
         """
 
         async def none_is_left() -> bool:
@@ -140,7 +141,7 @@ class Changeover:
         await self._until(none_is_left, "timed out waiting for the old ReplicaSets to be deleted")
 
     async def finish(self) -> None:
-        """Mark the change as complete in the Deployment's adoption record."""
+        """Mark the adoption as complete, by clearing the step ID in the annotation `raftq.io/adopted`."""
         record = read_record(self.current)
         assert record is not None
         await self._write(self.current, None, msgspec.structs.replace(record, change=""), is_last=True)
@@ -185,10 +186,11 @@ class Changeover:
     async def _write(
         self, target: Manifest, replicas: int | None, record: Record | None, is_last: bool = False
     ) -> None:
-        """Write the spec of `target` to the Deployment, with the given replica count and adoption record.
+        """Update the Deployment to the spec of `target`, and store `record` in the annotation `raftq.io/adopted`.
 
-        Retries after conflicts and transient errors. Raises `StepFailed` if the Kubernetes API rejects the write,
-        `ChangedMeanwhile` if another client changed the Deployment, and `KubernetesError` if all attempts fail.
+        `replicas` overrides the replica count unless it is `None`. Conflicts and transient errors are retried. Raises
+        `StepFailed` if the Kubernetes API rejects the write, `ChangedMeanwhile` if another client changed the
+        Deployment, and `KubernetesError` if all attempts fail.
         """
         if record is not None and not is_last:
             record = msgspec.structs.replace(record, change=next(self._names))
@@ -212,8 +214,8 @@ class Changeover:
                 return
             self._check_unchanged(found)
         raise KubernetesError(
-            "the Kubernetes API did not accept the update after repeated attempts, although no other client has "
-            "changed the Deployment"
+            "cannot update the Deployment: the Kubernetes API kept failing or reporting conflicts, although no "
+            "other client has changed the Deployment"
         )
 
     def _written(self, target: Manifest, replicas: int | None, record: Record | None) -> Manifest:
@@ -221,9 +223,9 @@ class Changeover:
         return with_record(self.current | {"spec": spec}, record)
 
     async def _until_gone(self, find_pods: Callable[[], Awaitable[list[Manifest] | None]]) -> None:
-        """Wait until `find_pods` returns an empty list. Raises `PodsRemain` after a timeout.
+        """Wait until all pods that `find_pods` lists have terminated. Raises `PodsRemain` after a timeout.
 
-        `find_pods` returns `None` while the result is not yet certain.
+        If `find_pods` returns `None`, more pods may still appear, so the wait continues.
         """
         grace_s = self.current["spec"]["template"]["spec"].get("terminationGracePeriodSeconds", 30)
         pods: list[Manifest] | None = None
@@ -275,8 +277,7 @@ class Changeover:
         return await self._asked(lambda: self._api.read(self._path))
 
     async def _replica_sets(self) -> tuple[list[Manifest], list[Manifest]]:
-        """Return the ReplicaSets that the Deployment owns, and separately the other ReplicaSets with the same
-        labels."""
+        """Return two lists of ReplicaSets that have the Deployment's labels: those that it owns, and all others."""
         path, uid = f"{self._folder}/replicasets", self.current["metadata"]["uid"]
         found = (await self._asked(lambda: self._api.read(path, self._query))).get("items") or []
         own = [each for each in found if uid in _owners(each)]
@@ -306,9 +307,10 @@ class Changeover:
 
 
 def _essence(deployment: Manifest) -> object:
-    """Return the parts of a Deployment that no other client may change during a changeover.
+    """Return a value for detecting whether another client has modified the Deployment.
 
-    The replica count is reduced to whether it is 0, because an autoscaler may change any other count.
+    The value covers the UID, the annotation `raftq.io/adopted` and the spec. For the replica count, it only records
+    whether the count is 0, so that an autoscaler may change a running Deployment's count.
     """
     spec = deployment["spec"]
     is_stopped = spec.get("replicas", 1) == 0

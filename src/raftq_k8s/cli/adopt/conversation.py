@@ -52,7 +52,7 @@ class Unfinished(Exception):
 
 
 class Conversation:
-    """Carries out the modes of `raftq adopt` for one Deployment: adopt it, print its manifest, or undo the adoption."""
+    """Runs `raftq adopt`, `raftq adopt --print` or `raftq adopt --remove` for one Deployment, and prints the output."""
 
     def __init__(self, api: KubernetesApi, namespace: str, name: str, *, is_confirmed: bool, as_json: bool) -> None:
         self._api = api
@@ -65,7 +65,10 @@ class Conversation:
     async def adopt(
         self, options: ClusterOptions, release_name: str | None, container: str | None, command: Sequence[str]
     ) -> int:
-        """Adopt the Deployment, and return the exit code. `options` and `release_name` select the agents."""
+        """Adopt the Deployment, and return the exit code.
+
+        `options` and `release_name` select the Helm release of raftq that will run the singleton's election.
+        """
         found = await read_surroundings(self._api, self._namespace, self._name)
         release = await find_release(self._api, options.namespace or None, release_name)
         changeover = Changeover(self._api, found.deployment, self._report)
@@ -88,7 +91,9 @@ class Conversation:
                 show(self._draw(plan))
             facts = [f"{self._title} will stop now, and restart after all of its current pods have terminated."]
             if (
-                refused := confirm(facts, "The program will be down until then.", is_confirmed=self._is_confirmed)
+                refused := confirm(
+                    facts, "The program will be down until the new pods have started.", is_confirmed=self._is_confirmed
+                )
             ) is not None:
                 return refused
             with self._continued(changeover):
@@ -109,7 +114,7 @@ class Conversation:
     async def print_manifest(
         self, options: ClusterOptions, release_name: str | None, container: str | None, command: Sequence[str]
     ) -> int:
-        """Print the manifest of the adopted Deployment for the user to keep in a file, and return the exit code."""
+        """Print the Deployment's manifest with the `raftq run` wrapper added (`--print`), and return the exit code."""
         found = await read_surroundings(self._api, self._namespace, self._name)
         release = await find_release(self._api, options.namespace or None, release_name)
         async with self._hinted(Changeover(self._api, found.deployment)):
@@ -137,7 +142,10 @@ class Conversation:
         return 0
 
     async def remove(self) -> int:
-        """Undo the adoption, keeping later changes such as a new image, and return the exit code."""
+        """Remove the `raftq run` wrapper from the Deployment (`--remove`), and return the exit code.
+
+        Changes made since the adoption, such as a new image, are kept.
+        """
         found = await read_surroundings(self._api, self._namespace, self._name)
         plan = decide_removal(found)
         changeover = Changeover(self._api, found.deployment, self._report)
@@ -168,7 +176,10 @@ class Conversation:
 
     @asynccontextmanager
     async def _hinted(self, changeover: Changeover) -> AsyncIterator[None]:
-        """Add the command line of the container's PID 1 to a `CommandMissing` error, if it is safe to show."""
+        """Catch `CommandMissing`, and extend its message with the command that the container currently runs.
+
+        The message stays unchanged if that command cannot be read or may contain secrets.
+        """
         try:
             yield
         except CommandMissing as error:
@@ -189,9 +200,10 @@ class Conversation:
         return Exit.FAILURE
 
     async def _clean(self, changeover: Changeover) -> int:
-        """Delete the ReplicaSets of an adopted Deployment that could run the program outside its election.
+        """Delete the old ReplicaSets of an adopted Deployment, so that a rollback cannot start a second instance.
 
-        Asks for confirmation first, and returns the exit code.
+        Only ReplicaSets that do not use the Deployment's election are deleted. Asks for confirmation first, and returns
+        the exit code.
         """
         strangers = [each["metadata"]["name"] for each in await changeover.strangers(changeover.current)]
         text = f"{self._title} is already adopted"
@@ -307,9 +319,9 @@ async def converse(
     is_confirmed: bool,
     as_json: bool,
 ) -> int:
-    """Run `work` for one Deployment, print any error, and return the exit code.
+    """Connect to the Kubernetes API, run `work` for the Deployment `name`, and return the exit code.
 
-    `namespace` is the Deployment's namespace. If it is empty, the namespace of the kubeconfig context is used.
+    Errors are printed. An empty `namespace` means the namespace of the kubeconfig context.
     """
     try:
         async with KubernetesApi(msgspec.structs.replace(options, namespace=namespace)) as api:

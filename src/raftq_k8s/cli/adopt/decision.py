@@ -1,8 +1,8 @@
 """Decides how to turn a Deployment into a singleton.
 
-There are three outcomes: refuse, with the reason and a remedy; return steps for the user to commit, if another tool
-manages the Deployment; or return the adopted Deployment. This module performs no I/O. It takes objects as the
-Kubernetes API returns them.
+There are three outcomes. Normally, the result is the manifest of the adopted Deployment. If a tool such as Helm manages
+the Deployment, the result is a list of steps for the user. If an adoption is unsafe or impossible, `CannotAdopt` is
+raised. This module performs no I/O, and takes objects as the Kubernetes API returns them.
 """
 
 import shlex
@@ -63,7 +63,7 @@ class CommandMissing(CannotAdopt):
         )
         self.container = container
         self.has_variables = any("$(" in each for each in arguments)
-        """Whether `args` refers to environment variables, so that the process's command line may contain secrets."""
+        """Whether the container's `args` contain `$(VARIABLE)` references, which could expand to secrets."""
 
 
 class Adoption(NamedTuple):
@@ -88,9 +88,9 @@ class Step(NamedTuple):
 
 
 class Advice(NamedTuple):
-    """Steps that the user must commit to adopt a Deployment that a tool such as Helm or Argo CD manages.
+    """Instructions for adopting a Deployment by hand, because a tool such as Helm or Argo CD manages it.
 
-    The steps must be deployed separately. Otherwise the new pods would start while the old ones still run.
+    The user must deploy each step separately. Otherwise the new pods would start while the old ones still run.
     """
 
     writer: str
@@ -118,12 +118,17 @@ def decide(
 def decide_again(
     found: Surroundings, agents: Agents, container: str | None = None, command: Sequence[str] = ()
 ) -> Adoption | Advice:
-    """Plan the adoption of a Deployment like `decide`, but ignore a wrapper that `raftq adopt` has already added."""
+    """Plan the adoption of a Deployment, even if `raftq adopt` has already adopted it.
+
+    An existing adoption is first undone in memory. Returns `Advice` if another tool manages the Deployment. Raises
+    `CannotAdopt` or `InvalidRecord`.
+    """
     record = read_record(found.deployment)
     original = found.deployment if record is None else _without_guard(found.deployment, record)
     if guard_of(original["spec"]["template"]) is not None:
         raise CannotAdopt(
-            "raftq run was added to this Deployment by hand, not by raftq adopt, so use your own manifest"
+            "cannot generate a manifest, because raftq run was added to this Deployment by hand; keep using your "
+            "own manifest"
         )
     _check_pods(original, found)
     program = _choose_program(original, container, command, record)
@@ -141,14 +146,14 @@ def decide_removal(found: Surroundings) -> Removal:
     record = read_record(found.deployment)
     if record is None:
         raise CannotAdopt(
-            "raftq adopt has no record of adopting this Deployment. If you added raftq run to its manifest yourself, "
-            "scale it to 0, wait until all of its pods have terminated, and then apply the manifest with replicas: 1 "
-            "and without raftq run"
+            "there is no adoption to undo, because raftq adopt has no record of adopting this Deployment. If you "
+            "added raftq run to its manifest yourself, scale it to 0, wait until all of its pods have terminated, "
+            "and then apply the manifest with replicas: 1 and without raftq run"
         )
     if (writer := _find_writer(found, record.program.container)) is not None:
         raise CannotAdopt(
-            f"the Deployment is now managed by {writer}: in its source, first stop the program, and then remove raftq "
-            "run in a separate step"
+            f"cannot undo the adoption, because the Deployment is now managed by {writer}: in the Deployment's "
+            "source files, first stop the program, and then remove raftq run in a separate step"
         )
     original, autoscalers = _without_guard(found.deployment, record), _autoscalers_of(found)
     _check_not_paused(original)
@@ -156,8 +161,9 @@ def decide_removal(found: Surroundings) -> Removal:
     for each in autoscalers:
         if 0 < replicas < (least := each["spec"].get("minReplicas") or 1):
             raise CannotAdopt(
-                f"without raftq run, the autoscaler {each['metadata']['name']} would run the program in {least} pods "
-                f"at the same time: first set its minReplicas and maxReplicas to {replicas}, or delete the autoscaler"
+                f"cannot undo the adoption: without raftq run, the autoscaler {each['metadata']['name']} would run "
+                f"the program in {least} pods at the same time; first set its minReplicas and maxReplicas to "
+                f"{replicas}, or delete the autoscaler"
             )
     notes = [*describe_removal(original, found.services, autoscalers)]
     if _is_file_guarded(found.deployment):
@@ -169,9 +175,9 @@ def decide_removal(found: Surroundings) -> Removal:
 
 
 def has_unguarded_file(deployment: Manifest) -> bool:
-    """Return whether the Deployment was applied from a file that is not known to use `raftq run`.
+    """Return whether the next `kubectl apply` of the user's manifest file may remove the `raftq run` wrapper.
 
-    The next `kubectl apply` of such a file would remove the wrapper.
+    This is the case if the Deployment was applied with kubectl, unless the last applied configuration has the wrapper.
     """
     metadata = deployment["metadata"]
     writes = [(each.get("manager"), each.get("operation")) for each in metadata.get("managedFields") or ()]
@@ -180,9 +186,9 @@ def has_unguarded_file(deployment: Manifest) -> bool:
 
 
 def guarded_source(plan: Adoption) -> Manifest:
-    """Return the manifest that the user should keep in a file after the adoption.
+    """Return the user's manifest file with the `raftq run` wrapper added, as `raftq adopt --print` shows it.
 
-    The singleton's container has the same command and arguments as in the adopted Deployment.
+    The wrapped container has the same command and arguments as in the adopted Deployment.
     """
     (patched,) = plan.patch["spec"]["template"]["spec"]["containers"]
     args = {"name": patched["name"], "args": find_container(plan.guarded, patched["name"]).get("args")}
@@ -190,10 +196,10 @@ def guarded_source(plan: Adoption) -> Manifest:
 
 
 def source_of(deployment: Manifest) -> Manifest:
-    """Reconstruct the manifest file of a Deployment.
+    """Reconstruct the manifest file from which a Deployment was created.
 
-    This is the last configuration that `kubectl apply` recorded, unless there is none or it uses `raftq run`. In that
-    case it is the live Deployment without the fields that only Kubernetes writes.
+    Normally this is the last configuration that `kubectl apply` recorded. If that is missing or uses `raftq run`, the
+    live Deployment is used instead, without its status and server-generated metadata.
     """
     annotations = dict(deployment["metadata"].get("annotations") or {})
     if (applied := annotations.pop(_LAST_APPLIED, None)) is not None and not _is_file_guarded(deployment):
@@ -218,7 +224,10 @@ def _is_file_guarded(deployment: Manifest) -> bool:
 
 
 def _without_guard(deployment: Manifest, record: Record) -> Manifest:
-    """Return the Deployment without the wrapper. Raises `CannotAdopt` if the adopted container no longer exists."""
+    """Return a copy of the Deployment without the `raftq run` wrapper.
+
+    Raises `CannotAdopt` if the adopted container no longer exists.
+    """
     try:
         return remove_guard(deployment, record)
     except KeyError:

@@ -1,16 +1,17 @@
-"""Adds the `raftq run --election` wrapper to a Deployment, and removes it. Identifiers here call it the "guard".
+"""Adds the `raftq run --election` wrapper to a Deployment, and removes it. In this code, "guard" means that wrapper.
 
 An adopted Deployment has two pods, and the command of one container is prefixed with the wrapper. An init container
-copies the wrapper from the agents' image. It has the same resources and security context as the program's container, so
-that a policy or quota that accepts one also accepts the other. The standby pod does not run the program and would fail
-its probes. The container's probes are therefore removed, and the wrapper's `--health-check` replaces the liveness
-probe.
+copies the wrapper from the agents' image. The init container has the same resources and security context as the
+program's container, so it passes the same policies and quotas. The standby pod does not run the program and would fail
+its probes. The container's probes are therefore removed. Where possible, the wrapper's `--health-check` replaces the
+liveness probe.
 
-The original values are kept in an annotation of the Deployment. Anyone who may change the Deployment can read them
-there, from any machine and without access to ConfigMaps or Secrets. They may contain a password, and are visible only
-to those who can already read the manifest. The annotation holds a patch and not a copy of the manifest. It therefore
-uses little of the 256 KiB that an object's annotations may have in total, and undoing the adoption keeps later changes
-to the image, the environment variables and the arguments.
+The original values are kept in an annotation of the Deployment. Undoing the adoption therefore needs no local file,
+ConfigMap or Secret. The values may contain a password, but only users who can read the Deployment can see the
+annotation.
+
+The annotation holds a patch and not a copy of the manifest. A patch uses little of the 256 KiB limit for annotations.
+It also preserves later changes to the image, the environment variables and the arguments when the adoption is undone.
 """
 
 import posixpath
@@ -22,13 +23,16 @@ import msgspec
 from raftq_k8s.cli.adopt.patches import Manifest, inverse, merge
 
 RECORD: Final = "raftq.io/adopted"
-"""Name of the Deployment annotation that holds the adoption `Record` as JSON."""
+"""Name of the Deployment annotation in which `raftq adopt` stores how to undo the adoption (a `Record` as JSON)."""
 PROBES: Final = ("livenessProbe", "readinessProbe", "startupProbe")
 _WRAPPER: Final = ("/raftq/raftq", "run")
 _STOP_TIMEOUT_S: Final = 30
-"""Default, in seconds, of both `terminationGracePeriodSeconds` and `raftq run --stop-timeout`."""
+"""Seconds that a program gets to stop by default, both from Kubernetes and from `raftq run --stop-timeout`."""
 _MIN_READY_S: Final = 5
-"""Lowest `minReadySeconds` of an adopted Deployment, so that a new pod joins the election before an old one stops."""
+"""Minimum value for `minReadySeconds` of an adopted Deployment.
+
+During a rollout, this gives a new pod time to join the election before an old pod is stopped.
+"""
 _DEFAULT_STRATEGY: Final = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": "25%", "maxUnavailable": "25%"}}
 _STRATEGY: Final = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}}
 _TOKEN: Final = {
@@ -58,9 +62,12 @@ class Program(msgspec.Struct, frozen=True):
 class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     program: Program
     patch: dict[str, Any]
-    """The patch that undoes the adoption. It contains the original `command` only if `program.command` replaced it."""
+    """The patch that undoes the adoption.
+
+    It includes the container's original `command` only if the user passed a different command to `raftq adopt`.
+    """
     change: str = ""
-    """ID of the last step of an unfinished change, or an empty string if no change is in progress."""
+    """ID of the most recent step while an adoption or its removal is in progress. Otherwise an empty string."""
 
 
 class InvalidRecord(ValueError):
@@ -68,7 +75,10 @@ class InvalidRecord(ValueError):
 
 
 def read_record(deployment: Manifest) -> Record | None:
-    """Return a Deployment's adoption record, or `None` if it has none. Raises `InvalidRecord`."""
+    """Parse the Deployment's annotation `raftq.io/adopted`, or return `None` if it is absent.
+
+    Raises `InvalidRecord` if the annotation is malformed.
+    """
     text = (deployment["metadata"].get("annotations") or {}).get(RECORD)
     if text is None:
         return None
@@ -81,7 +91,7 @@ def read_record(deployment: Manifest) -> Record | None:
 
 
 def with_record(deployment: Manifest, record: Record | None) -> Manifest:
-    """Return a copy of the Deployment with this adoption record. If `record` is `None`, the annotation is removed."""
+    """Return a copy of the Deployment with `record` in the annotation `raftq.io/adopted`. `None` removes it."""
     text = None if record is None else msgspec.json.encode(record).decode()
     return merge(deployment, {"metadata": {"annotations": {RECORD: text}}})
 
@@ -123,7 +133,10 @@ def guard_patch(deployment: Manifest, program: Program, agents: Agents) -> Manif
 
 
 def add_guard(deployment: Manifest, program: Program, patch: Manifest) -> Manifest:
-    """Apply a patch from `guard_patch` to a copy of the Deployment, and store its inverse in the adoption record."""
+    """Return a copy of the Deployment with the `raftq run` wrapper added by `patch` (from `guard_patch`).
+
+    The patch that undoes this change is stored in the annotation `raftq.io/adopted`.
+    """
     back = inverse(deployment, patch)
     (container,) = back["spec"]["template"]["spec"]["containers"]
     if not program.command:
@@ -132,7 +145,7 @@ def add_guard(deployment: Manifest, program: Program, patch: Manifest) -> Manife
 
 
 def remove_guard(deployment: Manifest, record: Record) -> Manifest:
-    """Return a copy of the Deployment without the wrapper and without the adoption record.
+    """Return a copy of the Deployment without the `raftq run` wrapper and the annotation `raftq.io/adopted`.
 
     Raises `KeyError` if the adopted container no longer exists.
     """
@@ -145,9 +158,10 @@ def remove_guard(deployment: Manifest, record: Record) -> Manifest:
 
 
 def given_command(original: Manifest, record: Record) -> tuple[str, ...]:
-    """Return the command that the user passed to `raftq adopt`, or `()` if another command was deployed since.
+    """Return the command that the user passed to `raftq adopt` after `--`.
 
-    `original` is the result of `remove_guard`.
+    Returns `()` if the user passed none, or has since deployed a different command. `original` is the Deployment with
+    the wrapper removed.
     """
     container = find_container(original, record.program.container)
     return record.program.command if container.get("command") == _container_patch(record).get("command") else ()
@@ -159,7 +173,7 @@ def _container_patch(record: Record) -> Manifest:
 
 
 def _unwrapped(container: Manifest, record: Record) -> tuple[list[str] | None, list[str] | None]:
-    """Return the `command` and `args` with which a container runs the same program without `raftq run`."""
+    """Return the container's `command` and `args` with the `raftq run` wrapper removed."""
     command, args = container.get("command"), container.get("args")
     words = [*(command or ()), *(args or ())]
     if not command or not is_wrapper(words):
@@ -186,9 +200,10 @@ def is_wrapper(words: Iterable[str]) -> bool:
 
 
 def guard_of(template: Mapping[str, Any]) -> tuple[str, ...] | None:
-    """Return the `--election` and `--server` options of `raftq run` in a pod template, or `None` without a wrapper.
+    """Return the `--election` and `--server` options of `raftq run` in a pod template.
 
-    Pods with different values do not take part in the same election, so they could run the program at the same time.
+    Returns `None` if the template does not use `raftq run`. Pods with different options may be in different elections,
+    so they could run the program at the same time.
     """
     for container in template["spec"]["containers"]:
         words = [*(container.get("command") or ()), *(container.get("args") or ())]
@@ -205,10 +220,10 @@ def _identity(options: list[str]) -> Iterator[str]:
 
 
 def health_check(container: Mapping[str, Any]) -> str | None:
-    """Return the target for `raftq run --health-check` that replaces a container's liveness probe.
+    """Convert a container's liveness probe into a URL or `HOST:PORT` for `raftq run --health-check`.
 
-    Returns `None` if there is no liveness probe, or if the wrapper cannot perform it: the probe runs a command,
-    connects to another host, or uses an undeclared port name.
+    Returns `None` if there is no liveness probe. Also returns `None` if the probe runs a command, connects to another
+    host, or uses an undeclared port name.
     """
     probe = container.get("livenessProbe") or {}
     request = probe.get("httpGet") or {}

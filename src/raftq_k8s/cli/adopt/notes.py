@@ -1,5 +1,4 @@
-"""Builds the notes that `raftq adopt` shows: side effects and follow-up changes when it adopts a Deployment, and what
-still depends on the election when it undoes an adoption."""
+"""Builds the notes on side effects that `raftq adopt` shows before it adopts a Deployment or undoes an adoption."""
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
@@ -23,7 +22,10 @@ def describe_effects(
     autoscalers: Sequence[Manifest],
     budgets: Sequence[Manifest],
 ) -> Iterator[str]:
-    """Yield notes on the side effects of adopting a Deployment. `autoscalers` are those that target it."""
+    """Yield notes for the user on the side effects of adopting a Deployment.
+
+    `autoscalers` are the HorizontalPodAutoscalers that scale this Deployment.
+    """
     replicas = original["spec"].get("replicas", 1)
     if replicas > 1:
         yield f"The program currently runs in {replicas} pods. After the adoption, it will run in only one at a time."
@@ -52,18 +54,24 @@ def describe_effects(
 def describe_removal(
     original: Manifest, services: Sequence[Manifest], autoscalers: Sequence[Manifest]
 ) -> Iterator[str]:
-    """Yield notes on the side effects of undoing an adoption. `autoscalers` are those that target the Deployment."""
+    """Yield notes for the user on the side effects of undoing a Deployment's adoption.
+
+    `autoscalers` are the HorizontalPodAutoscalers that scale this Deployment.
+    """
     namespace, election = original["metadata"]["namespace"], f"election/{original['metadata']['name']}"
     for each in autoscalers:
         if (most := each["spec"]["maxReplicas"]) > 1:
-            yield f"The autoscaler {each['metadata']['name']} may run {most} instances of the program at the same time."
+            yield (
+                f"The autoscaler {each['metadata']['name']} may start up to {most} pods, and without raftq run "
+                "each of them will run the program."
+            )
     for service in services:
         name = service["metadata"]["name"]
         if (service["metadata"].get("annotations") or {}).get(FOLLOW_ANNOTATION, "").strip() == election:
             yield (
-                f"The leader Service {name} follows this singleton's election, so it will have no endpoint after the "
-                f"removal. To stop following the election, run: kubectl --namespace {namespace} annotate service "
-                f"{name} {FOLLOW_ANNOTATION}-"
+                f"The leader Service {name} follows this singleton's election, so it will have no endpoint once "
+                f"the adoption is undone. To stop following the election, run: kubectl --namespace {namespace} "
+                f"annotate service {name} {FOLLOW_ANNOTATION}-"
             )
 
 
@@ -148,7 +156,7 @@ def _describe_limits(
 
 
 def _evictable(budget: Mapping[str, Any], pods: int = 2) -> int:
-    """Return how many of `pods` pods a PodDisruptionBudget allows to be evicted at the same time."""
+    """Return how many pods a PodDisruptionBudget allows to be evicted at the same time, out of a total of `pods`."""
 
     def count(value: int | str) -> int:
         return ceil(int(value.rstrip("%")) * pods / 100) if isinstance(value, str) else value

@@ -1,11 +1,11 @@
 """Strategic merge patches, as `kubectl patch` and Kustomize apply them.
 
-`raftq adopt` uses this one format for the changes that it shows, the changes that it applies, and undoing them.
+`raftq adopt` uses these patches to show, apply and undo its changes to a Deployment.
 
-A patch contains the fields that change, and `null` removes a field. For a list of objects, it contains the elements
-that change. Elements of `volumeMounts` are matched by `mountPath` and all others by `name`, and `$patch: delete`
-removes an element. Any other value is replaced. Manifests are expected as the Kubernetes API returns them, which
-normally omits empty lists and objects.
+A patch contains the fields that change, and `null` removes a field. For a list of objects, a patch contains only the
+elements that change. Elements of `volumeMounts` are matched by `mountPath` and all others by `name`, and
+`$patch: delete` removes an element. Any other value is replaced. Manifests are expected as the Kubernetes API returns
+them, normally without empty lists and objects.
 """
 
 from collections.abc import Iterator, Mapping
@@ -20,7 +20,7 @@ class Change(NamedTuple):
     field: str
     before: Any
     after: Any
-    """The new value, or `None` if the patch removes the field. Likewise, `before` is `None` if it adds the field."""
+    """The field's value after the patch, or `None` if the patch removes the field."""
 
 
 def merge(manifest: Mapping[str, Any], patch: Mapping[str, Any]) -> Manifest:

@@ -1,6 +1,6 @@
 """Applies an adoption, waits for the program to start, and restores the original Deployment if it does not.
 
-The agents report whether the program runs. If it does not, the status of the pods shows why.
+The agents report whether the program is running. The status of the pods shows why a start has failed.
 """
 
 import asyncio
@@ -17,19 +17,19 @@ from raftq_k8s.client import ClientError
 from raftq_k8s.programs.election_status import ElectionList, ElectionStatus
 
 _STARTS: Final = "starts"
-"""Value of `Record.change` while the adopted Deployment is starting and its program is not yet known to run."""
+"""Step ID that marks an adoption as unfinished until its program is known to run (see `Record.change`)."""
 _POLLS: Final = 600
-"""Maximum number of polls while waiting for the program to start, which includes pulling the images.
+"""Maximum number of polls, 0.5 s apart, while waiting for the program to start. Image pulls count towards it.
 
-Polls are counted instead of measuring time, because the user's machine may be suspended during the wait.
+The limit is a count and not a deadline, because the user's machine may be suspended during the wait.
 """
 _IDLE_POLLS: Final = 180
-"""Maximum number of polls during which a container runs but its program has not started.
+"""Number of polls, 0.5 s apart, after which the adoption fails if a container runs but its program has not started.
 
-This allows for agents that have no record of earlier singletons, which wait for a minute before they start one.
+The limit exceeds a minute, because agents may wait that long before they start their first singleton.
 """
 _STEADY_POLLS: Final = 6
-"""Number of consecutive polls for which the program must keep running before its start counts as successful."""
+"""Number of consecutive polls, 0.5 s apart, for which the program must keep running before the adoption succeeds."""
 _HOPELESS: Final = {
     "CrashLoopBackOff",
     "CreateContainerConfigError",
@@ -39,7 +39,7 @@ _HOPELESS: Final = {
     "InvalidImageName",
     "RunContainerError",
 }
-"""Reasons of a waiting container that indicate that it will not start until someone fixes the cause."""
+"""Values of a container's `state.waiting.reason` that count as a failure to start."""
 
 
 class GuardRemoved(Exception):
@@ -52,10 +52,11 @@ async def guard_program(
     elections: Callable[[], Awaitable[ElectionList]],
     sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
 ) -> ElectionStatus:
-    """Apply an adoption, wait until the program runs in one pod, and return the status of its election.
+    """Add the `raftq run` wrapper to the Deployment, wait until the program runs, and return its election's status.
 
-    Raises `GuardRemoved` after restoring the original Deployment. Also raises the errors of `Changeover.change`,
-    including `StepFailed` if nothing was changed or the restore itself failed.
+    If a step fails or the program does not start, the original Deployment is restored and `GuardRemoved` is raised.
+    `StepFailed` is raised instead if nothing was changed yet, or if restoring fails. May also raise `PodsRemain`,
+    `ChangedMeanwhile` or `KubernetesError`.
     """
     record = read_record(adoption.guarded)
     assert record is not None
@@ -105,7 +106,11 @@ async def _until_it_runs(
 async def _find(
     elections: Callable[[], Awaitable[ElectionList]], namespace: str, name: str
 ) -> tuple[ElectionStatus | None, str]:
-    """Return the singleton's election (`None` if unknown), and the reason to report if its program does not run."""
+    """Fetch the status of a singleton's election, and return it together with an error message.
+
+    The status is `None` if the request fails or the agents do not know the election. The caller reports the message
+    only if the program never starts.
+    """
     try:
         listed = (await elections()).elections
     except ClientError as error:
@@ -117,7 +122,7 @@ async def _find(
 
 
 def _describe_start(pod: Manifest, container: str) -> str | None:
-    """Return why the adopted container of a pod cannot start.
+    """Return why the pod's container `container`, or one of its init containers, cannot start.
 
     Returns an empty string if the container is running, and `None` if it may still start.
     """

@@ -36,7 +36,8 @@ async def find_release(api: KubernetesApi, namespace: str | None, name: str | No
         if namespace or error.status != HTTPStatus.FORBIDDEN:
             raise
         raise KubernetesError(
-            "your account may not list Services in all namespaces: specify the agents' namespace with --namespace"
+            "cannot find the agents, because your account is not allowed to list Services in all namespaces: "
+            "specify the agents' namespace with --namespace"
         ) from error
     found = {f"{_namespace(each)}/{each['metadata']['labels'][_RELEASE]}": each for each in services}
     if not found:

@@ -1,9 +1,9 @@
 """Detects tools that manage a Deployment, such as Helm, Argo CD and operators.
 
 Such a tool would remove the `raftq run` wrapper when it next reconciles, and the program would then run in both pods.
-Known tools are recognized by their labels and annotations. Others are found through `managedFields`, in which
-Kubernetes records who wrote each field. A field manager that wrote the container is assumed to write it again, unless
-it is an interactive tool such as kubectl.
+Known tools are recognized by their labels and annotations. Other tools are found through `managedFields`, where
+Kubernetes records who wrote each field. Any field manager that owns the container counts as such a tool, except for
+interactive tools such as kubectl.
 """
 
 import re
@@ -38,7 +38,10 @@ _SCALED_OBJECT: Final = "scaledobject.keda.sh/name"
 
 
 def find_writer(deployment: Mapping[str, Any], container: str) -> str | None:
-    """Return the tool that would revert changes to this container, or `None` if the Deployment is managed by hand."""
+    """Return the name of the tool that manages the Deployment, such as Helm, or `None` if it is managed by hand.
+
+    Such a tool would revert any change that `raftq adopt` makes to `container`.
+    """
     metadata = deployment["metadata"]
     for owner in metadata.get("ownerReferences") or ():
         return f"{owner['kind']} {owner['name']}"
@@ -65,7 +68,10 @@ def find_last_writer(deployment: Mapping[str, Any]) -> str:
 
 
 def _managers_of(entries: Iterable[Mapping[str, Any]], container: str) -> Iterable[str]:
-    """Yield the field managers that own the container itself, and not just a field in it such as the image."""
+    """Yield the field managers that own the container's `name` field, according to the `managedFields` in `entries`.
+
+    This excludes managers that changed only another field, such as the image.
+    """
     path = ("f:spec", "f:template", "f:spec", "f:containers", f'k:{{"name":"{container}"}}')
     for entry in entries:
         fields: Any = entry.get("fieldsV1") or {}
@@ -76,7 +82,7 @@ def _managers_of(entries: Iterable[Mapping[str, Any]], container: str) -> Iterab
 
 
 def find_scaler(autoscalers: Iterable[Mapping[str, Any]]) -> str | None:
-    """Return the name of the KEDA ScaledObject behind one of a Deployment's autoscalers, or `None` if there is none.
+    """Return the name of the KEDA ScaledObject that created one of these autoscalers, or `None` if there is none.
 
     KEDA needs special handling because it restarts a Deployment that was scaled to 0.
     """

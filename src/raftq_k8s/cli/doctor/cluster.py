@@ -27,11 +27,11 @@ HTTP_TIMEOUT_S = 3.0
 _MAX_CLOCK_DIFFERENCE_S = 2.0
 _MAX_LAG_ENTRIES = 10_000
 _QUORUM_LOST_AFTER_S = 60.0
-"""Seconds without a leader before recovery from a lost quorum is suggested. A normal restart takes less time."""
+"""Seconds for which a cluster must be without a leader before `raftq doctor` suggests `raftq recover`."""
 
 
 class MemberReport(NamedTuple):
-    """Measurements of one member that require a direct HTTP request to it: its clock offset and its stall count."""
+    """A member's clock offset and number of event loop stalls, measured by contacting that member directly."""
 
     clock_ahead_s: float
     """Seconds by which the member's clock is ahead of this machine's clock. The value is negative if it is behind."""
@@ -40,7 +40,10 @@ class MemberReport(NamedTuple):
 
 
 async def fetch_view(client: Client) -> ClusterView | Finding:
-    """Return the state of the cluster, or an error that explains why it is unknown."""
+    """Fetch the state of the cluster from an agent.
+
+    Returns an error finding instead if the request fails or the agent has not joined a cluster.
+    """
     try:
         cluster = await fetch_cluster(client)
     except Unauthorized as error:
@@ -85,10 +88,11 @@ async def _fetch_report(http: HttpTransport, member: MemberView) -> MemberReport
 
 
 def clock_difference_s(date_s: float, began_s: float, ended_s: float) -> float:
-    """Return the smallest offset of a server's clock, in seconds, that is consistent with an HTTP Date header.
+    """Estimate from an HTTP Date header how many seconds a server's clock is ahead of the local clock.
 
-    `date_s` is the header's time, in whole seconds. `began_s` and `ended_s` are the local times at which the request
-    began and finished. The result is positive if the server's clock is ahead.
+    The result is negative if the server's clock is behind. Of all offsets that fit the header, the one closest to 0 is
+    returned. `date_s` is the header's time, in whole seconds. `began_s` and `ended_s` are the local times at which the
+    request began and finished.
     """
     return date_s - ended_s if date_s > ended_s else min(0.0, date_s + 1 - began_s)
 
@@ -96,7 +100,10 @@ def clock_difference_s(date_s: float, began_s: float, ended_s: float) -> float:
 def check_members(
     cluster: ClusterView, reports: Mapping[MemberId, MemberReport], place: Place = NO_KUBECONFIG
 ) -> Iterator[Finding]:
-    """Yield the findings about the cluster and its members. `reports` covers only the directly reachable members."""
+    """Yield the findings about the cluster and its members.
+
+    `reports` has the clock offset and stall count of each member that this machine could reach directly.
+    """
     members = cluster.members
     yield _check_leader(cluster, reports)
     yield _check_voters(cluster, place)
@@ -120,8 +127,8 @@ def check_members(
         yield _check_clocks(reports)
     if full := [member.name for member in members if member.volume_full]:
         advice = (
-            "enlarge these volumes; until then, these members cannot store new writes, and leave leadership to "
-            "another member if possible"
+            "enlarge these volumes; a member with a full disk cannot store new writes, and gives up leadership if "
+            "another member can take over"
         )
         yield Finding.error("volumes", f"the disk is full on {', '.join(full)}", advice)
     if slow_disks := {member.name: member.slow_sync_ms for member in members if member.slow_sync_ms}:
@@ -131,7 +138,10 @@ def check_members(
         )
         yield Finding.warning("disks", f"slow disks: {describe_slow_disks(slow_disks)}", advice)
     if stalled := [f"{name} ({each.stalls})" for name, each in reports.items() if each.stalls]:
-        found = f"number of event loop stalls longer than 25% of the minimum election timeout: {', '.join(stalled)}"
+        found = (
+            "the event loop has stalled for more than 25% of the minimum election timeout; stalls per member: "
+            f"{', '.join(stalled)}"
+        )
         advice = (
             "check whether the node is overloaded or swapping, and whether a CPU limit throttles the agent; or "
             "switch to the steady profile, which has longer timeouts"
@@ -154,7 +164,10 @@ def check_members(
 
 
 def _check_leader(cluster: ClusterView, reports: Mapping[MemberId, MemberReport]) -> Finding:
-    """Check that the cluster has a leader. Suggest recovery only if no quorum of voters is reachable."""
+    """Check that the cluster has a leader.
+
+    Recovery is suggested only if there has been no leader for 60 s and at least half of the voters are unreachable.
+    """
     if cluster.leader is not None:
         return Finding.ok("leader", f"{cluster.leader}, term {cluster.term}")
     found = f"no leader for {format_seconds(cluster.leaderless_s)} (according to {cluster.asked})"
@@ -235,5 +248,7 @@ def _check_labels(cluster: ClusterView, label: LabelReport) -> Finding:
     if label.labelled_leaders is None:
         return Finding.ok("label", "the agent has not yet counted the pods that have the leader label")
     if label.labelled_leaders != 1:
-        return Finding.error("label", f"{label.labelled_leaders} pods have the leader label", advice)
+        return Finding.error(
+            "label", f"{label.labelled_leaders} pods have the leader label, but exactly one should", advice
+        )
     return Finding.ok("label", "one pod has the leader label")

@@ -1,8 +1,8 @@
-"""The command `raftq doctor`: runs all checks that are possible where it is invoked. The checks are read-only.
+"""`raftq doctor`: runs read-only checks of a cluster, and prints the problems that it finds.
 
-The cluster is always checked over HTTP (`cluster.py`, `routing.py` and `workloads.py`). In an agent's pod, the agent's
-settings are available as environment variables, so the checks in `environment.py` also run. If the cluster was selected
-with a kubeconfig and has pods that are not ready, `stuck_release` first looks for the cause in Kubernetes.
+The cluster is checked over HTTP (`cluster.py`, `routing.py` and `workloads.py`). In an agent's pod, the checks in
+`environment.py` also run, using the agent's settings from the environment variables. With a kubeconfig, the package
+`stuck_release` first looks in Kubernetes for reasons why pods are not ready.
 """
 
 import asyncio
@@ -133,7 +133,10 @@ def _cluster_checks(
 async def _check_routing(
     view: ClusterView, planned: ResolvedConfig | None, known: Sequence[PodFinding], place: Place
 ) -> list[Finding]:
-    """Check the routing to the leader. Problems that the agents report are included even without EndpointSlices."""
+    """Check that traffic reaches the leader.
+
+    If the EndpointSlices cannot be read, only the problems that the agents report are included.
+    """
     try:
         async with asyncio.timeout(_ENDPOINTS_TIMEOUT_S):
             services = await _read_endpoints(planned)

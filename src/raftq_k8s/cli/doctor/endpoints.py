@@ -1,7 +1,7 @@
-"""Compares the EndpointSlices of the Services that select the leader label with the leader that Raft has elected.
+"""Checks that the Services that select the leader label really route to the Raft leader.
 
-The agents infer a missing endpoint only from the labels and the readiness of their pods. They cannot detect a Service
-with a wrong selector or target port, or an EndpointSlice controller that lags behind.
+This check reads the Services' EndpointSlices. The agents look only at the labels and the readiness of their pods, so
+they cannot detect a wrong selector, a wrong target port, or a lagging EndpointSlice controller.
 """
 
 import asyncio
@@ -25,11 +25,11 @@ _RELEASE_LABELS = (_NAME, "app.kubernetes.io/instance")
 
 
 class EndpointsUnreadable(Exception):
-    """The Kubernetes API is unavailable, or the account lacks a permission."""
+    """The Services or EndpointSlices could not be read, for example because an RBAC permission is missing."""
 
 
 class Mismatch(NamedTuple):
-    """A label whose value in a selector differs from its value on the leader's pod."""
+    """A label that has one value in a Service's selector (`selected`) and another on the leader's pod (`actual`)."""
 
     key: str
     selected: str
@@ -44,11 +44,11 @@ class ServiceEndpoints(NamedTuple):
     ports: Mapping[str, int | str] = {}
     """The Service's target ports, keyed by port name. Empty if only the EndpointSlices were read."""
     mismatch: Mismatch | None = None
-    """The single selector value that keeps the Service from selecting the leader, if the value looks like a mistake."""
+    """A probable typo in the Service's selector that prevents it from matching the leader's pod, or `None`."""
 
     @property
     def targets(self) -> set[str]:
-        """Names of the pods that receive new connections."""
+        """Names of the pods to which the Service routes new connections."""
         return {
             each.target_ref.name if each.target_ref else ", ".join(each.addresses)
             for endpoint_slice in self.slices
@@ -64,7 +64,10 @@ class ServiceEndpoints(NamedTuple):
 
 
 async def read_in_pod(service: str) -> list[ServiceEndpoints]:
-    """Read the EndpointSlices of one Service, because an agent may not list Services. Raises `EndpointsUnreadable`."""
+    """Read the EndpointSlices of `service` with the service account of this agent pod.
+
+    The Service itself is not read, because agents lack that permission. Raises `EndpointsUnreadable`.
+    """
     try:
         api = KubeClient(KubeClientConfig.in_cluster())
         try:
@@ -79,9 +82,10 @@ async def read_in_pod(service: str) -> list[ServiceEndpoints]:
 async def read_selecting_services(
     api: "KubernetesApi", label_key: str, pod_labels: Sequence[Mapping[str, str]]
 ) -> list[ServiceEndpoints]:
-    """Read the Services that select the leader's pod, and those whose selector misses it by a single value.
+    """Read the Services that are meant to route to the leader, together with their EndpointSlices.
 
-    `pod_labels` contains the labels of each agent pod. Raises `KubernetesError`.
+    This includes Services that have no endpoint because of one wrong value in their selector. `pod_labels` contains the
+    labels of each agent pod. Raises `KubernetesError`.
     """
     listed_services, listed_slices, listed_pods = await asyncio.gather(
         api.read(f"/api/v1/namespaces/{api.namespace}/services"),
@@ -113,10 +117,11 @@ async def read_selecting_services(
 def _find_mismatch(
     selector: Mapping[str, str], label_key: str, labels: Mapping[str, str], in_use: Sequence[Mapping[str, str]]
 ) -> Mismatch | None:
-    """Return the single selector value that would not match a pod with these labels if that pod were the leader.
+    """Find a probable typo in a selector: exactly one value that differs from the labels of the leader's pod.
 
-    Returns `None` if the selector seems intended for other pods: it selects followers, has no role label, or uses a
-    value from `in_use`, which contains the labels of all raftq Helm releases in the namespace.
+    `labels` are an agent pod's labels, and `label_key` is the key of the leader label. Returns `None` if there is no
+    such value, or if the selector seems intended for other pods. That is the case if it selects followers, lacks
+    `label_key`, or uses a value from `in_use` (the labels of all raftq Helm releases in the namespace).
     """
     leading = {**labels, label_key: LEADER}
     wrong = [key for key, value in selector.items() if leading.get(key) != value]
@@ -129,10 +134,10 @@ def _find_mismatch(
 
 
 def selects_leader(selector: Mapping[str, str], label_key: str, labels: Mapping[str, str]) -> bool:
-    """Return whether a selector is intended to select a pod with these labels when that pod is the leader.
+    """Return whether `selector` is meant to match the agent pod with `labels` whenever that pod is the leader.
 
-    A selector that has the Helm release's name and instance labels counts even if another label does not match, because
-    that is a mistake that the check should report.
+    The selector must require the leader label. It must also match either all other labels that it lists, or at least
+    the Helm release's name and instance labels. In the second case, the caller reports the missing endpoint.
     """
     if selector.get(label_key) != LEADER:
         return False
@@ -149,7 +154,8 @@ def check_endpoints(
 ) -> Iterator[Finding]:
     """Check that each Service routes to the leader and to no other pod.
 
-    If `is_outage_explained`, another finding gives the reason why Services have no endpoint, and it is not repeated.
+    If `is_outage_explained` is true, Services without an endpoint are not reported, because another finding covers
+    them.
     """
     if not services:
         advice = (

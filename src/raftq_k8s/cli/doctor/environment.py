@@ -63,7 +63,10 @@ def check_volume(folder: Path) -> list[Finding]:
         usage = shutil.disk_usage(folder)
         write_ms = _measure_write_ms(folder)
     except OSError as error:
-        advice = "check that the volume is mounted at this path and writable by the agent's user (see fsGroup)"
+        advice = (
+            "check that the volume is mounted at this path and writable by the agent's user (see fsGroup in the "
+            "pod's securityContext)"
+        )
         return [Finding.error("volume", f"{folder}: {(error.strerror or str(error)).lower()}", advice)]
     found = f"{folder}: {usage.free / (1 << 30):.1f} of {usage.total / (1 << 30):.1f} GiB free"
     space = Finding.ok("volume", found)
@@ -77,7 +80,8 @@ def check_volume(folder: Path) -> list[Finding]:
         speed = Finding.warning(
             "disk",
             found,
-            "use a faster StorageClass, because each write to the cluster waits for two synced writes in a row",
+            "use a faster StorageClass, because each write to the cluster waits until a majority of the voters "
+            "has synced it to disk",
         )
     return [space, speed]
 
@@ -106,7 +110,10 @@ def check_cpu() -> list[Finding]:
 
 
 def check_throttling(statistics: str) -> list[Finding]:
-    """Check for CPU throttling, given the content of a cgroup's `cpu.stat`. Return no finding without a CPU limit."""
+    """Check how often the container's CPU was throttled. `statistics` is the content of the cgroup file `cpu.stat`.
+
+    Returns an empty list if the container has no CPU limit.
+    """
     counts = {name: int(count) for name, _, count in (line.partition(" ") for line in statistics.splitlines())}
     periods, throttled = counts.get("nr_periods", 0), counts.get("nr_throttled", 0)
     if not periods:
@@ -275,7 +282,7 @@ async def check_rights(api: KubeClient, planned: ResolvedConfig) -> Finding:
 
 
 async def check_direct_route(api: KubeClient, route: OwnRoute) -> Finding:
-    """Check that this member is allowed to write the EndpointSlices of the direct route."""
+    """Check that this agent may write the EndpointSlices of the Service `NAME-leader-direct` (the direct route)."""
     names = [each.slice_name for each in route.endpoints]
     advice = (
         f"bind the chart's Role {route.service} to the service account, or set directRoute.enabled=false; routing by "
@@ -292,7 +299,7 @@ async def check_direct_route(api: KubeClient, route: OwnRoute) -> Finding:
                     )
     except KubeError as error:
         return Finding.warning("direct route", str(error), "check your NetworkPolicies and the service account token")
-    return Finding.ok("direct route", f"this member is allowed to write {' and '.join(names)}")
+    return Finding.ok("direct route", f"this member is allowed to write the EndpointSlices {' and '.join(names)}")
 
 
 async def check_bootstrap_record(api: KubeClient, planned: ResolvedConfig) -> Finding:

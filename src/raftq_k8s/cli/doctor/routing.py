@@ -1,6 +1,7 @@
 """Checks whether traffic reaches a healthy application on the leader, and whether another pod could take over.
 
-The agents, the EndpointSlices and `stuck_release` can all reveal the same outage. This module reports it only once.
+The same outage can show up in the agents' reports, in the EndpointSlices and in the status of the pods. This module
+combines these sources so that the outage is reported only once.
 """
 
 from collections.abc import Iterator, Sequence
@@ -16,7 +17,7 @@ _GUIDE = "docs/route-to-leader.md"
 
 
 def is_superseded(known: PodFinding, cluster: ClusterView) -> bool:
-    """Return whether `check_routing` reports everything that this finding of `stuck_release` does."""
+    """Return whether a finding about unready pods can be omitted, because `check_routing` reports the same problem."""
     unready = {each.name for each in cluster.members if each.pod_ready is False and each.role != "away"}
     if cluster.leader is not None and not _has_problem(cluster, routing_health.POD_NOT_READY):
         unready.discard(cluster.leader)
@@ -29,10 +30,10 @@ def check_routing(
     known: Sequence[PodFinding] = (),
     place: Place = NO_KUBECONFIG,
 ) -> Iterator[Finding]:
-    """Yield the findings of the checks `routing`, `endpoints` and `standby`.
+    """Check that traffic reaches the leader, and that other pods could take over. Yield the findings.
 
-    `services` is `None` if the EndpointSlices were not read. `known` contains the findings of `stuck_release`. The
-    caller shows those for which `is_superseded` is false.
+    `services` is `None` if the EndpointSlices were not read. `known` contains earlier findings about pods that are not
+    ready. The caller prints those findings itself, unless `is_superseded` is true for them.
     """
     diagnosed = {pod for each in known if not is_superseded(each, cluster) for pod in each.pods}
     # The checks `leader` and `label` report these causes.
@@ -55,7 +56,7 @@ def _has_problem(cluster: ClusterView, code: str) -> bool:
 
 
 def _advise(cluster: ClusterView, known: Sequence[PodFinding], place: Place, *, is_diagnosed: bool) -> str:
-    """Return the advice for the first routing problem, which is the cause of the others."""
+    """Return advice for the first of the cluster's routing problems. The agents list causes before their effects."""
     leader = cluster.leader or "POD"
     problem = cluster.routing_problems[0]
     handover = _advise_handover(cluster, problem.handover_blocked, place)
@@ -92,7 +93,7 @@ def _advise_handover(cluster: ClusterView, blocked: str | None, place: Place) ->
 
 
 def _inspect(pod: str, known: Sequence[PodFinding], place: Place) -> Iterator[str]:
-    """Yield the commands that show why a pod is not ready. Only the pod's events show a failed probe."""
+    """Yield the kubectl commands that the user can run to see why a pod is not ready."""
     yield place.kubectl(f"describe pod {pod}")
     container = next((each.unready_container for each in known if pod in each.pods and each.unready_container), None)
     if container is not None:
@@ -102,7 +103,7 @@ def _inspect(pod: str, known: Sequence[PodFinding], place: Place) -> Iterator[st
 def _check_standbys(
     cluster: ClusterView, known: Sequence[PodFinding], diagnosed: set[str], place: Place
 ) -> Iterator[Finding]:
-    """Report followers that could not serve traffic. The check `voters` reports those that are unreachable."""
+    """Warn of followers whose pod is not ready or whose application is unhealthy. Unreachable followers are skipped."""
     followers = [each for each in cluster.members if each.name != cluster.leader and each.role != "away"]
     broken = [each for each in followers if each.is_unhealthy]
     reported = [each for each in broken if each.name not in diagnosed]

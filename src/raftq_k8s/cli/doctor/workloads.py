@@ -23,7 +23,10 @@ _T = TypeVar("_T")
 async def check_feature(
     name: str, fetch: Callable[[], Awaitable[_T]], check: Callable[[_T], Iterator[Finding]]
 ) -> list[Finding]:
-    """Fetch the state of a feature from the agents, and check it."""
+    """Fetch the state of the leader Services or the Kubernetes Leases with `fetch`, and run `check` on it.
+
+    Returns no findings if that feature is disabled. If the request fails, the check `name` is reported as skipped.
+    """
     try:
         return list(check(await fetch()))
     except ClientError as error:

@@ -1,7 +1,7 @@
 """Diagnoses containers that do not start, crash, or do not become ready.
 
-Until a container has started, the kubelet reports what is missing. After that, the container's log is the best source,
-because an agent that cannot run or is waiting logs the cause and the remedy.
+For a container that has never started, the diagnosis uses the kubelet's status and Events. For any other container, it
+also uses the log, where an agent usually explains why it has exited or is waiting.
 """
 
 import re
@@ -16,7 +16,7 @@ from raftq_k8s.cli.stuck_release.objects import AGENT, ContainerStatus, Event, T
 from raftq_k8s.cli.stuck_release.trouble import WAITS, Trouble, quote
 
 _EXIT_UNUSABLE = 2
-"""Exit code of an agent that cannot run as configured (`agent/main.py`)."""
+"""Exit code with which an agent reports that it cannot run with its current configuration (see `agent/main.py`)."""
 
 _STARTING = {"", "ContainerCreating", "PodInitializing"}
 _MISSING = (
@@ -28,11 +28,11 @@ _OBSTACLES = {
     "FailedAttachVolume": "wait for the volume to detach from its old node; if that node is lost, see docs/failures.md",
     "FailedCreatePodSandBox": "this is a problem with the node or its network, so contact your cluster administrator",
 }
-"""Advice for Kubernetes Events that prevent a container from starting, keyed by the reason of the Event."""
+"""Advice for each Event reason that means that a container cannot start."""
 
 
 def check_container(container: ContainerStatus, events: Sequence[Event], log: str) -> Trouble:
-    """Diagnose a container that is not ready although its image is available.
+    """Return why a container is not ready. The caller has already ruled out problems with pulling its image.
 
     `events` are the pod's Events, newest first. `log` contains the container's last log lines, or is empty if they
     could not be read.
@@ -128,7 +128,11 @@ _CAUSES = (
     (log_markers.DISCOVERY_FAILED, "DNS", "check the DNS pods in kube-system, and the Helm value clusterDomain", ()),
     (r"exec format error", "image", "build the image for the CPU architecture of your nodes", ()),
 )
-"""Known causes in a container's log. Each has a pattern, a check name, advice, and the Helm values that fix it."""
+"""Known failures that can be recognized in a container's log.
+
+Each entry has a regular expression, the check name under which `raftq doctor` reports it, advice, and Helm values that
+fix it.
+"""
 
 
 def _explain(found: str, said: str) -> Trouble | None:
@@ -141,7 +145,7 @@ def _explain(found: str, said: str) -> Trouble | None:
 class LogMessage(NamedTuple):
     text: str
     is_problem: bool
-    """Whether the message is a warning, an error, or a line that is not in the agent's log format."""
+    """Whether the message may indicate a problem. This is true for warnings, errors, and lines in an unknown format."""
 
 
 class _Line(msgspec.Struct, frozen=True):
@@ -154,7 +158,7 @@ class _Line(msgspec.Struct, frozen=True):
 _TEXT_LINE = re.compile(r"[\d:.]{12} (?P<level>[A-Z]+) +.*? · (?P<message>.*)")
 _INFORMATION = {"DEBUG", "INFO"}
 _REQUEST = re.compile(r": (?:GET|PATCH|POST) https?://.*")
-"""Matches the Kubernetes API request at the end of a log message. It is removed, as it repeats the text before it."""
+"""Matches the HTTP method and URL at the end of a log message, so that they can be removed to shorten the message."""
 
 
 def read_message(log: str) -> LogMessage | None:

@@ -1,7 +1,7 @@
-"""Turns the Kubernetes objects of Helm releases into findings. Each cause is reported once, without its consequences.
+"""Finds out from Kubernetes objects why the pods of a Helm release are not ready, and reports only the root causes.
 
-For example, a new cluster is bootstrapped only when all of its pods run, so one stuck pod makes the other agents wait.
-Likewise, a pod without a volume cannot be scheduled. Only the stuck pod and the missing volume are reported.
+For example, one stuck pod makes the other agents of a new cluster wait, so only the stuck pod is reported. Likewise, if
+a pod cannot be scheduled because its volume is missing, only the missing volume is reported.
 """
 
 from collections.abc import Iterator, Sequence
@@ -24,15 +24,18 @@ class Diagnosis(NamedTuple):
     findings: tuple[Finding, ...]
     """The problems that were found. Empty if all pods are ready and no Helm operation has failed."""
     has_agents: bool
-    """Whether at least one agent is running, so that it can be queried for more information."""
+    """Whether at least one agent container is running."""
     pod_findings: tuple[PodFinding, ...] = ()
     """The entries of `findings` that explain why pods are not ready, each with the names of the affected objects."""
     place: Place = NO_KUBECONFIG
-    """The context, namespace and Helm release to put into the commands that other checks suggest."""
+    """The kubeconfig context, namespace and Helm release to use in the commands that `raftq doctor` suggests."""
 
 
 def diagnose(seen: Seen, place: Place, release: str | None = None) -> Diagnosis:
-    """Explain why the pods of the Helm releases in `seen` are not ready. `release` is the value of `--release`."""
+    """Explain why the pods of the raftq Helm releases are not ready, given the Kubernetes objects in `seen`.
+
+    `release` is the value of `--release`.
+    """
     of_pods = tuple(found for each in seen.releases if not each.is_ready for found in _check_release(each, place))
     findings = [each.finding for each in of_pods]
     is_running = bool(seen.releases) and not findings
@@ -57,10 +60,11 @@ def diagnose(seen: Seen, place: Place, release: str | None = None) -> Diagnosis:
 
 
 def _relevant_records(seen: Seen, release: str | None, *, has_cause: bool) -> Iterator[HelmRecord]:
-    """Yield the failed or pending Helm revisions that are worth reporting.
+    """Yield the failed or pending Helm revisions of raftq that should be reported to the user.
 
-    `has_cause` means that another finding explains why pods are not ready. A failed revision then adds nothing, but a
-    pending one is reported because it blocks the `helm upgrade` that would fix the cause.
+    `has_cause` is true if another finding already explains why pods are not ready. In that case only pending revisions
+    are yielded, because they would block the `helm upgrade` that fixes the cause. Otherwise only failed revisions are
+    yielded. If no StatefulSet or pod was found, both kinds are yielded.
     """
     installed = {each.helm_release for each in seen.releases}
     for record in seen.helm:
@@ -152,7 +156,10 @@ def _check_pod(release: ReleaseObjects, pod: Pod) -> Iterator[Trouble]:
 
 
 def _replace_claims(release: ReleaseObjects, place: Place, unbound: Sequence[str]) -> Iterator[str]:
-    """Yield the commands that recreate unbound PVCs. They are deleted last, so that the corrected template is used."""
+    """Yield the shell commands that recreate the `unbound` PVCs from a corrected volume claim template.
+
+    The PVCs are deleted last, so that the StatefulSet cannot recreate them from the old template.
+    """
     if release.statefulset is not None:
         yield place.kubectl(f"delete statefulset {release.statefulset.metadata.name} --cascade=orphan")
     yield f"{place.upgrade(release.helm_release or 'RELEASE')} --values FILE"
@@ -160,12 +167,14 @@ def _replace_claims(release: ReleaseObjects, place: Place, unbound: Sequence[str
 
 
 def _cure(release: ReleaseObjects, place: Place, names: Sequence[str], values: Sequence[str]) -> Iterator[str]:
-    """Yield the commands that set the Helm values and replace the pods and PVCs that never worked without them.
+    """Yield the shell commands that set the Helm values `values`, and recreate the stuck pods and PVCs.
 
-    The pods must be deleted explicitly, because a rolling update would wait for the first new pod, which in turn waits
-    for the others. The rolling update deletes the pod with the highest ordinal, so that pod may already be gone. Pods
-    that are still being created are also deleted, because they have the same faulty values. Changing the PVC template
-    requires a new StatefulSet. The old one is deleted with `--cascade=orphan`, so running pods keep running.
+    Yields nothing if `values` is empty, or if raftq was not installed as its own Helm release.
+
+    Pods without a running agent are deleted explicitly. A rolling update would hang, because it waits for the first new
+    pod, and that pod waits for the others. The update may already have deleted one pod, so the command ignores missing
+    pods. A change to `persistence.*` also requires a new StatefulSet. The old one is deleted with `--cascade=orphan`,
+    so running pods keep running.
     """
     if not values or release.statefulset is None or release.helm_release != release.statefulset.metadata.name:
         return  # not installed by Helm, or installed as a subchart, whose values have different paths

@@ -1,7 +1,7 @@
-"""Reads Helm's record of a failed or unfinished operation: the status of the Helm release, and why it failed.
+"""Reads the status and the error message of failed or unfinished Helm operations from Helm's Secrets.
 
-Helm stores each revision in a Secret as gzipped JSON, with its own Base64 encoding in addition to that of Kubernetes
-(see `pkg/storage/driver` in Helm). The Secret's labels contain the name and the status of the Helm release.
+Helm stores each revision in a Secret as gzipped JSON. The data is Base64-encoded twice, once by Helm and once by
+Kubernetes (see `pkg/storage/driver` in Helm). The Secret's labels contain the name and the status of the Helm release.
 """
 
 import gzip
@@ -54,7 +54,10 @@ def decode_record(data: str) -> HelmRecord:
 
 
 def unfinished_secrets(secrets: Iterable[ObjectMeta]) -> list[str]:
-    """Return the Secret name of each Helm release's latest revision, if that revision is failed or pending."""
+    """Return the names of the Helm Secrets that hold a failed or pending revision.
+
+    Only the latest revision of each Helm release is considered.
+    """
     latest: dict[str, ObjectMeta] = {}
     for secret in sorted(secrets, key=lambda each: int(each.labels.get("version", 0))):
         latest[secret.labels.get("name", "")] = secret
@@ -62,7 +65,10 @@ def unfinished_secrets(secrets: Iterable[ObjectMeta]) -> list[str]:
 
 
 def check_record(record: HelmRecord, place: Place, *, is_running: bool) -> Finding:
-    """Return the finding for a failed or pending Helm revision. `is_running` means that all of its pods are ready."""
+    """Return the finding for a failed or pending Helm revision.
+
+    `is_running` means that no problem was found with the agent pods. A failed revision is then only a warning.
+    """
     name, info = record.name, record.info
     if record.is_pending:
         found = f"the Helm release {name} is in the state {info.status}: a helm command is still running, or was killed"
@@ -75,8 +81,8 @@ def check_record(record: HelmRecord, place: Place, *, is_running: bool) -> Findi
     found = f"the Helm release {name} has failed: {quote(info.description)}"
     if "endpointslices" in info.description:
         advice = (
-            "your account may not grant the EndpointSlice permissions that the direct route needs, so disable the "
-            "direct route (replace CHART with the chart's location):"
+            "the direct route needs EndpointSlice permissions that your account is not allowed to grant; disable "
+            "the direct route (replace CHART with the chart's location):"
         )
         command = place.upgrade(name, ["directRoute.enabled=false"])
     else:

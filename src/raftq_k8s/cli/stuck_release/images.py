@@ -1,7 +1,7 @@
 """Diagnoses images that a node cannot pull.
 
-The kubelet reports the reason in the container's status. While it waits to retry (ImagePullBackOff), only Kubernetes
-1.32 and later repeat the registry's response there. On older versions, the response is in the pod's Events.
+The registry's error message is read from the container's status, or else from the pod's Events. The Events are needed
+before Kubernetes 1.32, where the status omits that message during ImagePullBackOff.
 """
 
 import re
@@ -51,9 +51,10 @@ _CURES = {
         "set image.repository and image.tag to an image that exists in the registry", _NAME
     ),
 }
-"""Advice, keyed by a pattern in the registry's response. The first match wins.
+"""Advice for image pull errors, keyed by a regular expression for the registry's response. The first match wins.
 
-Many registries also respond with "denied" for an image that does not exist, so that advice covers both causes.
+Many registries respond with "denied" for an image that does not exist. The advice for "denied" therefore covers both a
+wrong image name and missing credentials.
 """
 _OTHERWISE = _Cure("check image.repository and image.tag", _NAME)
 _LOCAL = _Cure(

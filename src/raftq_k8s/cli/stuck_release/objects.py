@@ -128,7 +128,7 @@ class Event(msgspec.Struct, frozen=True, rename="camel"):
 
     @property
     def last_seen_at(self) -> str:
-        """The time at which the Event last occurred, in RFC 3339. These strings sort by time, to within a second."""
+        """The time at which the Event last occurred, as an RFC 3339 string. Sorting these is accurate to one second."""
         return max(self.last_timestamp, self.series.last_observed_time, self.event_time)
 
 
@@ -147,13 +147,12 @@ class Events:
         self._events = sorted(events, key=lambda event: event.last_seen_at, reverse=True)
 
     def of(self, subject: ObjectMeta) -> list[Event]:
-        """Return the Events of an object. They are matched by UID, because an earlier object may have had the same
-        name."""
+        """Return the Events about the object `subject`, matched by its UID, newest first."""
         return [event for event in self._events if event.involved_object.uid == subject.uid]
 
 
 class ReleaseObjects(msgspec.Struct, frozen=True, kw_only=True):
-    """The StatefulSet of one Helm release and its related objects. Lists that the user may not read are empty."""
+    """The StatefulSet, pods, PVCs and Events of one Helm release. Lists that were not read are empty."""
 
     name: str
     """Value of the label `app.kubernetes.io/instance` that the objects of the Helm release share."""
@@ -173,7 +172,7 @@ class ReleaseObjects(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def wanted_pods(self) -> list[str]:
-        """Names of the pods that the StatefulSet creates."""
+        """Names of the pods that should exist according to the StatefulSet's spec."""
         if self.statefulset is None:
             return []
         name, spec = self.statefulset.metadata.name, self.statefulset.spec
@@ -191,14 +190,14 @@ class ReleaseObjects(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Seen(msgspec.Struct, frozen=True, kw_only=True):
-    """Everything that `ReleaseReader` read from Kubernetes.
+    """The Kubernetes objects that were read to diagnose the raftq installations in one namespace.
 
-    A field is empty if the user may not read it, or if it was not needed because all pods are ready.
+    A field is empty if the user lacks permission to read it, or if the diagnosis did not need it.
     """
 
     releases: tuple[ReleaseObjects, ...] = ()
     helm: tuple[HelmRecord, ...] = ()
-    """The Helm releases in the namespace, of any chart, whose latest revision is failed or pending."""
+    """The failed or pending Helm releases in the namespace, including those of charts other than raftq."""
     elsewhere: tuple[str, ...] = ()
     """Other namespaces in which raftq is installed. They are only searched if this namespace has no installation."""
     denied: tuple[str, ...] = ()

@@ -35,7 +35,10 @@ def check_creation(events: Sequence[Event]) -> Trouble:
     answer = _REJECTED.sub("", quote(message.partition("failed error: ")[2] or message))
     if quota := re.search(r"exceeded quota: (\S+), requested: (\S+), used: (\S+), limited: (\S+)", answer):
         name, requested, used, limit = quota.groups()
-        found = f"the ResourceQuota {name} would be exceeded (limit {limit}, used {used}, requested {requested})"
+        found = (
+            f"the pod cannot be created, because the ResourceQuota {name} would be exceeded (limit {limit}, used "
+            f"{used}, requested {requested})"
+        )
         if "requests.storage" in requested:
             advice = f"raise the ResourceQuota {name}, or lower the Helm value persistence.size"
             return Trouble("volume", found, advice, ("persistence.size=SIZE",))
@@ -51,7 +54,7 @@ def check_creation(events: Sequence[Event]) -> Trouble:
             "pods", found, "add the missing request or limit to the container's resources in your Helm values"
         )
     if violated := re.search(r'violates PodSecurity "([^"]+)": (.+)', answer):
-        found = f"the namespace enforces the Pod Security Standard {violated[1]}: {violated[2]}"
+        found = f"the pod violates the namespace's Pod Security Standard {violated[1]}: {violated[2]}"
         return Trouble(
             "pods",
             found,
@@ -87,9 +90,8 @@ def check_claim(claim: Claim, events: Sequence[Event], classes: Sequence[Storage
     if trouble is None or not trouble.values or claim.metadata.labels.get("raftq.io/volume") != "application":
         return trouble
     advice = (
-        "correct storageClassName under extraVolumeClaimTemplates in your values file (FILE below), and then replace "
-        "the StatefulSet and the unbound PVCs; running pods are not stopped, and the pending pods start "
-        "automatically:"
+        "correct storageClassName under extraVolumeClaimTemplates in your values file (FILE below). Then run "
+        "these commands to recreate the StatefulSet and the unbound PVCs without stopping any running pod:"
     )
     return Trouble(trouble.check, trouble.found, advice, replaces_claim=True)
 
@@ -174,9 +176,9 @@ _CURES = (
     ),
     (r"taint", "add tolerations for these taints, or add nodes that do not have them"),
 )
-"""Advice, keyed by a pattern in the scheduler's reasons. The first match wins.
+"""Advice for unschedulable pods, as pairs of a regular expression for the scheduler's message and a remedy.
 
-Taints come last, because almost every cluster has tainted control plane nodes.
+The first match wins. Taints come last, because most clusters have tainted control plane nodes that are not the cause.
 """
 
 
@@ -203,7 +205,10 @@ def check_scheduling(pod: Pod) -> Trouble | None:
 
 
 def _reasons(message: str) -> str:
-    """Return the scheduler's distinct reasons without node counts, so that equal problems can be grouped."""
+    """Extract the reasons from a scheduler message, such as "Insufficient cpu", without the number of nodes for each.
+
+    Pods with the same problem then get the same text, and can be reported together.
+    """
     of_nodes = re.sub(r"^\d+/\d+ nodes are available: ", "", message)
     of_nodes = re.split(r"[.,]? (?:preemption: |no new claims to deallocate)", of_nodes, maxsplit=1)[0].rstrip(". ")
     return quote(", ".join(sorted({re.sub(r"^\d+ ", "", each) for each in re.split(r", (?=\d+ )", of_nodes)})))

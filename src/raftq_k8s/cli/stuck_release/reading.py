@@ -1,7 +1,7 @@
 """Reads the Kubernetes objects of the raftq Helm releases in a namespace, as far as the user's permissions allow.
 
-A missing RBAC permission is not an error. It is reported, and the diagnosis uses the remaining objects. If all pods are
-ready, only three requests are needed.
+A missing RBAC permission does not stop the diagnosis, which uses the remaining objects. PVCs, Events, StorageClasses
+and logs are read only if a pod is missing or not ready.
 """
 
 import asyncio
@@ -65,8 +65,7 @@ class ReleaseReader:
         return Seen(releases=tuple(releases), helm=helm, elsewhere=elsewhere, denied=tuple(dict.fromkeys(self._denied)))
 
     async def _look_closer(self, releases: list[ReleaseObjects], selector: dict[str, str]) -> list[ReleaseObjects]:
-        """Add the PVCs, Events, StorageClasses and logs that can explain why the pods of these releases are not
-        ready."""
+        """Return copies of `releases` with their PVCs, Events, StorageClasses and container logs filled in."""
         claims, events, classes = await asyncio.gather(
             self._list("/api/v1", Claim, "persistentvolumeclaims", selector),
             self._list("/api/v1", Event, "events"),
@@ -84,8 +83,10 @@ class ReleaseReader:
         ]
 
     async def _list(self, api: str, kind: type[T], name: str, query: dict[str, str] | None = None) -> tuple[T, ...]:
-        """List the objects of one kind in the namespace. If that is forbidden, record the permission and return
-        `()`."""
+        """List the objects of one kind in the namespace.
+
+        If the user lacks the permission, return `()` and remember the missing permission for the diagnosis.
+        """
         try:
             found = await self._api.read(f"{api}/namespaces/{self._api.namespace}/{name}", query)
         except AccessDenied:
@@ -94,7 +95,7 @@ class ReleaseReader:
         return tuple(go_json.convert(each, kind) for each in found.get("items") or ())
 
     async def _list_storage_classes(self) -> tuple[StorageClass, ...] | None:
-        """List the StorageClasses, or return `None` if that is forbidden, as it often is for cluster-scoped objects."""
+        """List the StorageClasses, or return `None` if the user lacks the permission."""
         try:
             items = (await self._api.read("/apis/storage.k8s.io/v1/storageclasses")).get("items") or ()
         except AccessDenied:
@@ -114,7 +115,7 @@ class ReleaseReader:
         return dict(zip(places, logs, strict=True))
 
     async def _read_log(self, pod: str, container: str) -> str:
-        """Read a container's last log lines. Return an empty string on failure, for example if its node is down."""
+        """Read a container's last log lines, or return an empty string if the log cannot be read."""
         try:
             return await self._api.read_log(pod, container, _LOG_LINES)
         except AccessDenied:

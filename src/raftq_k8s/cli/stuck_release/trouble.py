@@ -13,7 +13,10 @@ import msgspec
 from raftq_k8s.cli.findings import Finding, Severity
 
 WAITS = "ready"
-"""Check name for problems that may only be the consequence of another problem."""
+"""Check name that `raftq doctor` shows for a pod that is not ready and may only be waiting for something else.
+
+Such a problem is reported only if no more specific problem was found.
+"""
 
 _MAX_QUOTE = 400
 
@@ -23,31 +26,36 @@ class Trouble(NamedTuple):
     found: str
     """Description of the problem. It omits the object's name, so that identical problems can be grouped."""
     advice: str
-    """The remedy. `diagnosis.py` adds the namespace and context to `kubectl`, and replaces `POD` with a pod's name."""
+    """Text that tells the user how to fix the problem.
+
+    Before it is shown, `POD` is replaced with a pod's name, and each kubectl command gets the namespace and context.
+    """
     values: tuple[str, ...] = ()
     """Helm values that fix the problem, in the syntax of `helm upgrade --set`."""
     severity: Severity = Severity.ERROR
     unready_container: str = ""
-    """Name of the application's container, if all that is known is that it runs and is not ready."""
+    """Name of an application container that is running but not ready for an unknown reason. Otherwise empty."""
     replaces_claim: bool = False
-    """Whether the object is an unbound PVC of the application that must be recreated from a corrected template."""
+    """Whether the fix is to delete and recreate the PVC.
+
+    This applies to an unbound PVC that was created from the Helm value `extraVolumeClaimTemplates`.
+    """
 
 
 class PodFinding(NamedTuple):
-    """A finding with the objects that it is about, so that other checks need not repeat it."""
+    """A finding of `raftq doctor`, together with the names of the affected pods or other objects."""
 
     finding: Finding
     pods: tuple[str, ...]
     unready_container: str = ""
-    """Name of the application's container, if all that is known is that it runs and is not ready."""
+    """Name of an application container that is running but not ready for an unknown reason. Otherwise empty."""
 
 
 class Place(msgspec.Struct, frozen=True):
-    """The context, namespace and Helm release to put into suggested commands, so that they reach the right cluster."""
+    """Builds the kubectl, helm and raftq commands that `raftq doctor` suggests, for a given context and namespace."""
 
     namespace: str = ""
-    """The namespace of the agents. It is empty if no kubeconfig was used, and suggested commands then have no
-    options."""
+    """The namespace of the agents, or an empty string if no kubeconfig was used."""
     context: str = ""
     """The kubeconfig context that the user selected, or an empty string for the current context."""
     release: str = ""
