@@ -22,7 +22,7 @@ def test_lost_or_duplicate_put_fails_the_demo(harm):
 
 def test_report_has_counts_and_failover_times(snapshot):
     counts, times = GOOD.lines()
-    assert re.findall(r"\d[\d,.]*", f"{counts} {times}") == ["0", "0", "1,234", "0.35", "0.40"]
+    assert re.findall(r"\d[\d,.]*", f"{counts} {times}") == ["1,234", "0", "0", "0.35", "0.40"]
     snapshot(f"{counts}\n{times}")
 
 
