@@ -125,8 +125,7 @@ async def release(
     elections = (await client.elections()).elections
     found = [each for each in elections if each.name == name and namespace in (None, each.namespace)]
     facts = [
-        f"the election {each.full_name} is held by {each.holder or 'no pod'}; no heartbeat for {_silence(each)}"
-        for each in found
+        f"{each.full_name}: held by {each.holder or 'no pod'}; no heartbeat for {_silence(each)}" for each in found
     ]
     consequence = (
         "A standby will start. raftq cannot check whether the program has stopped. If it is still running, two "
