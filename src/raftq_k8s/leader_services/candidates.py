@@ -1,4 +1,4 @@
-"""Finds the pods that a leader Service may route to: the endpoints of another Service, called the *source*.
+"""Finds the pods that a leader Service may route to. They are the endpoints of another Service, called the *source*.
 
 Only the EndpointSlices of Kubernetes' own controller are used. A source therefore provides no pods if it has no
 selector, is of type ExternalName, or is itself a leader Service.
@@ -18,13 +18,13 @@ _RANDOM_PART: Final = 5
 
 
 class Candidate(msgspec.Struct, frozen=True):
-    """A pod that a leader Service may route to, because it is an endpoint of the source Service."""
+    """A pod that a leader Service may route to. It is an endpoint of the Service named in `raftq.io/leader-of`."""
 
     pod: PodReference
     addresses: Mapping[str, str]
     """The pod's IP addresses by address type, `IPv4` or `IPv6`."""
     ports: tuple[EndpointPort, ...]
-    """The ports, with this pod's port numbers. A named port can have a different number in each pod."""
+    """The Service's ports as resolved for this pod. A named port can have a different number in each pod."""
     serving: bool
     """Whether the pod is ready. This can be true even while the pod is terminating."""
     terminating: bool = False

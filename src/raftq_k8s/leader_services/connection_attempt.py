@@ -1,4 +1,4 @@
-"""Probes a TCP port without the listening program noticing a connection.
+"""Probes a TCP port with a half-open connection, which the listening program normally does not notice.
 
 A connection that is held open would block a single-threaded server, and a connection that is closed again would appear
 in the server's log. The probe therefore never sends the third segment of the TCP handshake: the kernel delays that
@@ -22,7 +22,7 @@ _SEGMENTS_IN: Final = 140
 
 async def attempt(address: str, port: int, timeout_s: float) -> Attempt:
     if sys.platform != "linux":
-        raise NotImplementedError("leader Services need agents on Kubernetes")
+        raise NotImplementedError("cannot probe the pods of a leader Service: this requires Linux")
     loop = asyncio.get_running_loop()
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as sock:

@@ -26,8 +26,11 @@ _SERVICES: Final = (
     WatchedKind("discovery.k8s.io", "v1", "endpointslices", lambda found: go_json.convert(found, EndpointSlice)),
 )
 _LEASES: Final = (WatchedKind("coordination.k8s.io", "v1", "leases", lambda found: go_json.convert(found, Lease)),)
-"""The watch of Leases. It starts only when a leader Service follows a Lease, because in some namespaces hundreds of
-Leases change every few seconds."""
+"""The resource kinds for the watch of Kubernetes Leases.
+
+This watch starts only when a leader Service follows a Lease, because in some namespaces hundreds of Leases change every
+few seconds.
+"""
 
 
 class LeaderServices:
@@ -55,7 +58,7 @@ class LeaderServices:
                 controller.changed()
 
     def election_changed(self, namespace: str) -> None:
-        """Wake the controllers in a namespace, because a singleton there has moved to another pod."""
+        """Wake the controllers in a namespace. Call this when a singleton there starts in a pod."""
         if namespace in self._namespaces:
             for controller in self._namespaces[namespace].controllers.values():
                 controller.changed()
@@ -65,10 +68,10 @@ class LeaderServices:
         return [each for namespace in self._namespaces.values() for each in namespace.controllers.values()]
 
     def changes(self) -> dict[tuple[str, str], int]:
-        """Return how often this agent changed the active pod, by `NAMESPACE/NAME` of the leader Service and reason.
+        """Return how often this agent has changed each leader Service's active pod, by `(NAMESPACE/NAME, reason)`.
 
-        Every reason is included from the start, because Prometheus misses the first increase of a counter that first
-        appears with the value 1.
+        Counts of 0 are included, because Prometheus misses the first increase of a counter that first appears with the
+        value 1.
         """
         return {
             (f"{name}/{controller.name}", reason.name.lower().replace("_", "-")): controller.changes[reason]

@@ -74,20 +74,24 @@ from raftq_k8s.leader_services.reason import Reason
 
 CALM_S: Final = 10.0
 PATIENCE_S: Final = 5.0
-"""Seconds to wait before the address of a missing pod is removed (rule 1), or before readiness overrides the probes
-(rule 9). Kubernetes may list a replacement pod in that time. Once the address is removed, clients are refused
-immediately instead of waiting on an unused address."""
+"""Seconds to wait for a healthy replacement pod before a leader Service falls back to a last resort.
+
+After this time, the address of a missing pod is removed, so that clients are refused instead of timing out (rule 1).
+Also, a ready pod may then become active even if its probes fail (rule 9).
+"""
 
 PROBE_S: Final = 0.25
 PROXY_S: Final = 1.0
 HIDDEN_S: Final = 30.0
 SEARCH_S: Final = 0.1
-"""Seconds between rounds of probes while the active pod is unhealthy or does not respond."""
+"""Seconds between port probes while the active pod is unhealthy or does not respond."""
 LONG_SEARCH_S: Final = 10.0
-"""Seconds without a healthy pod after which probing slows down to once a second. Kubernetes also reports when a pod
-becomes ready."""
+"""Seconds without a healthy pod after which probing slows down to once a second.
+
+Little is lost by that, because Kubernetes also reports when a pod becomes ready.
+"""
 _MAX_ASKED: Final = 16
-"""Maximum number of pods that are probed concurrently. That is enough to find a standby."""
+"""Maximum number of pods in one batch of concurrent probes. That is enough to find a standby."""
 
 
 class Rank(IntEnum):
@@ -105,7 +109,7 @@ _MAY_WORK: Final = frozenset({PortState.ANSWERS, PortState.UNKNOWABLE, PortState
 
 
 class Stay(msgspec.Struct, frozen=True):
-    """The decision to keep the current route, because it is correct or no better pod is known."""
+    """The decision to leave the leader Service's endpoint unchanged."""
 
 
 class Lead(msgspec.Struct, frozen=True):
@@ -116,12 +120,15 @@ class Lead(msgspec.Struct, frozen=True):
 
     @property
     def needs_quorum(self) -> bool:
-        """Whether a quorum must first confirm this agent's leadership, because the agent itself may be partitioned."""
+        """Whether the change is based on probe timeouts, and must therefore be confirmed by a Raft quorum.
+
+        The timeouts could also mean that this agent is the one that is partitioned.
+        """
         return self.reason in _BY_SILENCE
 
 
 class Empty(msgspec.Struct, frozen=True):
-    """The decision to empty the route, so that clients are refused, because no pod can become active."""
+    """The decision to remove the leader Service's endpoint, because its pod is gone and no other pod can take over."""
 
 
 Decision: TypeAlias = Stay | Lead | Empty
@@ -131,21 +138,24 @@ class Seen(msgspec.Struct, frozen=True):
     """The state of a leader Service according to the Kubernetes API."""
 
     listed: Mapping[Uid, Candidate] = {}
-    """The pods of the source Service that may become active, by uid."""
+    """The pods that the leader Service could route to, by UID."""
     leader: Uid | None = None
-    """The active pod, which the leader Service routes to. It may no longer be in `listed`."""
+    """The UID of the pod that the leader Service currently routes to. That pod may no longer be in `listed`."""
     reason: str | None = None
-    """The `Reason` that is stored with the route. It may be a code from a newer version."""
+    """Why the active pod was chosen: a `Reason` value, or an unknown code that a newer version wrote."""
     age_s: float = 0.0
     """Seconds for which the leader Service has routed to the active pod."""
     written: int = 0
-    """The resourceVersion of the route as a number, which orders it among all writes to the Kubernetes API."""
+    """The resourceVersion of the leader Service's EndpointSlices, used to tell which Service was updated last."""
     latest: "LatestRoute | None" = None
-    """The route that all leader Services of this workload should converge on (rule 4)."""
+    """The pod that all leader Services of this workload should route to, if any of them has a pod (rule 4)."""
 
     @property
     def elsewhere(self) -> Uid | None:
-        """The pod to move to because another leader Service of the workload routes to it (rule 4), or `None`."""
+        """The pod that this Service should switch to in order to match the workload's other leader Services.
+
+        `None` if no switch is needed (rule 4).
+        """
         latest = self.latest
         if latest is None or latest.pod == self.leader:
             return None
@@ -153,9 +163,10 @@ class Seen(msgspec.Struct, frozen=True):
 
 
 class LatestRoute(msgspec.Struct, frozen=True):
-    """The route that takes precedence among the leader Services of one workload.
+    """The pod that all leader Services of one workload should route to.
 
-    This is the route that follows the workload's own election, or else the route that was written last.
+    It is taken from the Service that follows the workload's own election, or else from the Service whose endpoint was
+    written last.
     """
 
     pod: Uid
@@ -165,7 +176,7 @@ class LatestRoute(msgspec.Struct, frozen=True):
 
 
 def present(listed: Mapping[Uid, Candidate], evidence: PortEvidence) -> set[Uid]:
-    """Return the listed pods that still exist: those that are ready or that responded to their last probe.
+    """Return the pods in `listed` that appear to exist: they are ready, or responded to their last probe.
 
     Kubernetes keeps listing some pods that have exited but were not deleted (`restartPolicy: Never`), and reassigns
     their addresses to other pods.
@@ -181,7 +192,10 @@ class Absence:
         self._since = math.inf
 
     def left_s(self, pod: Uid | None, there: Collection[Uid], now: float) -> float | None:
-        """Return the seconds until the address of `pod` must be removed, or `None` if `pod` is present or `None`."""
+        """Return the seconds until the address of a missing `pod` must be removed from the leader Service.
+
+        Return `None` if `pod` is `None` or is in `there`, the pods that still exist.
+        """
         if pod is None or pod in there:
             self._pod = None
             return None
@@ -191,7 +205,7 @@ class Absence:
 
 
 class Arrivals:
-    """Tracks the order in which pods and their workloads appeared. Those that appeared in the same update are tied."""
+    """Tracks the order in which pods and their ReplicaSets or StatefulSets appeared, to break ties between pods."""
 
     def __init__(self) -> None:
         self._looks = 0
@@ -199,14 +213,14 @@ class Arrivals:
         self._workloads: dict[str, int] = {}
 
     def look(self, listed: Iterable[Candidate]) -> None:
-        """Record all pods that are currently listed, and forget the others."""
+        """Record which pods and workloads in `listed` are new, and forget those that have disappeared."""
         self._looks += 1
         pods = {each.pod.uid: each.workload for each in listed}
         self._pods = {uid: self._pods.get(uid, self._looks) for uid in pods}
         self._workloads = {name: self._workloads.get(name, self._looks) for name in set(pods.values())}
 
     def order(self, candidate: Candidate) -> tuple[int, int, str]:
-        """Return the sort key that breaks ties between pods of equal rank (rule 7). The lowest key is preferred."""
+        """Return a sort key that prefers the newest workload, then the oldest pod, then the lowest name (rule 7)."""
         return -self._workloads[candidate.workload], self._pods[candidate.pod.uid], candidate.pod.name
 
 
@@ -244,13 +258,17 @@ class Decider:
         self._calm_until = -math.inf
         self._absence = Absence()
         self._troubled_since: float | None = None
-        """The time since which there has been no healthy active pod."""
+        """The time since which there has been no healthy active pod, or `None` if there is one."""
         self._unheard_since: float | None = None
-        """The time since which the active pod has been unready or its port has not accepted a probe."""
+        """The time at which the active pod stopped being ready or accepting probes, or `None` if it does both."""
         self._others_asked_at = -math.inf
         self._turn = 0
         self._just_ready: set[Uid] = set()
-        """The pods that have become ready and have not been probed since."""
+        """Newly ready pods, which are probed next if a firewall appears to drop all probes.
+
+        A pod leaves this set when `_hidden_to_ask` takes it or when it is no longer ready. Ordinary probes do not
+        remove it.
+        """
 
     # ------------------------------------------------------------------------------------------------------------- look
 
@@ -267,7 +285,10 @@ class Decider:
         self.evidence.keep(seen.listed)
 
     def lead_in(self, term: int) -> None:
-        """Discard earlier probe timeouts if the term is new. The Raft leader calls this before each round."""
+        """Discard earlier probe timeouts if this agent has just become the Raft leader of `term`.
+
+        The Raft leader calls this before each reconciliation.
+        """
         if term != self._term:
             self._term, self._troubled_since, self._unheard_since = term, None, None
             self.evidence.forget_silence()
@@ -286,7 +307,7 @@ class Decider:
         return PortState.UNKNOWABLE if self.seen.listed[uid].tcp_port is None else self.evidence.state(uid, now)
 
     def rank(self, uid: Uid, now: float) -> Rank:
-        """Return the rank of a pod, which must be listed by the source Service."""
+        """Return how healthy a pod is, from `WORKS` to `DOWN`. The pod must be in `seen.listed`."""
         return rank(self.seen.listed[uid], self.state(uid, now), leads=uid == self.seen.leader)
 
     def can_take(self, uid: Uid, now: float) -> bool:
@@ -294,13 +315,17 @@ class Decider:
         return rank(self.seen.listed[uid], self.state(uid, now), leads=False) is Rank.WORKS
 
     def works(self, now: float) -> bool:
-        """Return whether the active pod is healthy or still draining, as far as this agent knows."""
+        """Return whether the active pod is healthy, or is terminating but still serving."""
         return self.leading is not None and self.rank(self.leading.pod.uid, now) <= Rank.DRAINS
 
     # ------------------------------------------------------------------------------------------------------------ probe
 
     def first_to_ask(self, now: float) -> list[Uid]:
-        """Return the pods to probe at the start of a round."""
+        """Return the pods to probe first in a reconciliation.
+
+        These are normally the active pod and any pod that the Service is about to move to. Standbys are added while the
+        active pod is unready or does not accept probes.
+        """
         others = self._others_to_ask(self._unheard_since, now) if self._unheard_since is not None else []
         if self.evidence.is_hidden(now):
             due = self._hidden_to_ask(now)
@@ -310,8 +335,10 @@ class Decider:
         return [*dict.fromkeys([*due, *others])]
 
     def next_to_ask(self, now: float) -> list[Uid]:
-        """Return additional pods to probe in this round, if the active pod has just stopped being ready or
-        responding."""
+        """Return the standbys to probe immediately if the active pod has just become unready or stopped responding.
+
+        Call this after probing the pods from `first_to_ask`.
+        """
         leader = self.leading
         if leader is not None and is_ready(leader) and self._is_heard(leader):
             self._unheard_since = None
@@ -331,7 +358,7 @@ class Decider:
         return self.spread(others)
 
     def introduction(self, now: float) -> list[Uid]:
-        """Return the pods that an agent other than the Raft leader should probe: the active pod, until it responds.
+        """Return the pods that a Raft follower should probe: normally the active pod, until it has accepted a probe.
 
         The Raft leader and the active pod may be lost with the same node. The next Raft leader can distinguish a lost
         node from a firewall only if it has had a response from a pod before.
@@ -342,7 +369,10 @@ class Decider:
         return self._hidden_to_ask(now) if self.evidence.is_hidden(now) else [leader.pod.uid]
 
     def voters(self) -> dict[Uid, Candidate]:
-        """Return the pods whose HTTP leader check to call next: the active pod and a rotating batch of the others."""
+        """Return the pods to ask over HTTP whether they are the workload's leader.
+
+        These are the active pod and up to 15 others. Each call returns the next batch of the others.
+        """
         others = sorted(uid for uid in self.seen.listed if uid != self.seen.leader)
         turn, self._turn = self._turn % max(len(others), 1), self._turn + _MAX_ASKED - 1
         asked = (others[turn:] + others[:turn])[: _MAX_ASKED - 1]
@@ -369,9 +399,10 @@ class Decider:
         return candidate.tcp_port is None or self.evidence.is_heard(candidate.pod.uid)
 
     def _hidden_to_ask(self, now: float) -> list[Uid]:
-        """Return the pods to probe while a firewall drops all probes.
+        """Return the pods to probe while a firewall appears to drop all probes.
 
-        These are the pods that have just become ready, or else the least recently probed pod once a probe is due.
+        These are the pods that have become ready since the last call. If there are none, return the least recently
+        probed pod, at intervals that grow to `HIDDEN_S`.
         """
         if self._just_ready:
             news, self._just_ready = self._just_ready, set()
@@ -383,7 +414,7 @@ class Decider:
         return min(HIDDEN_S, max(PROBE_S, self.evidence.silent_s(now) / 2))
 
     def rest_s(self, now: float) -> float:
-        """Return the seconds until the next round, provided that nothing changes."""
+        """Return the seconds to wait before probing again, unless a change in Kubernetes comes first."""
         if self._troubled_since is not None:
             return SEARCH_S if now - self._troubled_since < LONG_SEARCH_S else 1.0
         if self.evidence.is_hidden(now):
@@ -415,7 +446,7 @@ class Decider:
         return decision or (Empty() if absent_s == 0.0 else Stay())
 
     def target(self, decision: Decision) -> Uid | None:
-        """Return the pod that the leader Service routes to after this decision, or `None` if the route is empty."""
+        """Return the pod that the leader Service routes to after this decision, or `None` if it has no endpoint."""
         match decision:
             case Lead(pod):
                 return pod
@@ -425,13 +456,18 @@ class Decider:
                 return None
 
     def _follow(self, elected: Collection[Uid]) -> Decision | None:
-        """Decide to route to a pod that the workload elected, unless one is already active or none is listed (rule
-        2)."""
+        """Return the decision to route to the pod that the workload has elected (rule 2).
+
+        Return `None` if an elected pod is already active, or if no elected pod belongs to the source Service.
+        """
         listed = [uid for uid in elected if uid in self.seen.listed]
         return Lead(min(listed), Reason.FOLLOWED) if listed and self.seen.leader not in listed else None
 
     def _believe_kubernetes(self, now: float) -> Decision | None:
-        """Fall back to a pod that Kubernetes reports as ready, if no pod has been healthy for a while (rule 9)."""
+        """Fall back to a ready standby despite its failed probes, after 5 seconds without a healthy pod (rule 9).
+
+        Return `None` if it is too early, if the active pod is itself ready, or if there is no ready standby.
+        """
         is_patient = self._troubled_since is None or now - self._troubled_since < PATIENCE_S
         if is_patient or (self.leading is not None and is_ready(self.leading)):
             return None
@@ -439,9 +475,10 @@ class Decider:
         return Lead(spares[0].pod.uid, self._reason(now)) if spares else None
 
     def _choose(self, now: float, *, is_gone: bool) -> Decision | None:
-        """Choose the active pod by rules 3 to 8. Return `None` if no other pod should take over.
+        """Choose the active pod for a workload that does not elect its own leader (rules 3 to 8).
 
-        `is_gone` is whether the active pod has been missing for so long that its address must be removed.
+        Return `None` if no other pod should take over. `is_gone` is whether the active pod has been missing for so long
+        that its address must be removed.
         """
         leader, listed = self.seen.leader, self.seen.listed
         for wanted, reason in ((self.move_to, Reason.MOVED), (self.seen.elsewhere, Reason.JOINED)):

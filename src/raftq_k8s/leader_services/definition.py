@@ -19,7 +19,7 @@ from raftq_k8s.leader_services.candidates import Candidate
 SOURCE_LABEL: Final = "raftq.io/leader-of"
 FOLLOW_ANNOTATION: Final = "raftq.io/follow"
 _UNMATCHED: Final = {"raftq.io/direct": "written-by-the-leader"}
-"""A selector that matches no pod."""
+"""The selector of a leader Service. It matches no pod, so Kubernetes adds no endpoints of its own."""
 _NAME: Final = re.compile(r".*-leader(-direct)?")
 _HTTP: Final = re.compile(r"http:(?P<port>[0-9]{1,5})(?P<path>/\S*)?")
 _LEASE: Final = re.compile(r"lease/(?P<name>[a-z0-9]([-a-z0-9.]*[a-z0-9])?)")
@@ -107,12 +107,18 @@ def _parse_follow(text: str) -> Follow | None:
 
 
 def leader_service_for(source: Mapping[str, Any]) -> dict[str, Any]:
-    """Build the manifest of a leader Service from the manifest of its source Service. Raises `InvalidService`."""
+    """Build the manifest of a leader Service that routes to one pod of the Service `source`.
+
+    Raises `InvalidService` if `source` has no selector, is of type ExternalName, or is itself a leader Service.
+    """
     name, spec = source["metadata"]["name"], source["spec"]
     if SOURCE_LABEL in source["metadata"].get("labels", {}):
         raise InvalidService(f"{name} is itself a leader Service: specify the Service that selects the pods instead")
     if spec.get("type") == "ExternalName" or not spec.get("selector"):
-        raise InvalidService(f"the Service {name} does not select any pods: specify a Service that has a selector")
+        raise InvalidService(
+            f"cannot create a leader Service for {name}, because it has no selector or is of type ExternalName: "
+            "specify a Service that selects pods"
+        )
     kept = ("name", "protocol", "appProtocol", "port", "targetPort")
     ports = [{field: port[field] for field in kept if field in port} for port in spec.get("ports", ())]
     metadata = {"name": f"{name}-leader", "labels": {SOURCE_LABEL: name}}
@@ -128,7 +134,7 @@ def leader_service_for(source: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def followed_lease(service: Service | None) -> str | None:
-    """Return the name of the Lease that a Service follows, or `None`. The Service does not have to be valid."""
+    """Return the Lease name in a Service's annotation `raftq.io/follow`, or `None`. The name is not validated."""
     follow = service.metadata.annotations.get(FOLLOW_ANNOTATION, "").strip() if service is not None else ""
     return follow.removeprefix("lease/") if follow.startswith("lease/") else None
 
@@ -147,9 +153,15 @@ def check_source(leader_service: LeaderService, source: Service | None, *, has_o
     if source is None:
         raise InvalidService(f"there is no Service {name} in this namespace: correct the label {SOURCE_LABEL}")
     if SOURCE_LABEL in source.metadata.labels:
-        raise InvalidService(f"{name} is itself a leader Service: specify the Service that selects the pods instead")
+        raise InvalidService(
+            f"the label {SOURCE_LABEL} refers to {name}, which is itself a leader Service: set the label to the "
+            "Service that selects the pods"
+        )
     if source.spec.type == "ExternalName" or not source.spec.selector:
-        raise InvalidService(f"the Service {name} does not select any pods: specify a Service that has a selector")
+        raise InvalidService(
+            f"the label {SOURCE_LABEL} refers to the Service {name}, which has no selector or is of type ExternalName: "
+            "set the label to a Service that selects pods"
+        )
 
 
 def routable(leader_service: LeaderService, listed: Mapping[Uid, Candidate]) -> dict[Uid, Candidate]:
@@ -182,7 +194,7 @@ def _check_families(leader_service: LeaderService, candidate: Candidate) -> None
 
 
 def advise(leader_service: LeaderService, service: Service, listed: Mapping[Uid, Candidate]) -> str | None:
-    """Return a warning if a setting of the leader Service keeps some clients from reaching the active pod.
+    """Return a warning if a setting of the leader Service may keep some clients from reaching the active pod.
 
     `listed` contains the pods that may become active. Return `None` if there is nothing to warn about.
     """
@@ -212,7 +224,7 @@ def advise(leader_service: LeaderService, service: Service, listed: Mapping[Uid,
 
 
 def route_ports(leader_service: LeaderService, candidate: Candidate) -> tuple[EndpointPort, ...]:
-    """Return the pod's ports under the port names of the leader Service, because Kubernetes matches ports by name.
+    """Return the ports for the leader Service's EndpointSlice: the pod's port numbers with the Service's port names.
 
     Raises `InvalidService` if the pod lacks one of the ports.
     """
@@ -223,7 +235,7 @@ def route_ports(leader_service: LeaderService, candidate: Candidate) -> tuple[En
     missing = [_described(port) for port in wanted if (port.name, port.protocol) not in by_name]
     if missing:
         raise InvalidService(
-            f"the Service {leader_service.source} has no port {', '.join(missing)} (its ports: "
+            f"the Service {leader_service.source} lacks the leader Service's port {', '.join(missing)} (it has: "
             f"{', '.join(map(_described, there)) or 'none'}): use the same port names in both Services"
         )
     return tuple(by_name[port.name, port.protocol] for port in wanted)

@@ -15,11 +15,14 @@ from raftq_k8s.leader_services.definition import FOLLOW_ANNOTATION, FollowHttp
 from raftq_k8s.state.commands import ElectionStarting
 
 CHECK_S: Final = 1.0
-"""Seconds between rounds of HTTP leader checks, and also the timeout of each check."""
+"""Seconds between the HTTP requests that ask a workload's pods which is the leader.
+
+Also the timeout of each request.
+"""
 
 
 def holder(identity: str, listed: Mapping[Uid, Candidate]) -> Uid | None:
-    """Return the listed pod that a Lease's holder identity refers to, or `None` if there is no such pod.
+    """Return the pod in `listed` that a Lease's `holderIdentity` refers to, or `None` if there is no such pod.
 
     The identity is the pod's name, optionally followed by `_` and a random suffix, as client-go writes it.
     """
@@ -28,7 +31,7 @@ def holder(identity: str, listed: Mapping[Uid, Candidate]) -> Uid | None:
 
 
 def election_holder(start: ElectionStarting | None, listed: Mapping[Uid, Candidate]) -> Uid | None:
-    """Return the listed pod in which a singleton's program is allowed to run, or `None` if there is no such pod."""
+    """Return the pod in `listed` that holds a singleton's election, or `None` if there is no such pod."""
     uid = Uid(start.container.partition("/")[0]) if start is not None else None
     if uid in listed:
         return uid
@@ -55,11 +58,11 @@ async def answering(check: FollowHttp, listed: Mapping[Uid, Candidate]) -> set[U
 
 
 def describe_holder(name: str, lease: Lease | None, source: str) -> str:
-    """Return a message that explains why the holder of a Lease is not a pod of the source Service."""
+    """Return a message that explains why a followed Lease does not identify a pod of the Service `source`."""
     if lease is None:
         return f"there is no Lease {name} in this namespace: correct the annotation {FOLLOW_ANNOTATION}"
     if not lease.spec.holder_identity:
-        return f"nobody holds the Lease {name}"
+        return f"cannot determine the workload's leader, because the Lease {name} has no holder"
     return (
         f"the holder of the Lease {name}, {lease.spec.holder_identity[:100]!r}, is not a pod of the Service {source}: "
         "configure the program to use its pod name as the holder identity"
@@ -67,11 +70,14 @@ def describe_holder(name: str, lease: Lease | None, source: str) -> str:
 
 
 def describe_election(name: str, start: ElectionStarting | None, source: str) -> str:
-    """Return a message that explains why a singleton is not running in a pod of the source Service."""
+    """Return a message that explains why a followed singleton does not identify a pod of the Service `source`."""
     if start is None:
-        return f"no singleton with the election {name} is running in this namespace: run raftq elections for details"
+        return (
+            f"cannot determine the workload's leader, because the singleton {name} is not running in this namespace: "
+            "run raftq elections for details"
+        )
     return (
-        f"the singleton with the election {name} runs in pod {start.pod}, which does not belong to the Service {source}"
+        f"cannot route to the singleton {name}, because its pod {start.pod} is not an endpoint of the Service {source}"
     )
 
 
@@ -82,7 +88,10 @@ def describe_answers(check: FollowHttp, pods: Collection[str], source: str) -> s
     asked = f"http:{check.port}{check.path}"
     if pods:
         return (
-            f"several pods respond to {asked} with status 200, but only the workload's leader should: "
+            f"cannot determine the workload's leader, because several pods respond to {asked} with status 200: "
             f"{', '.join(sorted(pods))}"
         )
-    return f"no pod of the Service {source} responds to {asked} with status 200"
+    return (
+        f"cannot determine the workload's leader, because no pod of the Service {source} responds to {asked} with "
+        "status 200"
+    )

@@ -20,26 +20,32 @@ from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role
 
 CHECK_S: Final = 300.0
-"""Seconds between checks for leftover routes, unless a change triggers an earlier check."""
+"""Seconds between checks for endpoints that former leader Services have left behind. A change triggers one sooner."""
 SETTLE_S: Final = 5.0
-"""Seconds that Kubernetes may need to route a Service to its pods after its selector has changed."""
+"""Seconds for which a leader Service keeps its endpoint after it is turned into an ordinary Service.
+
+This gives Kubernetes time to add the endpoints for the new selector.
+"""
 
 log = logging.getLogger(__name__)
 
 
 class LeftoverRoutes:
     def __init__(self, client: KubeClient, node: Raftq, release: str, pace: Pace) -> None:
-        """Clean up the namespace of `client`. `release` is `NAMESPACE/NAME` of the agents' StatefulSet."""
+        """Create the cleaner for the namespace of `client`.
+
+        `release` is `NAMESPACE/NAME` of the agents' StatefulSet.
+        """
         self._client = client
         self._node = node
         self._release = release
         self._pace = pace
         self._loop = ControlLoop(log)
         self._unlabelled: dict[str, float] = {}
-        """The time at which each Service was first seen with a leftover route but without `raftq.io/leader-of`."""
+        """For each former leader Service that still has an endpoint, when it was first seen without its label."""
 
     def check(self) -> None:
-        """Trigger an immediate check for leftover routes.
+        """Trigger an immediate check for endpoints that former leader Services have left behind.
 
         Call this when a leader Service is deleted or loses its label. Also call it when this agent's role changes,
         because a Service may have changed while there was no Raft leader.
@@ -47,7 +53,7 @@ class LeftoverRoutes:
         self._loop.wake()
 
     async def run(self) -> None:
-        """Empty the routes of former leader Services until cancelled."""
+        """Remove the endpoints that former leader Services have left behind, until cancelled."""
         while True:
             await self._pace.turn()
             self._loop.start_round()
@@ -71,10 +77,10 @@ class LeftoverRoutes:
             await self._loop.rest(delay_s)
 
     async def _empty(self) -> float:
-        """Empty the leftover routes that are due, and return the seconds until the next one is due.
+        """Empty the EndpointSlices of former leader Services. Return the seconds until the next one is due.
 
-        The routes are read before the Services. If a Service is recreated in the meantime, its controller changes the
-        routes, and the Kubernetes API rejects the write from here.
+        The slices are read before the Services. If a Service is recreated in the meantime and its controller changes
+        the slices, the write from here fails with a conflict.
         """
         routes = await self._client.list_written_endpoint_slices(MANAGER)
         ours = [each for each in routes if each.metadata.annotations.get(RELEASE_ANNOTATION) == self._release]

@@ -27,8 +27,10 @@ from raftq_k8s.leader_services.route import SOURCE_ANNOTATION, is_written_by, ro
 
 RELIST_S: Final = 30.0
 MAX_SERVICES: Final = 500
-"""Maximum number of leader Services that the agents manage in one namespace. 200 of them use about 17% of a CPU core,
-in the same process that runs Raft elections."""
+"""Maximum number of leader Services that the agents manage in one namespace.
+
+The limit protects Raft, which runs in the same process: 200 leader Services use about 17% of a CPU core.
+"""
 
 Watched: TypeAlias = Service | EndpointSlice | Lease
 _Object = TypeVar("_Object", Service, EndpointSlice, Lease)
@@ -57,8 +59,10 @@ class NamespaceView:
         self._latest: dict[str, LatestRoute | None] = {}
         """The cached results of `latest_route`, by name of the source Service."""
         self._route_sources: dict[str, str] = {}
-        """For each leader Service, the Service that its active pod was chosen from. This can differ from the current
-        source if the label has changed since."""
+        """For each leader Service, the name of the Service that its active pod was chosen from.
+
+        This differs from the label `raftq.io/leader-of` if the label has changed since then.
+        """
 
     # --------------------------------------------------------------------------------------------------------- contents
 
@@ -77,7 +81,10 @@ class NamespaceView:
         return tuple(self._index.get(service, ()))
 
     def latest_route(self, source: str, release: str) -> LatestRoute | None:
-        """Return the route that takes precedence among those that `release` wrote for a source's leader Services."""
+        """Return the pod that all leader Services of the Service `source` should route to, or `None`.
+
+        Only EndpointSlices that the raftq installation `release` wrote are considered.
+        """
         if source not in self._latest:
             found = []
             for service in self.leader_services:
@@ -90,7 +97,7 @@ class NamespaceView:
         return self._latest[source]
 
     def _forget_index(self) -> None:
-        """Invalidate the data derived from the cached objects, after one of them has changed."""
+        """Clear the EndpointSlice index and the cached results of `latest_route`."""
         self._index = None
         self._latest.clear()
 
@@ -99,7 +106,7 @@ class NamespaceView:
         return self._route_sources.get(service) or _source(self._services.get(service))
 
     def _led_elsewhere(self, route: EndpointSlice) -> list[str]:
-        """Return the leader Services that have the same source as `route` but route to a different pod."""
+        """Return the other leader Services of the same workload that route to a different pod than `route` does."""
         source = _source(self._services.get(route.service or ""))
         names = [each.metadata.name for each in self.leader_services if _source(each) == source]
         return [name for name in names if routed_pod(self.slices(name)) != routed_pod([route])]
@@ -152,7 +159,7 @@ class NamespaceView:
             changed.add((kind, name))
 
     def _led_by(self, source: str) -> list[str]:
-        """Return the leader Services that have this source, or whose active pod was chosen from it."""
+        """Return the leader Services whose label, or whose current endpoint, refers to the Service `source`."""
         return [
             name
             for name in (each.metadata.name for each in self.leader_services)
@@ -171,7 +178,7 @@ class NamespaceView:
     # ------------------------------------------------------------------------------------------------------------ lists
 
     async def run(self) -> None:
-        """List the cached objects again periodically, until cancelled."""
+        """Refresh the whole cache from the Kubernetes API every `RELIST_S` seconds, until cancelled."""
         while True:
             self._loop.start_round()
             delay_s = RELIST_S

@@ -1,7 +1,7 @@
 """Limits the combined rate at which the controllers of all leader Services reconcile.
 
-The controllers share a process with Raft. A thousand simultaneous rounds would delay the heartbeats for so long that
-another member would be elected.
+The controllers share a process with Raft. A thousand simultaneous reconciliations would delay the heartbeats for so
+long that another member would be elected.
 """
 
 import asyncio
@@ -10,10 +10,15 @@ from collections.abc import Callable
 from typing import Final
 
 _ROUNDS_PER_S: Final = 1000
-"""Maximum number of idle rounds per second, across all controllers. An idle round only probes the active pod. At this
-rate, the rounds use 25% of a CPU core."""
+"""Maximum average number of periodic probes per second, across all leader Services.
+
+At this rate, probing uses 25% of a CPU core.
+"""
 _PAUSE_S: Final = 0.002
-"""Seconds between two rounds that process a change. Such rounds take several times as long as idle rounds."""
+"""Minimum seconds between two reconciliations that are triggered by a change, across all leader Services.
+
+These take several times as long as a periodic probe.
+"""
 
 
 class Pace:
@@ -23,12 +28,14 @@ class Pace:
         self._turn = asyncio.Lock()
 
     async def turn(self) -> None:
-        """Wait until the caller may start a round that processes a change."""
+        """Wait until the rate limit allows the caller to reconcile a change."""
         async with self._turn:
             await asyncio.sleep(_PAUSE_S)
 
     def least_rest_s(self) -> float:
-        """Return the minimum seconds between two rounds of one controller.
+        """Return the minimum seconds between one leader Service's periodic probes.
+
+        It grows with the number of Services.
 
         With many controllers, pods are therefore probed less often than `decision.py` specifies. The delay is
         randomized, because otherwise all controllers would stay synchronized after a pause of the process.

@@ -35,7 +35,7 @@ import msgspec
 from raftq_k8s.kube.client import Uid
 
 CLOSED_PORT: Final = 9
-"""A port on which no container is expected to listen. It belongs to the `discard` protocol."""
+"""The `discard` port, on which no container is expected to listen. A refusal from it shows that the pod is up."""
 TIMEOUT_S: Final = 0.2
 """Timeout of a probe, in seconds. Within a cluster, a response takes a few milliseconds."""
 LOST_AFTER_S: Final = 0.7
@@ -49,7 +49,7 @@ class Attempt(Enum):
 
     ANSWERED = "answered"
     REFUSED = "refused"
-    """The connection was refused with a TCP reset. An ICMP error comes from a firewall or router, and is `SILENT`."""
+    """The connection was refused with a TCP reset. A rejection by ICMP counts as `SILENT` instead."""
     SILENT = "silent"
 
 
@@ -59,8 +59,10 @@ class PortState(Enum):
     NOT_ASKED = "not asked yet"
     ANSWERS = "answers"
     UNKNOWABLE = "cannot be asked"
-    """Probes are inconclusive, so readiness decides. For example, the pod has no TCP port, a proxy responds in its
-    place, or a firewall drops the probes."""
+    """Probes cannot show whether the pod is healthy, so its Kubernetes readiness is used instead.
+
+    For example, the pod has no TCP port, a proxy responds in its place, or a firewall drops the probes.
+    """
     REFUSES = "refuses connections"
     SILENT = "does not answer"
     OVERLOADED = "does not answer, but its node does"
@@ -126,10 +128,10 @@ class PortEvidence:
             self._silent_since = now
 
     def needs_closed_port(self, uid: Uid, now: float) -> bool:
-        """Return whether the next probe of a pod should include `CLOSED_PORT`.
+        """Return whether the next probe of a pod should also try `CLOSED_PORT`.
 
-        This is the case for the first probe, and while the program's port is silent, unless a firewall drops all
-        probes.
+        It should on the pod's first probe. It also should while the program's port does not respond, unless a firewall
+        appears to drop all probes.
         """
         pod = self._pods.get(uid)
         return pod is None or pod.closed_port is None or (pod.silent_since is not None and not self.is_hidden(now))
@@ -142,9 +144,10 @@ class PortEvidence:
         return 0.0 if self._silent_since is None else now - self._silent_since
 
     def deciding_attempt_at(self, uid: Uid) -> float | None:
-        """Return when to start the probe that will time out just as a pod has been silent for `LOST_AFTER_S`.
+        """Return the time at which to probe an unresponsive pod to detect a lost node as early as possible.
 
-        Return `None` if the pod is not silent or that probe has already been made.
+        That probe times out just as the pod has been unresponsive for `LOST_AFTER_S`. Return `None` if the pod responds
+        or that probe has already been made.
         """
         pod = self._pods.get(uid)
         if pod is None or pod.silent_since is None:
@@ -162,7 +165,10 @@ class PortEvidence:
         return pod is not None and pod.port is Attempt.ANSWERED
 
     def is_silent(self, uid: Uid) -> bool:
-        """Return whether neither port of a pod responded to its last probe, or the pod has never been probed."""
+        """Return whether both a pod's own port and `CLOSED_PORT` failed to respond when they were last probed.
+
+        A pod that has never been probed also counts as silent.
+        """
         pod = self._pods.get(uid)
         return pod is None or (pod.port is Attempt.SILENT and pod.closed_port is Attempt.SILENT)
 

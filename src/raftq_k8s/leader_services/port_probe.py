@@ -9,7 +9,7 @@ from raftq_k8s.leader_services.connection_attempt import attempt
 from raftq_k8s.leader_services.port_evidence import CLOSED_PORT, TIMEOUT_S, Attempt, PortEvidence, PortState
 
 _SECOND_REFUSAL_S: Final = 0.02
-"""Seconds to wait before confirming a refused probe. A program may close its port briefly while it reloads."""
+"""Seconds to wait before repeating a refused probe. A program may close its port briefly while it reloads."""
 
 
 async def ask(candidate: Candidate, evidence: PortEvidence) -> None:

@@ -1,4 +1,4 @@
-"""Why a leader Service routes to its pod: the codes that agents compare, and the texts that people read."""
+"""The reasons why a leader Service changed its active pod, as stable codes and as descriptions for users."""
 
 from collections.abc import Mapping
 from enum import StrEnum
@@ -6,10 +6,10 @@ from typing import Final
 
 
 class Reason(StrEnum):
-    """The codes in the annotation `raftq.io/reason`, and in the field `reason` of `GET /v1/services`.
+    """Why a leader Service's active pod was chosen, as stored in `raftq.io/reason` and returned by `GET /v1/services`.
 
     The values look like sentences, but they must never change. During an upgrade, agents of different versions read
-    each other's annotations to decide whether the calm period applies. To reword a reason, edit `_DESCRIPTIONS`.
+    each other's annotations to limit how often the active pod changes. To reword a reason, edit `_DESCRIPTIONS`.
     """
 
     FIRST = "no pod worked before"
@@ -39,5 +39,5 @@ _DESCRIPTIONS: Final[Mapping[str, str]] = {
 
 
 def describe(code: str) -> str:
-    """Return the text for logs, events and tables. A code from a newer version is returned unchanged."""
+    """Return the description of a `Reason` code for logs, Events and tables. An unknown code is returned unchanged."""
     return _DESCRIPTIONS.get(code, code)

@@ -37,12 +37,14 @@ RELEASE_ANNOTATION: Final = "raftq.io/release"
 REASON_ANNOTATION: Final = "raftq.io/reason"
 SINCE_ANNOTATION: Final = "raftq.io/since"
 SOURCE_ANNOTATION: Final = "raftq.io/source"
-"""The annotation with the name of the Service that the active pod was chosen from. That Service's EndpointSlices show
-when the pod is gone, even if the definition of the leader Service has become invalid."""
+"""The EndpointSlice annotation that records which Service the active pod was chosen from.
+
+It lets the agents notice that the pod is gone, even if the definition of the leader Service has become invalid.
+"""
 
 
 class Author(msgspec.Struct, frozen=True):
-    """The Raft leader that writes a route."""
+    """Identifies the Raft leader that writes a leader Service's EndpointSlices."""
 
     release: str
     """`NAMESPACE/NAME` of the agents' StatefulSet."""
@@ -53,7 +55,7 @@ class Route(msgspec.Struct, frozen=True):
     """The desired destination of a leader Service."""
 
     candidate: Candidate | None
-    """The pod to route to, or `None` for an empty route because no pod is healthy."""
+    """The pod to route to, or `None` if the leader Service should have no endpoint."""
     ports: tuple[EndpointPort, ...] = ()
     source: str = ""
     """The name of the Service that the pod was chosen from."""
@@ -66,7 +68,7 @@ class Route(msgspec.Struct, frozen=True):
 
 
 class Change(msgspec.Struct, frozen=True):
-    """The reason and time of a change of the active pod, which are stored in the route's annotations."""
+    """Why and when the active pod changed. Both are stored in annotations of the EndpointSlices."""
 
     reason: Reason | None
     since: str
@@ -122,7 +124,10 @@ def is_written_by(found: EndpointSlice, release: str) -> bool:
 
 
 def write_order(slices: Iterable[EndpointSlice]) -> int:
-    """Return the highest resourceVersion of the slices that have endpoints, or 0. A later write has a higher one."""
+    """Return the highest resourceVersion of the slices that have endpoints, or 0 if none has any.
+
+    The result shows which of several leader Services was updated last.
+    """
     versions = (each.metadata.resource_version for each in slices if each.pods)
     return max((int(each) for each in versions if each.isdecimal()), default=0)
 
@@ -140,15 +145,15 @@ def check_release(found: EndpointSlice, own: str) -> None:
 
 
 def check_term(found: EndpointSlice, leader: LeaderAnnotations) -> None:
-    """Raise `InvalidService` if the EndpointSlice shows a higher term of this cluster than the leader's.
+    """Raise `InvalidService` if the EndpointSlice is annotated with this cluster's ID and a term above the leader's.
 
-    Call this only if the leader is certain to be the latest one. A higher term then cannot come from a newer leader,
-    and by rule 3 it would block the route permanently.
+    Call this only on a leader that is certain to be the latest one. A higher term then cannot come from a newer leader,
+    and by rule 3 it would block updates of the slice permanently.
     """
     shown = LeaderAnnotations.of(found.metadata)
     if shown.cluster == leader.cluster and shown.win_over(leader):
         raise InvalidService(
-            f"the EndpointSlice {found.metadata.name} shows term {shown.term}, but the agents are in term "
-            f"{leader.term}, so it was edited manually or the agents have lost their data: delete the EndpointSlice, "
-            "and the agents will recreate it"
+            f"cannot update the EndpointSlice {found.metadata.name}, because its Raft term ({shown.term}) is higher "
+            f"than the agents' term ({leader.term}). It was edited manually, or the agents have lost their data. "
+            "Delete the EndpointSlice, and the agents will recreate it"
         )

@@ -76,11 +76,13 @@ from raftq_k8s.node.serving_role import Leading, serving_role
 from raftq_k8s.timestamp import rfc3339, seconds_since
 
 UNCLEAR_AFTER_S: Final = 15.0
-"""Seconds for which a followed workload may lack a single leader before this is reported as a problem. An election in
-the workload can take this long, because it is the usual duration of a Kubernetes Lease."""
+"""Seconds for which a workload with its own election may have no single leader before a problem is reported.
+
+A normal election can take this long, because a Kubernetes Lease usually lasts 15 seconds.
+"""
 _QUORUM_S: Final = 1.0
 _MAX_ROUNDS: Final = 4
-"""Maximum number of read-and-write rounds for one decision. A new route needs three: create, write and verify."""
+"""Maximum number of passes to apply one routing decision. A new EndpointSlice needs three: create, write and verify."""
 
 log = logging.getLogger(__name__)
 
@@ -127,9 +129,9 @@ class ServiceController:
         self._problem: str | None = None
         self._advice: str | None = None
         self._is_told = False
-        """Whether this agent or another one has already reported the current problem."""
+        """Whether the current problem needs no further Event: this agent created one, or another agent leads."""
         self._is_changed = True
-        """Whether anything other than the probe results may have changed since the last round."""
+        """Whether the Kubernetes objects or this agent's role may have changed since the last reconciliation."""
         self._decider = Decider()
         self._absence = Absence()
         self._routes: dict[str, EndpointSlice] = {}
@@ -137,7 +139,7 @@ class ServiceController:
         self._leader_changed = asyncio.Event()
         """An event that is set when the active pod changes, and is then replaced with a new event."""
         self._unclear: str | None = None
-        """The reason why the followed workload has no single leader, or `None` if it has one."""
+        """Why the workload's own elected leader cannot be determined, or `None` if there is no such problem."""
         self._unclear_since = math.inf
 
     def changed(self) -> None:
@@ -173,9 +175,9 @@ class ServiceController:
             await self._loop.rest(delay_s)
 
     async def _reconcile(self) -> float | None:
-        """Reconcile once. Return the seconds until the next round, or `None` to wait for a change.
+        """Reconcile once. Return the seconds until the next reconciliation, or `None` to wait for a change.
 
-        Raises `KubeError`.
+        May raise `KubeError`.
         """
         is_changed, self._is_changed = self._is_changed, False
         try:
@@ -197,9 +199,10 @@ class ServiceController:
         return await self._remove_outlived()
 
     async def _lead(self, definition: LeaderService, *, is_changed: bool) -> float | None:
-        """Probe the pods, choose the active pod and write the route. Only the Raft leader calls this.
+        """Probe the pods, choose the active pod and update the EndpointSlices. Only the Raft leader calls this.
 
-        Return the seconds until the next round, or `None` to wait for a change. Raises `InvalidService` or `KubeError`.
+        Return the seconds until the next reconciliation, or `None` to wait for a change. May raise `InvalidService` or
+        `KubeError`.
         """
         elected = await self._read_elected(definition)
         if elected is None:
@@ -242,13 +245,13 @@ class ServiceController:
             check_source(definition, self._view.service(definition.source), has_own_pods=has_own_pods)
             if others:
                 raise InvalidService(
-                    f"the EndpointSlice {min(others)} also adds endpoints to this leader Service, but raftq does not "
-                    "manage it: delete that EndpointSlice"
+                    f"cannot route to a single pod, because the EndpointSlice {min(others)} adds endpoints that raftq "
+                    "does not manage: delete that EndpointSlice"
                 )
         return definition
 
     def _look(self, definition: LeaderService, slices: Iterable[EndpointSlice]) -> None:
-        """Update the decider from the EndpointSlices of this Service and of its source. Raises `InvalidService`."""
+        """Pass the current pods and endpoint from `slices` to the `Decider`. May raise `InvalidService`."""
         slices = tuple(slices)
         self._routes = {
             each.metadata.name: each
@@ -368,10 +371,10 @@ class ServiceController:
     # ------------------------------------------------------------------------------------------------------------ write
 
     async def _carry_out(self, definition: LeaderService, decision: Decision, elected: Collection[Uid] | None) -> None:
-        """Write the route for a decision, unless the route is already correct.
+        """Update the EndpointSlices to match a decision, unless they already do.
 
-        The pods are listed again first, and the fresh list must lead to the same decision. The watch may have missed a
-        change, and the address may belong to another pod by now.
+        The pods are listed again first, because the watch may have missed a change and the address may belong to
+        another pod by now. Raise `_Outdated` if the fresh list results in a different decision.
         """
         if isinstance(decision, Stay) and self._decider.leading is None:
             return
@@ -409,9 +412,10 @@ class ServiceController:
         self._view.changed(await send(self._client, write))
 
     async def _remove_outlived(self) -> float | None:
-        """Remove the address of a pod that is gone, while the Service is invalid or there is no Raft leader.
+        """Remove the endpoint of a pod that is gone, in case normal reconciliation cannot do so.
 
-        Return the seconds until the next check, or `None` to wait for a change.
+        The Raft leader does this if the Service is invalid, and any agent does it after 5 seconds without a Raft
+        leader. Return the seconds until the next check, or `None` to wait for a change.
         """
         routes = [each for each in self._view.slices(self.name) if is_written_by(each, self._release)]
         pod, source = routed_pod(routes), self._view.route_source(self.name)
@@ -465,7 +469,7 @@ class ServiceController:
         message = (
             f"now routes to pod {leader.pod.name}: {why}"
             if leader is not None
-            else "has no endpoint because no pod is healthy"
+            else "has no endpoint because its active pod is gone and no other pod can take over"
         )
         log.info("leader Service %s/%s %s", self.namespace, self.name, message)
         subject = EventSubject("Service", self.name, definition.uid)

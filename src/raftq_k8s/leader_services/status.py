@@ -13,8 +13,10 @@ class ServiceStatus(msgspec.Struct, frozen=True):
     leader: str | None
     """The name of the active pod, which the leader Service routes to. `None` if there is no active pod."""
     works: bool
-    """Whether the active pod is healthy, as far as this agent knows. An unhealthy pod stays active until another pod
-    can take over."""
+    """Whether the active pod is healthy, as far as this agent knows.
+
+    An unhealthy pod stays active until another pod can take over or the pod is gone.
+    """
     node: str | None
     """The Kubernetes node on which the active pod runs."""
     since: str | None
@@ -26,12 +28,12 @@ class ServiceStatus(msgspec.Struct, frozen=True):
     follows: str | None
     """The value of the annotation `raftq.io/follow`. `None` if the agents choose the active pod."""
     problem: str | None
-    """What is wrong with the leader Service, and how to fix it. `None` if there is no problem."""
+    """What is wrong with the leader Service and, where possible, how to fix it. `None` if there is no problem."""
     advice: str | None = None
-    """A warning that a setting of the Service keeps some clients from reaching the active pod, with the remedy."""
+    """A warning that a setting of the Service may keep some clients from reaching the active pod, with the remedy."""
 
 
 class ServiceList(msgspec.Struct, frozen=True):
     services: tuple[ServiceStatus, ...]
     problems: dict[str, str]
-    """The namespaces that the agent cannot read, each with the cause and the remedy."""
+    """An error message for each namespace that the agent cannot read."""

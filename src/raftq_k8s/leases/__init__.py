@@ -1,1 +1,1 @@
-"""Releases the Kubernetes Leases of other programs as soon as the kubelet has recorded that their holder exited."""
+"""Speeds up the failover of programs that use a Kubernetes Lease, by releasing the Lease when its holder has exited."""

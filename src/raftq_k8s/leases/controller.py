@@ -42,10 +42,10 @@ class ReleasedLeases:
         return {each.wanted.full_name: each.released for each in self._controllers}
 
     def ran_out(self) -> dict[tuple[str, str], int]:
-        """Return how many times a Lease expired instead of being released, by Lease and reason.
+        """Return how many times each Lease expired instead of being released, by `(NAMESPACE/NAME, reason)`.
 
-        Every reason is included from the start, because Prometheus misses the first increase of a counter that first
-        appears with the value 1.
+        Counts of 0 are included, because Prometheus misses the first increase of a counter that first appears with the
+        value 1.
         """
         return {
             (each.wanted.full_name, reason.value): each.ran_out[reason]

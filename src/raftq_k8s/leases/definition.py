@@ -13,8 +13,10 @@ import re
 from typing import Final, NamedTuple
 
 MAX_LEASES: Final = 50
-"""Maximum number of Leases. The watches for each Lease take up to 6 MiB in every agent, and the chart limits an agent's
-memory to 512 MiB."""
+"""Maximum number of Kubernetes Leases in the `release_leases` setting.
+
+The watches for each Lease take up to 6 MiB in every agent, and the chart limits an agent's memory to 512 MiB.
+"""
 _NAME: Final = "[a-z0-9]([-a-z0-9]*[a-z0-9])?"
 _ENTRY: Final = re.compile(
     rf"(?P<namespace>{_NAME})/(?P<name>{_NAME}(\.{_NAME})*)"

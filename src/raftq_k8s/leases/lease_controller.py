@@ -38,10 +38,13 @@ from raftq_k8s.timestamp import rfc3339
 RELIST_S: Final = 30.0
 """Seconds between checks of the Lease if there are no watch events."""
 _QUORUM_S: Final = 1.0
-"""Seconds after which a Raft leader without a confirmed quorum tries again to release the Lease."""
+"""Seconds to wait before retrying the release of the Lease if the Raft leader currently has no quorum."""
 _FREE: Final = {"holderIdentity": "", "leaseDurationSeconds": 1}
-"""The fields that client-go writes when it releases a Lease. A `null` holder would lock some clients out permanently,
-and some clients check only the duration. The timestamps are kept, because several clients fail without them."""
+"""The `spec` fields to write when releasing a Lease. The values are those that client-go uses.
+
+A `null` holder would lock some clients out permanently, and some clients check only the duration. The timestamps are
+kept, because several clients fail without them.
+"""
 
 _UNREAD: Final = Unproven(Doubt.RUNS, "the agent had not read the holder's pod yet")
 
@@ -53,7 +56,7 @@ class LeaseController:
         self.wanted = wanted
         self.released = 0
         self.ran_out: Counter[str] = Counter()
-        """How many times the Lease expired instead of being released, by the reason why the exit was not proven."""
+        """How many times the Lease expired instead of being released, by the reason that prevented the release."""
         self._events = events
         self._node = node
         self._leases = client.in_namespace(wanted.namespace)
@@ -65,9 +68,12 @@ class LeaseController:
         self._doubt = _UNREAD
         """The reason why the last check could not prove that the holder has exited."""
         self._release: Proof | None = None
-        """The proof on which this agent released the Lease, or may have released it if the write got no response."""
+        """Proof of the holder's exit, set once this agent has released the Lease or may have done so.
+
+        The release is uncertain if the write got no response.
+        """
         self._shown_pod: PodRecord | None = None
-        """The holder's pod as the watch last reported it. A pod may be deleted before its final status can be read."""
+        """The holder's pod from the latest watch event. It is used if the pod is deleted before it can be read."""
         self._pod_watch: tuple[str, asyncio.Task[None]] | None = None
         """The name of the watched pod, and the task that watches it."""
         self._last: HolderEnd | None = None
@@ -89,7 +95,7 @@ class LeaseController:
             self._pod_watch = None
 
     def look(self) -> None:
-        """Trigger an immediate check. Call this when this agent is elected, because the holder may have exited."""
+        """Trigger an immediate check of the Lease. Call this when this agent becomes the Raft leader."""
         self._loop.wake()
 
     # ------------------------------------------------------------------------------------------------------------ watch
@@ -99,7 +105,10 @@ class LeaseController:
         return ObjectWatch(config, [kind], on_event).run()
 
     def _follow_pod(self, tasks: asyncio.TaskGroup) -> None:
-        """Watch the holder's pod, and no other pod, because the namespace may have thousands."""
+        """Switch the pod watch to the current holder's pod.
+
+        Only that pod is watched, because the namespace may have thousands.
+        """
         name = self._lease.pod if self._lease is not None else None
         if name is None or (self._pod_watch is not None and self._pod_watch[0] == name):
             return
@@ -119,7 +128,7 @@ class LeaseController:
     # ---------------------------------------------------------------------------------------------------------- release
 
     async def _round(self) -> float:
-        """Reconcile once and handle API errors. Return the seconds until the next round."""
+        """Reconcile once and handle API errors. Return the seconds until the next reconciliation."""
         name = self.wanted.full_name
         try:
             delay_s = await self._reconcile()
@@ -138,7 +147,10 @@ class LeaseController:
         return delay_s
 
     async def _reconcile(self) -> float:
-        """Release the Lease if its holder has exited. Return the seconds until the next round. Raises `KubeError`."""
+        """Release the Lease if its holder has exited. Return the seconds until the next check.
+
+        May raise `KubeError`.
+        """
         self._advice = None
         try:
             lease = await self._leases.read_lease(self.wanted.name, HeldLease)
@@ -188,8 +200,10 @@ class LeaseController:
             return shown if shown is not None and shown.metadata.name == name else None
 
     def _note_holder(self, identity: str) -> Holder | None:
-        """Record the Lease's current holder. If it has changed, count and report how the previous one lost the
-        Lease."""
+        """Record the Lease's current holder.
+
+        If the holder has changed, count and report whether this agent released the Lease or the Lease expired.
+        """
         last = self._holder
         if last is not None and last.identity == identity:
             self._release = None

@@ -41,7 +41,7 @@ from raftq_k8s.kube.client import ObjectMeta
 from raftq_k8s.kube.container_end import Doubt, PodRecord, Terminated, Unproven, check_isolation, recorded_end
 
 SETTLED_S: Final = 5.0
-"""Seconds within which the kubelet reports the exit of a container. It usually takes less than 1 second."""
+"""Seconds within which the kubelet is assumed to report a container's exit. It usually takes less than 1 second."""
 _UUID: Final = re.compile("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _POD_NAME: Final = re.compile("[a-z0-9]([-a-z0-9.]{0,251}[a-z0-9])?")
 _WHOLE_SECOND: Final = timedelta(seconds=1)
@@ -50,7 +50,7 @@ _JAVA_CLIENT: Final = "Kubernetes Java Client"
 
 class FieldManager(msgspec.Struct, frozen=True, rename="camel"):
     manager: str = ""
-    """The first part of the `User-Agent` of the client that wrote the fields."""
+    """The name of the client that wrote the fields. By default, Kubernetes derives it from the `User-Agent` header."""
     fields: Mapping[str, Any] = msgspec.field(default={}, name="fieldsV1")
 
 
@@ -80,7 +80,10 @@ class HeldLease(msgspec.Struct, frozen=True):
 
     @property
     def pod(self) -> str | None:
-        """The pod name in the holder's identity, which is the part before any `_`, or `None` if it is not valid."""
+        """The name of the holder's pod: `holderIdentity` up to the first `_`.
+
+        `None` if that is not a valid pod name.
+        """
         name = self.spec.holder_identity.partition("_")[0]
         return name if _POD_NAME.fullmatch(name) else None
 
@@ -107,19 +110,20 @@ class Holder:
         self.identity = identity
         self.settled_at_s = now_s + SETTLED_S
         self.witnessed: set[str] = set()
-        """The IDs of the containers that the pod's status showed as running after `settled_at_s`."""
+        """The IDs of the pod's containers that were seen running at least `SETTLED_S` after this holder appeared."""
 
     def look(self, pod: PodRecord, asked_at_s: float) -> None:
-        """Record the running containers of the holder's pod, unless it was requested before `settled_at_s`.
+        """Add the pod's running containers to `witnessed`.
 
-        `asked_at_s` is the time at which the request for `pod` was sent.
+        `asked_at_s` is when `pod` was requested from the Kubernetes API. Do nothing if that was before `settled_at_s`,
+        because the pod's status may still show a container that had already exited.
         """
         if asked_at_s >= self.settled_at_s:
             self.witnessed |= pod.running
 
 
 class Proof(NamedTuple):
-    """The proof that a Lease's holder has exited: the recorded exit of the last of its containers."""
+    """Evidence that a Lease's holder has exited: the kubelet's record of the container that exited last."""
 
     pod: str
     container: str
@@ -160,7 +164,7 @@ def prove_end(lease: HeldLease, pod: PodRecord | None, container: str | None, wi
 
 
 def advise(lease: HeldLease, pod: PodRecord, container: str | None) -> str | None:
-    """Return advice for the user if only some exits of this holder can be proven, or `None` if all can."""
+    """Return a warning if the Lease would not be released after some kinds of crash, or `None` otherwise."""
     if container is None and len(pod.programs) > 1:
         return (
             f"the holder's pod has several containers ({', '.join(pod.programs)}), so the Lease is released only when "
@@ -178,7 +182,7 @@ def _pod_of_holder(lease: HeldLease, pod: PodRecord | None, container: str | Non
     if lease.spec.strategy:
         raise Unproven(
             Refusal.UNSUPPORTED,
-            "the Lease has a strategy, so Kubernetes itself chooses its holder and raftq does not release it",
+            "raftq does not release this Lease, because it sets spec.strategy, which lets Kubernetes choose the holder",
         )
     if any(each.manager == _JAVA_CLIENT and _wrote_holder(each) for each in lease.metadata.managed_fields):
         raise Unproven(
@@ -189,15 +193,15 @@ def _pod_of_holder(lease: HeldLease, pod: PodRecord | None, container: str | Non
     if pod is None:
         raise Unproven(
             Refusal.NO_POD,
-            f"the Lease holder {lease.spec.holder_identity[:100]!r} does not match any pod: use the pod name as the "
-            "holder identity, or set pods in releaseLeases to the namespace of the pods",
+            f"cannot find the pod of the Lease holder {lease.spec.holder_identity[:100]!r}: use the pod name as the "
+            "holder identity. If the pod is in another namespace, set the field pods in the chart value releaseLeases",
         )
     name, spec = pod.metadata.name, pod.spec
     if spec.host_network or spec.hostname or spec.hostname_override:
         raise Unproven(
             Refusal.UNSUPPORTED,
-            f"the Lease holder cannot be identified, because pod {name} sets hostNetwork, hostname or "
-            "hostnameOverride, so other pods can have the same host name",
+            f"cannot identify the Lease holder: pod {name} sets hostNetwork, hostname or hostnameOverride, so its host "
+            "name may not be unique",
         )
     if not pod.metadata.generate_name:
         raise Unproven(
@@ -241,6 +245,6 @@ def _check_instance(proof: Proof, acquired: datetime, witnessed: Collection[str]
     if proof.end.container_id not in witnessed:
         raise Unproven(
             Refusal.HELD_BRIEFLY,
-            f"{proof}, but the agent had not seen it hold the Lease for {SETTLED_S:g} s, so the holder may be another "
-            "run of that container",
+            f"{proof}, but the agent had observed it as the holder for less than {SETTLED_S:g} s. That is too short to "
+            "rule out that a restarted container holds the Lease",
         )

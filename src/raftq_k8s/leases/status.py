@@ -30,7 +30,7 @@ class LeaseStatus(msgspec.Struct, frozen=True):
     """The number of times that the next holder had to wait for the Lease to expire while this agent was the leader."""
     last: HolderEnd | None
     problem: str | None
-    """The reason why the agents cannot release the Lease, and how to fix it. `None` if there is no problem."""
+    """Why the agents cannot release the Lease and, where possible, how to fix it. `None` if there is no problem."""
     advice: str | None = None
     """A warning that the Lease will not be released after some kinds of crash, with the remedy if there is one."""
 

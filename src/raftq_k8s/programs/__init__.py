@@ -1,1 +1,1 @@
-"""The agent's side of singletons and applications: decides where and when they may run, and calls the hooks."""
+"""The agent's code that decides where and when singletons and applications may run."""

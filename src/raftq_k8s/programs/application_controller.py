@@ -39,16 +39,16 @@ log = logging.getLogger(__name__)
 _COMMIT_TIMEOUT_S: Final = 2.0
 _TRANSFER_TIMEOUT_S: Final = 5.0
 _RETRY_S: Final = 0.1
-"""Delay before a failed commit is retried."""
+"""Seconds to wait before retrying a Raft command that could not be committed."""
 _CANCEL_TIMEOUT_S: Final = 2.0
 _HOLDER_POLL_MS: Final[Milliseconds] = 50.0
-"""Interval at which a new leader checks whether the previous holder has released the lease."""
+"""Milliseconds between a new leader's checks of whether the previous application lease has been released."""
 _EXPIRY_MARGIN_S: Final = 1.0
-"""Extra time for a hook to observe that the application has stopped when its lease expired."""
+"""Seconds beyond the application's stop deadline that the hooks get to confirm that it has stopped."""
 
 
 class HookTimeouts(msgspec.Struct, frozen=True):
-    """Timeouts for the calls of hooks. All fields except `renew` are in seconds."""
+    """Timeouts of the hook calls in seconds, and the interval between lease renewals in milliseconds."""
 
     start: float
     stop: float
@@ -72,8 +72,9 @@ class SidecarController:
     ) -> None:
         """Create the controller.
 
-        `holder` identifies this member and the location in which its hooks act. `stops_within_ms` is how long the next
-        leader must wait for this member's application to stop.
+        `holder` is this agent's name as the holder of the application lease: the member name, `@`, and an ID of its
+        pod, container, machine or process. `stops_within_ms` is how long the next leader must wait for this member's
+        application to stop.
         """
         self._node = node
         self._member = member
@@ -92,7 +93,7 @@ class SidecarController:
         self._running = False
         self._shutting_down = False
         self._suspensions = 0
-        """Number of leadership transfers that currently suspend the application."""
+        """Number of leadership transfers in progress. The application is kept stopped while this is above 0."""
         self._application_stopped = asyncio.Event()
         self._lease_released = asyncio.Event()
         self._promoted_changed = asyncio.Event()
@@ -102,12 +103,12 @@ class SidecarController:
         self._told_to_stop = False
         self._announced: tuple[MemberId | None, Term] = (None, NO_TERM)
         self._waits_in = NO_TERM
-        """Latest term in which the wait for an earlier cluster's application was logged."""
+        """Latest term in which the warning about waiting after a recovery or restore was logged."""
         self._tried: dict[MemberId, Term] = {}
-        """For each member, the latest term in which it was the leader or was chosen as the successor."""
+        """Latest term in which each member was the leader or was asked to take over. Used to choose a successor."""
         self._start_task: asyncio.Task[None] | None = None
         self._notify_task: asyncio.Task[None] | None = None
-        """Background task that renews the lease or announces a new leader. The controller does not wait for it."""
+        """Background task that passes a lease renewal or a leader change to the hooks."""
         self.hook_calls = self._hooks.calls
 
     # --------------------------------------------------------------------------------------- for HTTP API and pod label
@@ -149,7 +150,10 @@ class SidecarController:
                 await self._tell_to_stop(self._notice("follower", NO_TERM))
 
     async def run(self) -> None:
-        """Run until cancelled, which also interrupts running hooks. After an error, tell the application to stop."""
+        """Start and stop the application as the leadership changes, until cancelled.
+
+        Cancellation also interrupts running hooks. After an unexpected error, the application is told to stop.
+        """
         self._running = True
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -169,14 +173,17 @@ class SidecarController:
         self._update_promotion()
 
     async def shut_down(self) -> None:
-        """Stop the application permanently and release its lease. Wait at most the stop timeout for it to stop."""
+        """Stop the application permanently and release its lease.
+
+        Wait up to `application_stop_timeout_ms` for the application to stop, and up to 2 seconds for the release.
+        """
         self._shutting_down = True
         await self._suspend()
 
     async def abandon(self) -> None:
         """Tell the application to stop, unless it has already been told.
 
-        Call this after `run` has returned. It does not use the Raft node, which may have failed.
+        Call this after `run` has exited. This method works even if the Raft node has failed.
         """
         if self._told_to_stop:
             return
@@ -210,7 +217,7 @@ class SidecarController:
 
     @contextlib.asynccontextmanager
     async def suspended(self) -> AsyncIterator[None]:
-        """Keep the application stopped, so that leadership can be transferred."""
+        """Stop the application and keep it stopped inside the `async with` block, for a leadership transfer."""
         self._suspensions += 1
         try:
             await self._suspend()
@@ -222,8 +229,8 @@ class SidecarController:
                 self._loop.wake()
 
     def application_exited(self, term: Term) -> None:
-        """Report that the application that was started in `term` has exited without being told to stop."""
-        log.warning("the application that was started in term %d has exited", term)
+        """Report that the application of `term` has exited or lost its lease without being told to stop."""
+        log.warning("the application has exited or lost its lease unexpectedly (it was started in term %d)", term)
         self._lease.start_failed(term)
         self._loop.wake()
 
@@ -306,7 +313,10 @@ class SidecarController:
             )
 
     async def _commit(self, command: ApplicationStarting | ApplicationStopped) -> bool:
-        """Try to commit the command. Return `False` if the outcome is unknown, and `True` if it succeeded or failed."""
+        """Try to commit the command, and return whether the outcome is known.
+
+        `True` does not mean success: it is also returned if the command was certainly not committed.
+        """
         try:
             await self._node.submit(command, _COMMIT_TIMEOUT_S)
         except OutcomeUnknown:

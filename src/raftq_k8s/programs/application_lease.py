@@ -48,32 +48,35 @@ from raftq_k8s.raft.types import NO_TERM, Instant, MemberId, Milliseconds, Term
 from raftq_k8s.state.machine import ApplicationHolder
 
 PROGRAM_SEPARATOR: Final = "#"
-"""Separates the holder from the identity of its program in the Raft log (rule 4)."""
+"""Separator between the agent's name and the program's identity in the holder string of the application lease."""
 _FIRST_RETRY: Final[Milliseconds] = 1000.0
 _MAX_RETRY: Final[Milliseconds] = 30_000.0
 
 
 class LeaseTimings(msgspec.Struct, frozen=True):
     vote_refusal_period: Milliseconds
-    """Longest time for which a voter refuses to elect a new leader after it has heard from the current one."""
+    """Milliseconds for which a voter may refuse to elect a new leader after hearing from the current one."""
     stop_timeout: Milliseconds
-    """Time within which the application must have stopped after another leader is elected."""
+    """Milliseconds within which the application must have stopped after another leader is elected."""
     fenced: bool = False
-    """Whether external systems check the application's term on each access, so that a new leader need not wait."""
+    """Whether `application_mode` is `fenced`: a new leader does not wait for the previous application to stop.
+
+    External systems must then check the fencing token on each access.
+    """
     unhealthy_after: Milliseconds = math.inf
 
     @property
     def stops_within_ms(self) -> int:
-        """How long the next leader must wait for this application to stop, as `ApplicationStarting` records it."""
+        """Milliseconds that the next leader must wait for this application to stop. 0 in `fenced` mode."""
         return 0 if self.fenced else math.ceil(self.stop_timeout)
 
 
 class ApplicationView(RaftView, frozen=True, kw_only=True):
-    """A snapshot of this member's Raft state and of the application lease that the log records."""
+    """A point-in-time view of this member's Raft state, including who holds the application lease."""
 
     leader: MemberId | None
     applied: bool
-    """Whether everything known to be committed has been applied."""
+    """Whether this member has applied all log entries that it knows to be committed."""
     holder: ApplicationHolder | None
 
 
@@ -81,7 +84,10 @@ class ApplicationView(RaftView, frozen=True, kw_only=True):
 
 
 class MaybeRunning(msgspec.Struct, frozen=True):
-    """The application may be running, because a previous agent process may have started it or a stop has failed."""
+    """Phase in which it is unknown whether the application is running.
+
+    A previous agent process may have started it, or an attempt to stop it has failed or was interrupted.
+    """
 
 
 class NotRunning(msgspec.Struct, frozen=True):
@@ -89,11 +95,14 @@ class NotRunning(msgspec.Struct, frozen=True):
 
 
 class Running(msgspec.Struct, frozen=True):
-    """The application was started in `term`. This phase begins before the start hooks are called."""
+    """Phase in which the application is starting or running as the leader of `term`.
+
+    The phase begins before the start hooks are called, and lasts until a stop has succeeded or failed.
+    """
 
     term: Term
     promoted: bool = False
-    """Whether the application has reported that it serves as the leader."""
+    """Whether all start hooks have succeeded, so that the application serves as the leader."""
 
 
 ApplicationPhase: TypeAlias = MaybeRunning | NotRunning | Running
@@ -109,7 +118,10 @@ class Wait(msgspec.Struct, frozen=True):
 
 
 class AcquireLease(msgspec.Struct, frozen=True):
-    """Action: commit `ApplicationStarting`, and then call `next_action` again, whatever the outcome."""
+    """Action: acquire the application lease by committing `ApplicationStarting`.
+
+    Call `next_action` again afterwards, whatever the outcome.
+    """
 
     term: Term
 
@@ -127,7 +139,10 @@ class StopApplication(msgspec.Struct, frozen=True):
 
 
 class ReleaseLease(msgspec.Struct, frozen=True):
-    """Action: commit `ApplicationStopped`. Call `release_unknown` if the outcome is unknown."""
+    """Action: release the application lease by committing `ApplicationStopped`.
+
+    Call `release_unknown` if the outcome of the commit is unknown.
+    """
 
     term: Term
 
@@ -142,9 +157,9 @@ SidecarAction: TypeAlias = Wait | AcquireLease | StartApplication | StopApplicat
 
 
 class ApplicationLease:
-    """Decides what to do with the application next.
+    """Decides when this member starts or stops its application, and when it gives up the leadership.
 
-    The caller carries out one action at a time, except that a start continues in the background.
+    The caller carries out one action at a time. Only `StartApplication` may continue in the background.
     """
 
     def __init__(self, holder: str, timings: LeaseTimings) -> None:
@@ -158,7 +173,7 @@ class ApplicationLease:
         self._elected_at: Instant = -math.inf
         """Time at which this node was first seen to be the leader of `_led_term`."""
         self._released_term: Term = NO_TERM
-        """Term whose `ApplicationStopped` may still be committed."""
+        """Latest term for which a release of the lease had an unknown outcome, and may still be committed."""
         self.suspended = False
         """Set this to `True` to stop the application and keep it stopped."""
         self._unhealthy_since: Instant = math.inf
@@ -195,7 +210,7 @@ class ApplicationLease:
                 return self._next_while_not_running(raft)
 
     def is_released(self, raft: ApplicationView) -> bool:
-        """Return whether the application is stopped and the log no longer records this node as the holder."""
+        """Return whether the application is stopped and this agent no longer holds the application lease."""
         return isinstance(self.phase, NotRunning) and not self._holds(raft.holder)
 
     def _next_while_not_running(self, raft: ApplicationView) -> SidecarAction:
@@ -217,7 +232,7 @@ class ApplicationLease:
         return Wait(others_stop_at) if raft.now < others_stop_at else AcquireLease(raft.term)
 
     def _others_stop_at(self, raft: ApplicationView) -> Instant:
-        """Return the time by which every earlier application has certainly stopped."""
+        """Return the time by which the applications of all previous leaders have stopped, so that ours may start."""
         promised = 0.0 if raft.holder is None else raft.holder.stops_within_ms
         ended = ends_at(promised, self._elected_at)
         if not raft.may_lack_start or self._timings.fenced:
@@ -282,7 +297,7 @@ class ApplicationLease:
         self._unhealthy_since = math.inf
 
     def interrupted(self) -> None:
-        """Record that the controller stopped while hooks may have been running."""
+        """Record that the controller was interrupted. Unless the application was stopped, its state is now unknown."""
         if not isinstance(self.phase, NotRunning):
             self.phase = MaybeRunning()
 
@@ -292,7 +307,10 @@ class ApplicationLease:
         self._back_off(now)
 
     def needs_new_term(self, term: Term) -> bool:
-        """Return whether the application must not start in `term` again, because its lease may have been released."""
+        """Return whether a new Raft term is needed before the application may start again.
+
+        This is the case if a release of the lease in `term` had an unknown outcome, because it may still be committed.
+        """
         return term == self._released_term
 
     def release_unknown(self, term: Term) -> None:

@@ -7,7 +7,7 @@ stopped renewing, until it finds proof of the exit or no longer needs one.
 
 Silence alone proves nothing. A program that is renewing its lease is alive whatever its pod's status says, so no pods
 are read while all programs are healthy. A lost node can silence hundreds of programs without recording any termination,
-so each pod is read at increasing intervals, and only a few pods are read at a time.
+so each pod is read at increasing intervals, and at most 10 pods are read in each check.
 """
 
 import contextlib
@@ -25,21 +25,24 @@ from raftq_k8s.programs.program_record import COMMIT_ERRORS
 from raftq_k8s.state.commands import ElectionStarting
 
 _ROUND_S: Final = 0.2
-"""Interval between two rounds of pod reads. The kubelet takes 0.1 to 2 seconds to record a termination."""
+"""Seconds between two checks for crashed singletons. The kubelet takes 0.1 to 2 seconds to record a termination."""
 _READS: Final = 10
-"""Maximum number of pods that are read in one round."""
+"""Maximum number of pods to read from the Kubernetes API in one check for crashed singletons."""
 _SHARE: Final = 0.1
-"""Interval between two reads of a pod, as a fraction of the time for which its program has been silent."""
+"""Back-off factor for reading a singleton's pod: after 20 seconds without renewals, the pod is read every 2 seconds."""
 _LONGEST_S: Final = 10.0
-"""Longest interval between two reads of a pod, and longest retry delay after a failed read."""
+"""Maximum seconds between two reads of a pod, and maximum back-off after a failed read."""
 _FORBIDDEN_S: Final = 60.0
-"""Time for which no pods are read in a namespace after a read there was forbidden."""
+"""Seconds to pause reading pods in a namespace after the Kubernetes API has responded with 403 Forbidden."""
 
 log = logging.getLogger(__name__)
 
 
 class Silence(msgspec.Struct):
-    """The polling state for a program that has stopped renewing. Times are seconds on the event loop's clock."""
+    """Tracks when to read the pod of a singleton that has stopped renewing its lease.
+
+    Times are seconds on the event loop's clock.
+    """
 
     since: float
     read_at: float
@@ -52,17 +55,17 @@ class CrashedPrograms:
         self._elections = elections
         self._loop = ControlLoop(log)
         self._silences: dict[int, Silence] = {}
-        """Polling state of each silent program, by fencing token."""
+        """Schedule of pod reads for each singleton that has stopped renewing its lease, by fencing token."""
         self._forbidden: dict[str, float] = {}
         """Namespaces in which the agents lack permission to read pods, with the time of the next attempt."""
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Look for crashed singletons and record their exits, until cancelled."""
         while True:
             await self._loop.rest(await self._round())
 
     async def _round(self) -> float:
-        """Read the pods that are due, and return the seconds until the next round."""
+        """Check the pods of singletons that have stopped renewing. Return the seconds until the next check."""
         now = loop_time()
         silent = {start.token: start for start in self._elections.silent_starts() if start.container}
         self._silences = {token: self._silences.get(token, Silence(now, now + _ROUND_S / 2)) for token in silent}

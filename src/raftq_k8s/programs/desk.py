@@ -37,31 +37,34 @@ from raftq_k8s.state.elections import MAX_ELECTIONS, ElectionTable
 MAX_WAITING: Final = 100
 """Maximum number of candidates that may wait in one election."""
 INVITATION: Final[Milliseconds] = 1000.0
-"""Time that an invited candidate has to send its first renewal."""
+"""Milliseconds that a chosen candidate gets to begin renewing its lease before another candidate is chosen.
+
+The time doubles after each candidate that does not respond, up to `USUAL_LEASE`.
+"""
 TOKENS_PER_TERM: Final = 1 << 20
 TOKENS_PER_SECOND: Final = 1 << 20
 USUAL_LEASE: Final[Milliseconds] = 10_000.0
-"""Default lease of a singleton.
+"""Default lease duration of a singleton, in milliseconds.
 
-An operator can confirm a program's exit only after its wrapper was silent this long.
+`raftq elections release` is refused until the holder has not renewed its lease for this long.
 """
 
 
 class Refused(Exception):
-    """The request was rejected and had no effect. The message gives the cause and the remedy."""
+    """A request about a singleton's election was rejected and had no effect. The message gives the cause."""
 
 
 class ProofMissing(Exception):
-    """A report that a program has exited carries neither the key nor the container of that start."""
+    """An exit report was rejected, because neither its secret key nor its container matches the current holder."""
 
 
 class Candidate(msgspec.Struct, frozen=True):
-    """A wrapper that takes part in a singleton's election."""
+    """A `raftq run --election` process that offers to run a singleton."""
 
     key_digest: bytes
     """SHA-256 digest of the candidate's random key."""
     container: str
-    """Identity of the candidate's container, or empty if a restart of that container would not prove the exit."""
+    """Identity of the candidate's container. Empty if a container restart would not prove that the program exited."""
     pod: str
     stops_within_ms: int
 
@@ -69,53 +72,56 @@ class Candidate(msgspec.Struct, frozen=True):
 class Waiting(msgspec.Struct, frozen=True):
     candidate: Candidate
     began_at: float
-    """Start time of the wrapper in seconds since the epoch, according to the clock of its machine."""
+    """Start time of the `raftq run` process in seconds since the epoch, according to the clock of its machine."""
     since: Instant
 
 
 class Invitation(msgspec.Struct, frozen=True):
-    """Tells a candidate that its start is in the log, so that it may renew this fencing token."""
+    """Tells a candidate that it has been chosen to run the singleton, and gives it the fencing token.
+
+    The program may start only after the candidate has renewed its lease with that token.
+    """
 
     token: int
 
 
 class PreviousStart(msgspec.Struct, frozen=True):
-    """Tells a candidate that the log still records a start by an earlier instance of its container.
+    """Tells a candidate that its container held the election before it restarted, with this fencing token.
 
-    The fact that the candidate is running proves that the earlier instance has exited.
+    The restart proves that the earlier program has exited, so the candidate must report that exit.
     """
 
     token: int
 
 
 class Renewed(msgspec.Struct, frozen=True):
-    """A successful renewal. The program may run for `lease_ms`, counted from before the request was sent."""
+    """A successful lease renewal. The program may run for `lease_ms`, counted from when the request was sent."""
 
     lease_ms: Milliseconds
     is_first: bool
-    """Whether this is the first renewal of this start that this leader has granted."""
+    """Whether the current Raft leader has renewed this fencing token for the first time."""
     stop: bool = False
     """Whether the program should stop, because another candidate is to take over."""
 
 
 class NotLeading(msgspec.Struct, frozen=True):
-    """The result of a renewal on a member that is not the leader.
+    """A lease renewal failed because this member is not the Raft leader.
 
     The program keeps running on its current lease while its wrapper tries another member.
     """
 
 
 class Lost(msgspec.Struct, frozen=True):
-    """The result of a renewal for a start that is no longer the current one. The program must stop."""
+    """A lease renewal failed because the caller no longer holds the election. Its program must stop."""
 
 
 Renewal: TypeAlias = Renewed | NotLeading | Lost
 
 
 class Proposal(msgspec.Struct, frozen=True):
-    """A command that must be committed in `term` or not at all.
+    """An election command to append to the Raft log, valid only while this member leads in `term`.
 
-    The leader of a later term has not observed the waiting times on which the decision was based.
+    The command must not be forwarded to a later leader, because each leader does its own waiting for leases to expire.
     """
 
     command: ElectionCommand
@@ -123,44 +129,44 @@ class Proposal(msgspec.Struct, frozen=True):
 
 
 class Move(msgspec.Struct, frozen=True):
-    """A request to stop the program that has this fencing token, so that another candidate takes over."""
+    """A pending request to move a singleton to another candidate. `token` identifies the program that must stop."""
 
     token: int
     to: str | None
     """Pod that the operator chose to take over, or `None` for the next candidate."""
     is_told: bool = False
-    """Whether the holder's wrapper has been told to stop the program."""
+    """Whether the holder has been told, in the response to a lease renewal, to stop its program."""
 
 
 class Leadership(msgspec.Struct, frozen=True):
-    """The coordinator's state for the latest term in which this member was the leader."""
+    """What the election coordinator remembers about this member's latest term as the Raft leader."""
 
     term: Term = NO_TERM
     elected_at: Instant = NEVER
-    """Time at which the coordinator first saw this member lead in that term."""
+    """Time at which this member was first seen to be the Raft leader of `term`."""
     latest_token: int = 0
-    """Highest fencing token that this member has proposed in that term."""
+    """Highest fencing token that this member has proposed in `term`."""
     may_lack_start: bool = False
-    """Whether, when this member was elected, a program may have been running whose start is missing from the log."""
+    """Whether a singleton of an earlier cluster may still have been running when this member became the leader."""
 
 
 class Election(msgspec.Struct, frozen=True):
-    """The current leader's in-memory state for one election, in addition to what the log records."""
+    """The state of one singleton's election that the Raft leader keeps in memory only, such as the standbys."""
 
     waiting: tuple[Waiting, ...] = ()
     started: int | None = None
-    """Fencing token of the latest start that this leader has proposed.
+    """Fencing token that this Raft leader last proposed for the singleton.
 
-    It is 0 if the leader has since proposed the exit of that start, and `None` if it has proposed nothing.
+    It is 0 if the leader has since proposed recording that program's exit, and `None` if it has proposed nothing.
     """
     is_starting: bool = False
-    """Whether the latest proposed start is still waiting to be committed or rejected."""
+    """Whether a log entry that chooses a new holder has been proposed, and its outcome is still awaited."""
     invited_at: Instant = NEVER
-    """Time at which the candidate of the latest start was first sent its fencing token."""
+    """Time at which the most recently chosen candidate was first sent its fencing token, or `NEVER`."""
     in_vain: int = 0
-    """Number of consecutive invitations that no candidate has accepted."""
+    """Number of consecutive candidates that were chosen but never renewed their lease."""
     granted_at: Instant = NEVER
-    """Time at which this leader last granted a renewal to the current start, even if an earlier leader proposed it."""
+    """Time at which this Raft leader last renewed the current holder's lease, or `NEVER`."""
     move: Move | None = None
     last_pod: str | None = None
     """Pod in which the program last ran."""
@@ -170,23 +176,22 @@ _NEW: Final = Election()
 
 
 class Desk:
-    """The election coordinator of one member.
+    """The election coordinator: decides which candidate may run each singleton, and for how long.
 
-    Call `look` before each decision. The state of the log is passed to each method as `table`.
+    Call `look` before each decision. The argument `table` contains the holders that the Raft log records.
     """
 
     def __init__(self, vote_refusal_period: Milliseconds) -> None:
         """Create the coordinator.
 
-        `vote_refusal_period` is the longest time for which a voter refuses to elect a new leader after it has heard
-        from the current one.
+        `vote_refusal_period` is how long a voter may refuse to elect a new leader after hearing from the current one.
         """
         self._vote_refusal_period = vote_refusal_period
         self.leadership = Leadership()
         self.elections: dict[str, Election] = {}
 
     def look(self, raft: RaftView) -> None:
-        """Reset the state of the previous term if this member has become the leader of a new term."""
+        """Reset the in-memory election state if this member has just become the leader. Keep waiting candidates."""
         if raft.leads and raft.term != self.leadership.term:
             self.leadership = Leadership(raft.term, raft.now, may_lack_start=raft.may_lack_start)
             self.elections = {
@@ -200,10 +205,11 @@ class Desk:
     def join(
         self, raft: RaftView, table: ElectionTable, name: str, candidate: Candidate, began_at: float
     ) -> Invitation | PreviousStart | None:
-        """Return the candidate's invitation, or the previous start of its container, if the log records either.
+        """Handle a candidate's request to run the singleton `name`.
 
-        Otherwise add the candidate to the waiting list, where it stays until `leave`, and return `None`. Raise
-        `Refused` if there are too many candidates or elections.
+        Return an `Invitation` if the candidate has been chosen, or a `PreviousStart` if its container was the holder
+        before it restarted. Otherwise add the candidate to the waiting list and return `None`. Raise `Refused` if there
+        are too many candidates or elections.
         """
         if (known := self._find_start(table, name, candidate)) is not None:
             self._note_invitation(raft, name, known)
@@ -211,11 +217,13 @@ class Desk:
         others = tuple(each for each in self._of(name).waiting if each.candidate.key_digest != candidate.key_digest)
         if len(others) >= MAX_WAITING:
             raise Refused(
-                f"this election already has the maximum of {MAX_WAITING} waiting candidates: run fewer replicas"
+                f"cannot join the election, because it already has the maximum of {MAX_WAITING} waiting candidates: "
+                "run fewer replicas"
             )
         if name not in table.holders and len(table.holders) >= MAX_ELECTIONS:
             raise Refused(
-                f"this raftq cluster already runs the maximum of {MAX_ELECTIONS} singletons: use a second raftq cluster"
+                f"cannot add a singleton, because this raftq cluster already has the maximum of {MAX_ELECTIONS}: use a "
+                "second raftq cluster"
             )
         earlier = next((each for each in self._of(name).waiting if each not in others), None)
         since = raft.now if earlier is None else earlier.since
@@ -229,7 +237,10 @@ class Desk:
             self._change(name, waiting=left)
 
     def answers(self, raft: RaftView, table: ElectionTable, name: str) -> Mapping[bytes, Invitation | PreviousStart]:
-        """Remove the candidates whose wait is over from the waiting list, and return their answers by key digest."""
+        """Return the responses that are ready for waiting candidates, by key digest.
+
+        Those candidates are removed from the waiting list.
+        """
         keys = {each.candidate.key_digest: each.candidate for each in self._of(name).waiting}
         found = {key: known for key, each in keys.items() if (known := self._find_start(table, name, each)) is not None}
         for key, known in found.items():
@@ -238,7 +249,7 @@ class Desk:
         return found
 
     def _note_invitation(self, raft: RaftView, name: str, known: Invitation | PreviousStart) -> None:
-        """Record when an invitation was first sent, so that repeated requests do not extend its validity."""
+        """Record when the chosen candidate was first notified, so that repeated requests do not extend its deadline."""
         if isinstance(known, Invitation) and self._of(name).invited_at == NEVER:
             self._change(name, invited_at=raft.now)
 
@@ -256,9 +267,9 @@ class Desk:
     def next_start(
         self, raft: RaftView, table: ElectionTable, name: str, time_of_day: int
     ) -> Proposal | Instant | None:
-        """Propose the next program start, or return the time at which to try again.
+        """Return a proposal that makes the next candidate the holder, or the time to try again if it is too early.
 
-        Return `None` if no candidate is waiting, the previous start is not `settled` yet, or this member is not the
+        Return `None` if no candidate is waiting, the previous proposal is still pending, or this member is not the
         leader. `time_of_day` is in seconds since the epoch.
         """
         election = self._of(name)
@@ -286,18 +297,18 @@ class Desk:
         return Proposal(ElectionStarting(name, token, raft.term, *where, time_of_day), raft.term)
 
     def settled(self, name: str, start: Proposal) -> None:
-        """Record that a proposed start is no longer pending: it was committed, it failed, or its outcome is unknown."""
+        """Record that a proposal from `next_start` is no longer pending, whatever its outcome."""
         if start.term == self.leadership.term:
             self._change(name, is_starting=False)
 
     def may_start_at(
         self, raft: RaftView, table: ElectionTable, name: str, next_lease: Milliseconds = USUAL_LEASE
     ) -> Instant:
-        """Return the earliest time at which the next start may be proposed, provided that the log does not change.
+        """Return the earliest time at which a new holder may be chosen, unless a renewal or an exit comes first.
 
-        `next_lease` is the lease of that next start. In a new cluster, a program that is missing from the log is
-        assumed to have that lease too, unless it is shorter than the default lease or never expires. In those cases the
-        default lease is assumed.
+        `next_lease` is the lease duration of the new holder. A new cluster first waits in case a program of an unknown
+        earlier cluster is still running. That wait lasts `next_lease`, or the default lease if `next_lease` is shorter
+        than the default or never expires.
         """
         elected_at, forgotten = self.leadership.elected_at, NEVER
         if self.leadership.may_lack_start:
@@ -312,7 +323,10 @@ class Desk:
         return max(forgotten, ended, election.invited_at + patience)
 
     def _grants(self, name: str, holder: ElectionStarting) -> bool:
-        """Return whether this leader may grant time to the start that the log records (rule 3 in `lease.py`)."""
+        """Return whether this leader may renew the lease of `holder`.
+
+        It must not once it has proposed another holder or this holder's exit (rule 3 in `lease.py`).
+        """
         return self._of(name).started in (None, holder.token)
 
     # ---------------------------------------------------------------------------------------------------------- holders
@@ -335,7 +349,10 @@ class Desk:
         return Renewed(lease_ms, is_first=election.granted_at == NEVER, stop=move is not None)
 
     def may_wait(self, table: ElectionTable, name: str, token: int) -> bool:
-        """Return whether the response to a renewal may be delayed, because there is no news for the wrapper."""
+        """Return whether the response to a lease renewal may be delayed, as in a long poll.
+
+        It must not be delayed if the caller has lost the election or has yet to be told to stop.
+        """
         holder, move = table.holders.get(name), self._of(name).move
         is_told = move is None or move.token != token or move.is_told
         return holder is not None and holder.token == token and self._grants(name, holder) and is_told
@@ -343,9 +360,10 @@ class Desk:
     def end(
         self, raft: RaftView, table: ElectionTable, name: str, token: int, *, key_digest: bytes | None, container: str
     ) -> Proposal | None:
-        """Propose recording a reported exit. Return `None` if the reported start is no longer the current one.
+        """Handle a report that a singleton has exited, and return the proposal that records the exit.
 
-        Raise `ProofMissing` if neither the key nor the container matches that start.
+        Return `None` if `token` is not the current holder's. Raise `ProofMissing` if neither `key_digest` nor
+        `container` matches the holder.
         """
         holder = table.holders.get(name)
         if holder is None or holder.token != token:
@@ -362,16 +380,16 @@ class Desk:
     # --------------------------------------------------------------------------------------------------------- clean-up
 
     def has_ended(self, raft: RaftView, table: ElectionTable, name: str) -> bool:
-        """Return whether the holder's lease has expired without an exit report, and no candidate is waiting."""
+        """Return whether the holder's lease has expired and no candidate is waiting to take over."""
         election = self._of(name)
         is_wanted = bool(election.waiting) or election.is_starting
         return name in table.holders and not is_wanted and self.may_start_at(raft, table, name) <= raft.now
 
     def forget(self, raft: RaftView, table: ElectionTable, name: str) -> Proposal | None:
-        """Propose recording the exit of a program for which `has_ended` is true.
+        """Clean up an election that has no waiting candidates.
 
-        Return `None` if the program may still be running or this member is not the leader. Delete the election if it
-        has no holder and no candidates.
+        If the holder's lease has expired and this member is the leader, return a proposal that records the program's
+        exit. Otherwise return `None`. If there is no holder, discard the election's in-memory state.
         """
         if name in table.holders:
             can_end = raft.leads and self.has_ended(raft, table, name)
@@ -383,7 +401,7 @@ class Desk:
     # -------------------------------------------------------------------------------------------------------- operators
 
     def move(self, table: ElectionTable, name: str, to: str | None) -> int | None:
-        """Request that the program stops and another candidate takes over, in the pod `to` if that is given.
+        """Request that the singleton moves to another candidate, in the pod `to` if that is given.
 
         Return the fencing token of the program that must stop, or `None` if it already runs in `to`. Raise `Refused` if
         no program is running or no suitable candidate is waiting.
@@ -396,21 +414,24 @@ class Desk:
         pods = sorted(each.candidate.pod for each in self._of(name).waiting)
         if not pods or (to is not None and to not in pods):
             waiting = (
-                f"it is not a standby (the standbys are {', '.join(pods)})" if pods else "this election has no standby"
+                f"that pod is not a standby (the standbys are {', '.join(pods)})"
+                if pods
+                else "this election has no standby"
             )
             raise Refused(f"cannot move the singleton to {to or 'another pod'}: {waiting}")
         self._change(name, move=Move(holder.token, to))
         return holder.token
 
     def has_moved(self, table: ElectionTable, name: str, token: int) -> bool:
-        """Return whether a newer start has replaced the start `token`, and has received its first renewal."""
+        """Return whether the holder with the fencing token `token` has been replaced by one that renews its lease."""
         holder = table.holders.get(name)
         return holder is not None and holder.token != token and self._of(name).move is None
 
     def release(self, raft: RaftView, table: ElectionTable, name: str) -> Proposal:
-        """Propose recording the exit of a program with `--on-outage keep`, which an operator has confirmed.
+        """Handle `raftq elections release`, and return the proposal that records the program's exit.
 
-        Raise `Refused` if there is no holder, if its lease expires on its own, or if it was heard from recently.
+        Raise `Refused` if there is no holder, if it does not use `--on-outage keep`, or if `silent_ms` is less than 10
+        seconds.
         """
         holder = table.holders.get(name)
         if holder is None:
@@ -423,14 +444,14 @@ class Desk:
         silent_ms = self.silent_ms(raft, name)
         if silent_ms < USUAL_LEASE:
             raise Refused(
-                f"{holder.pod} may still be running the program: its last heartbeat, or the last change of Raft "
-                f"leader, was {silent_ms / 1000:.0f} s ago. Try again when it has been silent for "
-                f"{USUAL_LEASE / 1000:.0f} s"
+                f"cannot release the election yet, because {holder.pod} may still be running the program. The last "
+                f"lease renewal or Raft leader change was {silent_ms / 1000:.0f} s ago, and must be at least "
+                f"{USUAL_LEASE / 1000:.0f} s ago"
             )
         return self._propose_end(raft, holder)
 
     def silent_ms(self, raft: RaftView, name: str) -> Milliseconds:
-        """Return the time since this leader last renewed the program's lease, or else since it was elected."""
+        """Return the milliseconds since the holder's last renewal, or since the Raft election if that is later."""
         return raft.now - max(self.leadership.elected_at, self._of(name).granted_at)
 
     def _of(self, name: str) -> Election:

@@ -45,16 +45,16 @@ _LATE_START_TRIES: Final = 100
 _FORGET_AFTER_S: Final = 3600.0
 _VERSION_TIMEOUT_S: Final = 2.0
 _ASKS_AGAIN_S: Final = 1.0
-"""Time for which a candidate stays on the waiting list after its request has timed out.
+"""Seconds that a candidate stays on the waiting list after its long poll has timed out.
 
-If the candidate is chosen in the meantime, its next request finds the invitation in the log.
+This bridges the gap until its next request, which also tells it whether it was chosen in the meantime.
 """
 _MAX_RELEASE: Final = 40
-"""Maximum length of the version string that is kept for a wrapper. Clients can send any User-Agent."""
+"""Maximum length of a stored `raftq run` version. The version comes from the untrusted `User-Agent` header."""
 _RECONNECTED: Final[Milliseconds] = 2000.0
-"""Time that wrappers need to find the new leader after a Raft election."""
+"""Milliseconds that holders get to reconnect to a new Raft leader before they are suspected of having crashed."""
 _ELECTION_S: Final = 0.5
-"""Longest time for which a request that arrives during a Raft election waits for the new leader."""
+"""Maximum seconds that a request waits for a Raft election to finish before it is answered with an error."""
 
 log = logging.getLogger(__name__)
 
@@ -64,16 +64,16 @@ class NotServing(Exception):
 
 
 class _Requests:
-    """The open requests for one election."""
+    """The pending long-poll requests for one singleton's election."""
 
     def __init__(self) -> None:
         self.candidates: dict[bytes, asyncio.Future[Invitation | PreviousStart]] = {}
         """Pending answers to `join` requests, by the digest of the candidate's key."""
         self.changed = asyncio.Event()
-        """Set when something has changed that may affect the coordinator's decision."""
+        """Event that wakes `_serve` after a change to the candidates, the holder or the Raft leadership."""
         self.serving: asyncio.Task[None] | None = None
         self.held: set[asyncio.Future[None]] = set()
-        """Futures that wake the requests whose responses are being delayed."""
+        """Futures on which delayed `renew` and `move` requests wait. Completing one wakes its request early."""
 
 
 class Elections:
@@ -84,10 +84,9 @@ class Elections:
         on_started: Callable[[ElectionStarting], None] = lambda start: None,
         clock: Callable[[], Instant] = boottime,
     ) -> None:
-        """Create the controller. `on_started` is called whenever a candidate's program starts.
+        """Create the controller. `on_started` is called when this member allows a singleton to start.
 
-        `vote_refusal_period` is the longest time for which a voter refuses to elect a new leader after it has heard
-        from the current one.
+        `vote_refusal_period` is how long a voter may refuse to elect a new leader after hearing from the current one.
         """
         self.starts: Counter[str] = Counter()
         """Number of program starts that this member has allowed, by election."""
@@ -97,16 +96,16 @@ class Elections:
         self._clock = clock
         self._requests: dict[str, _Requests] = {}
         self._wrappers: dict[bytes, str] = {}
-        """Version of each wrapper, by the digest of its key."""
+        """Version of raftq that each candidate runs, by the digest of the candidate's key."""
         self._renewals: dict[object, bytes] = {}
-        """Key digest of each open renewal request."""
+        """The lease renewal requests in progress, each with the digest of its sender's key."""
 
     @property
     def _table(self) -> ElectionTable:
         return self._node.state.elections
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Follow changes of the Raft leadership and clean up unused elections every hour, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._watch_leadership())
             tasks.create_task(self._forget_regularly())
@@ -127,7 +126,10 @@ class Elections:
             await self._forget()
 
     async def _forget(self) -> None:
-        """Record the exit of programs whose lease has expired and that have no standby, and discard unused state."""
+        """Clean up the elections that have no waiting candidates.
+
+        Record the exit of each holder whose lease has expired, and discard in-memory state that is no longer needed.
+        """
         for name in {*self._table.holders, *self._desk.elections, *self.starts, *self._requests}:
             proposal = self._desk.forget(self._look(), self._table, name)
             if proposal is not None:
@@ -142,7 +144,7 @@ class Elections:
         self._wrappers = {key: release for key, release in self._wrappers.items() if key in known}
 
     async def _commit(self, proposal: Proposal) -> None:
-        """Commit a proposal in its own term. Raise one of `_COMMIT_ERRORS` on failure."""
+        """Commit a proposal, but only if this member still leads in its term. May raise one of `_COMMIT_ERRORS`."""
         await self._node.submit(proposal.command, _COMMIT_TIMEOUT_S, only_in=proposal.term)
 
     def _look(self) -> RaftView:
@@ -154,7 +156,8 @@ class Elections:
     async def _look_as_leader(self) -> RaftView:
         """Return the current Raft state, or raise `NotServing` if this member is not the leader.
 
-        During a Raft election, first wait briefly for the result. Otherwise hundreds of wrappers would retry in a loop.
+        During a Raft election, first wait up to 0.5 seconds for the result. Otherwise hundreds of wrappers would retry
+        in a loop.
         """
         leadership = self._node.leadership()
         with contextlib.suppress(TimeoutError, NotStarted):
@@ -168,16 +171,20 @@ class Elections:
     # ------------------------------------------------------------------------------------------------------- candidates
 
     def note_wrapper(self, key_digest: bytes, user_agent: str | None) -> None:
-        """Record a wrapper's version. `user_agent` is `raftq/VERSION`, or `None` for the first 0.2.0 release."""
+        """Record which version of raftq a candidate runs.
+
+        `user_agent` is `raftq/VERSION`. It is `None` for the first 0.2.0 release, which does not send the header.
+        """
         self._wrappers[key_digest] = (user_agent or "").removeprefix("raftq/")[:_MAX_RELEASE]
 
     async def join(
         self, name: str, candidate: Candidate, *, began_at: float, hold_s: float
     ) -> Invitation | PreviousStart | None:
-        """Add a candidate to the election, and wait for its invitation or for the previous start of its container.
+        """Add a candidate to the election, and wait up to `hold_s` seconds for it to be chosen.
 
-        Return `None` if there is neither within `hold_s` seconds. `began_at` is the wrapper's start time in seconds
-        since the epoch. Raise `NotServing` or `Refused`.
+        Return an `Invitation` if it is chosen, a `PreviousStart` if its container was the holder before it restarted,
+        and `None` on timeout. `began_at` is the candidate's start time in seconds since the epoch. May raise
+        `NotServing` or `Refused`.
         """
         await self._look_as_leader()
         await self._allow_elections()
@@ -203,7 +210,7 @@ class Elections:
         return known
 
     def _leave(self, name: str, key: bytes, answer: "asyncio.Future[Invitation | PreviousStart]") -> None:
-        """Remove the candidate of a finished request from the waiting list, unless it has sent a newer request."""
+        """Remove a candidate from the waiting list after its `join` request, unless it has sent a newer request."""
         requests = self._requests.get(name)
         if requests is not None and requests.candidates.get(key) is answer:
             del requests.candidates[key]
@@ -211,18 +218,17 @@ class Elections:
             requests.changed.set()
 
     async def _allow_elections(self) -> None:
-        """Raise the cluster version to one that supports singletons, if necessary. Raise `Refused` if that fails."""
+        """Upgrade the cluster version, if necessary, so that it supports singletons. Raise `Refused` if that fails."""
         members = self._node.members
         if members.version >= ELECTION_VERSION or await members.raise_version(ELECTION_VERSION, _VERSION_TIMEOUT_S):
             return
         raise Refused(
-            "singletons cannot be enabled yet, because a member runs a version without singletons, a member is "
-            "unreachable, or the cluster is paused: finish upgrading all agents, and resume the cluster if it is "
-            "paused"
+            "singletons cannot be enabled yet: all agents must be reachable and run version 0.2.0 or later, and the "
+            "cluster must not be paused"
         )
 
     async def _serve(self, name: str, requests: _Requests) -> None:
-        """Propose program starts and answer the candidates of one election, for as long as any are waiting."""
+        """Choose holders for one election and answer its `join` requests, for as long as any candidate is waiting."""
         while requests.candidates:
             requests.changed.clear()
             raft = self._look()
@@ -255,9 +261,10 @@ class Elections:
             self._desk.settled(name, start)
 
     async def _await_start(self, start: Proposal) -> None:
-        """Wait for a start whose commit has timed out, because a slow disk may still commit it.
+        """Keep waiting for a proposed program start after its commit has timed out, for up to 10 more seconds.
 
-        Proposing another start right away would replace this one, and would take just as long to commit.
+        The entry may still be committed if a disk is slow. A new proposal would only replace this one, and would take
+        just as long to commit.
         """
         for _ in range(_LATE_START_TRIES):
             if self._table.latest_token >= start.command.token or not self._leads_in(start.term):
@@ -269,9 +276,9 @@ class Elections:
         return raft.leads and raft.term == term
 
     async def _end_start_of_nobody(self, name: str) -> None:
-        """Record the exit of a start whose candidate left before it was invited.
+        """Remove a newly chosen holder from the Raft log if it disconnected before it learned that it was chosen.
 
-        Otherwise the next leader would wait for that start's lease to expire or, with `--on-outage keep`, for an
+        Otherwise the next leader would wait for that holder's lease to expire or, with `--on-outage keep`, for an
         operator.
         """
         raft = self._look()
@@ -282,9 +289,10 @@ class Elections:
     # ---------------------------------------------------------------------------------------------------------- holders
 
     async def renew(self, name: str, token: int, key_digest: bytes, hold_s: float) -> Renewal:
-        """Renew a program's lease. Return after `hold_s` seconds, or as soon as the program should stop.
+        """Renew a singleton's lease, after waiting up to `hold_s` seconds as a long poll.
 
-        Raise `NotServing` if this member is not the leader.
+        The wait is cut short if the singleton must move or the Raft leadership changes. Raise `NotServing` if this
+        member is not the leader.
         """
         request = object()
         self._renewals[request] = key_digest
@@ -310,27 +318,28 @@ class Elections:
             self._on_started(start)
 
     async def report_stopped(self, name: str, token: int, *, key_digest: bytes | None, container: str) -> None:
-        """Record that the program with this fencing token has exited, and return once that is in the log.
+        """Record in the Raft log that the program with this fencing token has exited.
 
-        `key_digest` or `container` must match the start, as proof. Raise `NotServing`, `Refused`, or the errors of
-        `Raftq.submit`.
+        Do nothing if `token` is not the current holder's. Raise `Refused` if neither `key_digest` nor `container`
+        matches the holder. May also raise `NotServing` or the errors of `Raftq.submit`.
         """
         raft = await self._look_as_leader()
         try:
             end = self._desk.end(raft, self._table, name, token, key_digest=key_digest, container=container)
         except ProofMissing:
             raise Refused(
-                "the exit report has neither the key nor the container of the program with that fencing token"
+                "cannot record the program's exit, because the report does not come from the process or container "
+                "that holds this fencing token"
             ) from None
         if end is not None:
             await self._commit(end)
         self._wake(name)
 
     def silent_starts(self) -> tuple[ElectionStarting, ...]:
-        """Return the starts that may still be running but have no open renewal request. Empty on a follower.
+        """Return the holders that may have crashed: their lease is still valid, but they have stopped renewing it.
 
-        A running wrapper sends its next renewal immediately, and the kernel closes the connections of a dead one, so
-        these programs may have crashed.
+        A live holder normally has a renewal request open, and the kernel closes the connection of a dead one. The
+        result is empty on a follower, and for the first 2 seconds after a Raft election.
         """
         heard_of = set(self._renewals.values())
         silent = [start for start in self._table.holders.values() if start.key_digest not in heard_of]
@@ -347,9 +356,9 @@ class Elections:
     # -------------------------------------------------------------------------------------------------------- operators
 
     async def move(self, name: str, to: str | None) -> str:
-        """Move the program to another candidate, and return the pod in which it then runs.
+        """Move a singleton to another candidate, wait until it has taken over, and return the name of its pod.
 
-        Raise `NotServing` or `Refused`.
+        May raise `NotServing` or `Refused`.
         """
         term = (await self._look_as_leader()).term
         token = self._desk.move(self._table, name, to)
@@ -364,7 +373,7 @@ class Elections:
     async def release(self, name: str) -> str:
         """Record an operator's confirmation that a program with `--on-outage keep` has exited.
 
-        Return the pod in which it ran. Raise `NotServing`, `Refused`, or the errors of `Raftq.submit`.
+        Return the pod in which it ran. May raise `NotServing`, `Refused`, or the errors of `Raftq.submit`.
         """
         raft = await self._look_as_leader()
         end = self._desk.release(raft, self._table, name)
@@ -374,19 +383,19 @@ class Elections:
         return pod
 
     def list(self) -> tuple[ElectionStatus, ...]:
-        """Return all elections, sorted by namespace and name. Only the Raft leader knows the waiting candidates."""
+        """Return the status of all elections, sorted by `NAMESPACE/NAME`. Only the Raft leader knows the standbys."""
         raft, waiting = self._look(), (name for name, each in self._desk.elections.items() if each.waiting)
         names = sorted({*self._table.holders, *waiting})
         return tuple(describe(self._desk, raft, self._table, name, self._wrappers) for name in names)
 
     def find_conflict(self, name: str) -> str | None:
-        """Return a warning for the waiting candidates if they belong to several workloads, or `None` otherwise."""
+        """Return a warning if pods of different workloads appear to share the election, or `None` otherwise."""
         holder, election = self._table.holders.get(name), self._desk.elections.get(name)
         return None if holder is None or election is None else find_conflict(holder, election.waiting)
 
 
 async def _hold(held: set["asyncio.Future[None]"], seconds: float) -> None:
-    """Wait for `seconds`, or until `_release` is called with the same set."""
+    """Sleep for `seconds`, or until `_release(held)` is called."""
     released: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     held.add(released)
     try:

@@ -7,7 +7,7 @@ import msgspec
 from raftq_k8s.raft.types import Milliseconds
 
 SILENT_MS: Final = 10_000.0
-"""Time without a renewal after which a holder counts as unreachable. A wrapper renews several times in this period."""
+"""Milliseconds without a lease renewal after which a holder with `--on-outage keep` is reported as unreachable."""
 
 
 class ElectionStatus(msgspec.Struct, frozen=True):
@@ -27,7 +27,7 @@ class ElectionStatus(msgspec.Struct, frozen=True):
     waiting: tuple[str, ...]
     """Standby pods or machines, in the order in which they would take over."""
     stops_within_ms: int | None
-    """Lease of the holder in milliseconds. If the holder's node is lost, a standby starts after this time.
+    """Lease duration of the holder in milliseconds. If the holder's node is lost, a standby starts after this time.
 
     `None` if there is no holder, or if it uses `--on-outage keep`, whose lease does not expire (see
     `raftq elections release`).
@@ -37,7 +37,7 @@ class ElectionStatus(msgspec.Struct, frozen=True):
     silent_ms: Milliseconds | None = None
     """Milliseconds since the holder last renewed its lease, or since the Raft leader was elected if that was later."""
     earlier_wrappers: tuple[str, ...] = ()
-    """Pods whose `raftq run` is an older version than the agents."""
+    """Pods whose `raftq run` has an older version than the Raft leader."""
 
     @property
     def full_name(self) -> str:
@@ -45,7 +45,10 @@ class ElectionStatus(msgspec.Struct, frozen=True):
 
     @property
     def is_lost(self) -> bool:
-        """Whether the holder uses `--on-outage keep` and is silent, so an operator must confirm its exit."""
+        """Whether the holder uses `--on-outage keep` and has not renewed its lease for at least 10 seconds.
+
+        An operator may then have to confirm that the program has exited.
+        """
         return self.runs and self.stops_within_ms is None and (self.silent_ms or 0.0) >= SILENT_MS
 
 

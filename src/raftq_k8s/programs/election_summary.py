@@ -15,9 +15,9 @@ from raftq_k8s.timestamp import rfc3339
 def describe(
     desk: Desk, raft: RaftView, table: ElectionTable, name: str, wrappers: Mapping[bytes, str]
 ) -> ElectionStatus:
-    """Return the status of the election with the full name `name`. Call this only on the Raft leader.
+    """Return the status of an election. `name` includes the namespace. Call this only on the Raft leader.
 
-    `wrappers` maps the key digests of the wrappers that have contacted this leader to their versions.
+    `wrappers` contains the raftq version of each candidate, by key digest.
     """
     holder, election = table.holders.get(name), desk.elections.get(name)
     waiting = [] if election is None else list(_in_order(election.waiting, election.last_pod))
@@ -58,17 +58,17 @@ def _earlier_wrappers(pods: Mapping[bytes, str], wrappers: Mapping[bytes, str]) 
 
 
 def _order(release: str) -> tuple[int, ...]:
-    """Return a sort key for a version. The oldest wrappers send no version, and sort first."""
+    """Return a sort key for a version string. An empty string, meaning that no version was sent, sorts first."""
     return tuple(int(part) for part in release.split(".") if part.isdecimal())
 
 
 def _describe_wait(left_ms: Milliseconds) -> str:
-    """Explain why an election that has waiting candidates has no holder."""
+    """Return the status message for an election without a holder. `left_ms` is the time until one may be chosen."""
     if left_ms <= 0:
         return "the singleton is not running, but is about to start"
     return (
-        f"the singleton starts in {left_ms / 1000:.0f} s. This raftq cluster is new, recovered or restored, so it "
-        "waits in case an instance from an earlier cluster is still running"
+        f"the singleton cannot start for another {left_ms / 1000:.0f} s: a new, recovered or restored raftq cluster "
+        "first waits for any instance from an earlier cluster to stop"
     )
 
 
@@ -89,7 +89,7 @@ def _describe_problem(
 ) -> str | None:
     """Describe the problem with an election that has a holder, or return `None` if there is none.
 
-    `lost_ms` is how long a holder with `--on-outage keep` has been silent. It is 0 for any other holder.
+    `lost_ms` is the time since the last lease renewal if the holder uses `--on-outage keep`, and 0 otherwise.
     """
     if has_ended:
         return f"the singleton is no longer running in {holder.pod}, and there is no standby to take over"

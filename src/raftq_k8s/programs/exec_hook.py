@@ -13,7 +13,7 @@ from raftq_k8s.programs.hooks import HookFailed, NotifyHook, RoleNotice, environ
 from raftq_k8s.run.watchdog import die_with_parent
 
 _KILL_WAIT_S: Final = 1.0
-"""Longest wait for a killed process to exit. It takes this long only if the process is stuck in the kernel."""
+"""Maximum seconds to wait for a hook's command to exit after SIGKILL. It may be stuck in a system call."""
 
 
 class ExecHook(NotifyHook):
@@ -48,7 +48,7 @@ class ExecHook(NotifyHook):
         if code:
             await _kill_group(process)
             ending = f"exit code {code}" if code > 0 else f"signal {-code}"
-            raise HookFailed(f"{self._command[0]} failed with {ending} when called for the role {notice.role}")
+            raise HookFailed(f"{self._command[0]} failed with {ending} when called with RAFTQ_ROLE={notice.role}")
 
 
 async def _kill_group(process: asyncio.subprocess.Process) -> None:
@@ -63,7 +63,7 @@ async def _kill_group(process: asyncio.subprocess.Process) -> None:
 
 _QUOTED: Final = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
 _QUOTED_VARIABLE: Final = re.compile(r'"\S*\$[A-Za-z_{]\S*"')
-"""Matches a double-quoted word that contains a variable.
+"""Matches a double-quoted word that contains a shell variable, such as `"$HOME/bin"`.
 
 Quoted text with spaces does not match. It may be a script for another shell, as in `sh -c "…"`, which must expand the
 variables itself.

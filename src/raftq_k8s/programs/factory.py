@@ -20,14 +20,14 @@ from raftq_k8s.run.container import container_of_watchdog
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _MIN_ELECTION_TIMEOUTS = 4
-"""Shortest allowed stop timeout, as a multiple of the minimum election timeout.
+"""Minimum ratio of `application_stop_timeout_ms` to `minimum_election_timeout_ms`.
 
-A leader may need one such timeout just to notice that it has been replaced.
+A leader may need one election timeout just to notice that it has been replaced.
 """
 
 
 class InvalidSidecarOptions(Exception):
-    """The `application_*` settings are invalid. The message gives the setting and the remedy."""
+    """The `application_*` settings are invalid. The message says which setting is wrong and why."""
 
 
 class SidecarOptions(msgspec.Struct, frozen=True, kw_only=True):
@@ -51,7 +51,7 @@ class SidecarOptions(msgspec.Struct, frozen=True, kw_only=True):
     def is_enabled(self) -> bool:
         """Whether the agent manages an application.
 
-        Raises `InvalidSidecarOptions` if `raftq run` has the mode `off`.
+        Raises `InvalidSidecarOptions` if the agent was started by `raftq run` and `application_mode` is `off`.
         """
         if self.mode == "off" and self.watchdog is not None:
             raise InvalidSidecarOptions(
@@ -109,7 +109,7 @@ def _check(options: SidecarOptions, minimum_election_timeout: Milliseconds) -> N
     if options.webhook and (url.scheme not in ("http", "https") or not url.hostname):
         raise InvalidSidecarOptions(f"application_webhook {options.webhook!r} is not an http(s) URL")
     if options.file and not Path(options.file).parent.is_dir():
-        raise InvalidSidecarOptions(f"application_file {options.file}: its directory does not exist")
+        raise InvalidSidecarOptions(f"cannot use application_file {options.file}: its directory does not exist")
     if options.file and is_mount_point(Path(options.file)):
         raise InvalidSidecarOptions(
             f"application_file {options.file} is mounted as a single file, so the agent cannot replace it: mount its "
@@ -132,7 +132,8 @@ def _create_hooks(options: SidecarOptions, on_exit: Callable[[Term], None]) -> l
             hooks.append(WatchdogHook(options.watchdog, options.stop_timeout_ms, on_exit))
         except OSError as error:
             raise InvalidSidecarOptions(
-                f"application_watchdog {options.watchdog}: {error.strerror}; this setting is for raftq run only"
+                f"cannot use file descriptor {options.watchdog} from application_watchdog ({error.strerror}): remove "
+                "this setting, which is only for internal use by raftq run"
             ) from error
     return hooks
 
@@ -141,18 +142,18 @@ def _split_command(text: str) -> list[str]:
     try:
         command = parse_command(text)
     except ValueError as error:
-        raise InvalidSidecarOptions(f"application_exec {text!r}: {error}") from error
+        raise InvalidSidecarOptions(f"cannot parse application_exec {text!r}: {error}") from error
     if not command:
         raise InvalidSidecarOptions("application_exec contains no command: set a command, or remove the setting")
     return command
 
 
 def _place(options: SidecarOptions, pod_uid: str) -> str:
-    """Return an identifier for the application's location. Only an agent in the same location can know that it stopped.
+    """Return an ID for where the application runs: its container, its pod, or the current boot of the machine.
 
-    A watchdog exits together with its agent, and the next watchdog knows that COMMAND has exited only if it is PID 1 of
-    the same container. A program that reports over HTTP outlives its agent, and the next agent does not know which
-    program that was. Where the next agent cannot know, the identifier is random.
+    A restarted agent with the same ID may release the application lease of its predecessor. The ID is therefore random
+    if the next agent could not verify that the application has stopped. This applies to a program that reports over
+    HTTP, because it outlives its agent. It also applies to `raftq run`, unless that is PID 1 of its container.
     """
     if options.watchdog is not None:
         return container_of_watchdog() or secrets.token_hex(8)

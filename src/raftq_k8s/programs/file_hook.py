@@ -23,7 +23,7 @@ class LeaderFile(RoleNotice, frozen=True):
     valid_until: float | None
     """Time until which the application may act as the leader, in seconds since the epoch. `None` on a follower."""
     valid_until_boottime: float | None
-    """The same time as `valid_until`, in seconds of CLOCK_BOOTTIME, which is never adjusted."""
+    """The same deadline as `valid_until`, in seconds of CLOCK_BOOTTIME. Setting the system time does not affect it."""
 
 
 class FileHook(Hook):
@@ -47,7 +47,7 @@ class FileHook(Hook):
         self._path = path
         self._on_expired = on_expired
         self._valid_until: Instant = min(self._previous_valid_until(), boottime() + stop_timeout)
-        """Latest expiry time of any lease that may have been written to the file."""
+        """Latest lease expiry time ever written to the file. The application may be running until then."""
         self._serves_until: Instant = -math.inf
         """Expiry time of the lease that the file currently contains."""
         self._has_written = False
@@ -88,7 +88,7 @@ class FileHook(Hook):
             )
 
     def _replace(self, notice: RoleNotice, lease: Lease | None) -> None:
-        """Replace the file atomically. It is not synced, because its content is stale after a machine crash anyway."""
+        """Replace the file atomically, without fsync. Its content would be outdated after a machine crash anyway."""
         found = self._read()
         if self._has_written and found is not None and found.member != notice.member:
             self._other_writer = found.member
@@ -107,7 +107,7 @@ class FileHook(Hook):
             return None
 
     def _previous_valid_until(self) -> Instant:
-        """Return the lease expiry time that a previous agent process left in the file, or the current time if none.
+        """Return the lease expiry time that a previous agent process left in the file, or else the current time.
 
         The value may be too high if the machine has rebooted since then.
         """
@@ -125,7 +125,7 @@ def _leader_file(notice: RoleNotice, lease: Lease | None) -> LeaderFile:
 
 
 def is_mount_point(path: Path, mounts: Path = Path("/proc/self/mountinfo")) -> bool:
-    """Return whether something is mounted at exactly this path, so that it cannot be replaced. Linux only."""
+    """Return whether a file or directory is mounted at exactly this path. Always `False` outside Linux."""
     try:
         lines = mounts.read_text(errors="surrogateescape").splitlines()
     except OSError:

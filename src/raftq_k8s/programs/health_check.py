@@ -33,7 +33,7 @@ class HealthCheck:
         if not self._host or not (self._is_url or (parts.scheme == "tcp" and self._port and not parts.path)):
             raise ValueError(f"{target!r} is neither an http(s) URL nor HOST:PORT")
         if not _is_local(self._host, own_addresses):
-            raise ValueError(f"{target!r} is not in this pod: use localhost")
+            raise ValueError(f"cannot check {target!r}: the host must be localhost or an IP address of this pod")
 
     async def find_problem(self) -> str | None:
         """Run the check, and return why it failed, or `None` if the application is healthy."""

@@ -32,7 +32,7 @@ class Check(Protocol):
 
 
 def check_timeout_s(unhealthy_after: Milliseconds) -> float:
-    """Return the timeout of one check in seconds, chosen so that at least two checks fit into `unhealthy_after`."""
+    """Return the timeout of one health check in seconds: half of `unhealthy_after`, but at most 5 seconds."""
     return min(_MAX_TIMEOUT_S, unhealthy_after / 2000)
 
 
@@ -47,10 +47,9 @@ class StartedApplicationWatch:
         self._check = check
         self._interval_s = interval_s
         self._has_failed = False
-        """Whether this check last reported a failure.
+        """Whether the health check, rather than the application itself, marked the application as unhealthy.
 
-        The application can also report its own health, and a successful check must clear only a failure that the check
-        itself reported.
+        A successful check must not clear a failure that the application reported.
         """
 
     @property
@@ -58,7 +57,7 @@ class StartedApplicationWatch:
         return self._application.state().healthy
 
     async def run(self) -> None:
-        """Check until cancelled."""
+        """Check the application's health periodically while it serves as the leader, until cancelled."""
         while True:
             term = self._application.promoted_in()
             if term is None:
@@ -99,7 +98,7 @@ class PermanentApplicationWatch:
         return self.problem is None
 
     async def run(self) -> None:
-        """Check until cancelled."""
+        """Check the application's health periodically, until cancelled."""
         while True:
             await self.check()
             await asyncio.sleep(check_interval_s(self._unhealthy_after))

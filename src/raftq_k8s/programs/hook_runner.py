@@ -19,7 +19,7 @@ class HookRunner:
         self._hooks = hooks
         self._loop = ControlLoop(log)
         self.calls = Counter({(hook.name, outcome): 0 for hook in hooks for outcome in ("done", "failed", "killed")})
-        """Number of calls by hook and outcome: `done`, `failed`, or `killed` (timed out or superseded)."""
+        """Number of calls by hook name and outcome: `done`, `failed`, or `killed` (timed out or cancelled)."""
 
     async def call(self, call: HookCall) -> None:
         """Call all hooks concurrently and wait for all of them. Then raise the first `HookFailed`, if any."""

@@ -44,10 +44,9 @@ class RoleNotice(msgspec.Struct, frozen=True):
 
 
 class Hook:
-    """Base class of the hooks.
+    """Base class of the hooks, which tell the application to start or stop.
 
-    Each method may be cancelled, and must then leave none of the hook's own work running. Each raises `HookFailed` on
-    failure.
+    Each method raises `HookFailed` on failure. A method that is cancelled must not leave any of its own work running.
     """
 
     name: str
@@ -61,7 +60,7 @@ class Hook:
         raise NotImplementedError
 
     async def wait_stopped(self) -> None:
-        """Wait until the application has stopped, as far as this hook can tell. By default, `stop` has ensured that."""
+        """Wait until the application has stopped, as far as this hook can tell. By default, return immediately."""
 
     async def announce_leader(self, notice: RoleNotice) -> None:
         """Tell the application on a follower which member is the leader. By default, do nothing."""
@@ -86,7 +85,7 @@ class NotifyHook(Hook):
 
 
 def environment(notice: RoleNotice) -> dict[str, str]:
-    """Return the environment variables that pass a notice to a command."""
+    """Return the `RAFTQ_*` environment variables that tell a command its role, the term and the leader."""
     return {
         "RAFTQ_ROLE": notice.role,
         "RAFTQ_TERM": str(notice.term),
@@ -100,7 +99,7 @@ def environment(notice: RoleNotice) -> dict[str, str]:
 
 
 class Webhook(NotifyHook):
-    """A hook that posts each notice to a URL as JSON. A status from 200 to 299 means success."""
+    """A hook that posts each change of role or leader to a URL as JSON. A status from 200 to 299 means success."""
 
     name = "webhook"
 
@@ -108,7 +107,10 @@ class Webhook(NotifyHook):
         self._url = url
 
     async def _notify(self, notice: RoleNotice) -> None:
-        """Post the notice on a new connection, because an idle one may be dead. The caller sets the timeout."""
+        """Post the notice as JSON. The caller sets the timeout.
+
+        Each call opens a new connection, because an idle connection may have been dropped.
+        """
         headers = {"Content-Type": "application/json"}
         no_timeout = aiohttp.ClientTimeout(total=None)
         connector = aiohttp.TCPConnector(socket_factory=create_client_socket)
@@ -121,7 +123,7 @@ class Webhook(NotifyHook):
             ):
                 if not 200 <= response.status < 300:
                     raise HookFailed(
-                        f"{self._url} responded with status {response.status} to the notification of the role "
+                        f"{self._url} responded with status {response.status} when notified that this member's role is "
                         f"{notice.role}"
                     )
         except (aiohttp.ClientError, OSError, asyncio.IncompleteReadError) as error:
@@ -139,12 +141,12 @@ class ApplicationState(msgspec.Struct, frozen=True, kw_only=True):
     wanted: Literal["running", "stopped"]
     """Whether the requesting program should be `running` or `stopped`.
 
-    If several programs poll the agent, only the first is told to run.
+    If several programs poll the agent, only one is told to run.
     """
     state: ApplicationCondition
     """State of the application as far as the agent knows: `stopped`, `starting`, `promoted` or `stopping`."""
     term: Term | None
-    """Raft term in which the application was started, which is its fencing token. `None` if it is not started."""
+    """Raft term in which the application was started, or `None` if it is not started. Use it as the fencing token."""
     lease_left_ms: Milliseconds
     """Milliseconds within which the application must have stopped unless a later response extends its lease.
 
@@ -194,7 +196,7 @@ class HttpHook(Hook):
         """Create the hook. `on_exit` is called with the term if the program stops polling."""
         self._on_exit = on_exit
         self.claim: ProgramClaim | None = ProgramClaim()
-        """Tracks which of the polling programs may run. `None` if a watchdog runs the program."""
+        """Tracks which of the polling programs may run. `None` if the agent was started by `raftq run`."""
         self.started = asyncio.Event()
         """Set while the application should be running."""
         self._promoted: asyncio.Future[None] | None = None
@@ -243,7 +245,10 @@ class HttpHook(Hook):
 
 
 class HttpPromotionHook(HttpHook):
-    """An HTTP hook for an application that reports only its promotion, because a watchdog observes its exit."""
+    """The HTTP hook of an agent under `raftq run`: the application only needs to report `promoted`.
+
+    No `stopped` report is needed, because `raftq run` sees the application exit.
+    """
 
     def __init__(self, on_exit: Callable[[Term], None]) -> None:
         super().__init__(on_exit)

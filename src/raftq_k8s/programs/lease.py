@@ -61,32 +61,38 @@ CLOCK_RATE_MARGIN: Final = 0.9
 FIRST_TERM: Final = Term(1)
 """First term of a new cluster. A recovered or restored cluster begins with a higher term."""
 LONGEST_LEASE: Final = 60_000
-"""Longest lease in milliseconds. A program whose start is missing from the log stops within this time (rule 6)."""
+"""Maximum value of `raftq run --lease`, in milliseconds.
+
+A recovered or restored cluster waits at least this long for programs of the earlier cluster to stop (rule 6).
+"""
 
 
 class RaftView(msgspec.Struct, frozen=True):
-    """A snapshot of this member's Raft state."""
+    """A point-in-time view of this member's Raft state, as needed to grant leases to programs."""
 
     now: Instant
-    """The current time. It is read before the other fields, so it may be too early but is never too late."""
+    """Time at which this view was taken. The clock is read first, so the other fields are at least this recent."""
     term: Term
     leads: bool
     """Whether this member is the leader, is in contact with a quorum, and has applied the first entry of its term."""
     quorum_until: Instant
     """Time at which the leadership expires if no more messages arrive. Undefined if this member is not the leader."""
     first_term: Term = FIRST_TERM
-    """First term of this cluster."""
+    """Term with which this cluster began. It is above 1 if the cluster was recovered or restored."""
     latest_start: Term = NO_TERM
     """Latest term in which a program was started, according to the log."""
 
     @property
     def may_lack_start(self) -> bool:
-        """Whether a program that was started before this cluster was created may still be running (rule 6)."""
+        """Whether a program of an earlier cluster may still be running without appearing in the Raft log.
+
+        This is assumed until this cluster has started a program of its own (rule 6).
+        """
         return self.latest_start < self.first_term
 
 
 class Lease(msgspec.Struct, frozen=True):
-    """The deadlines at which the application is stopped unless its lease is renewed."""
+    """An application lease: the deadlines for stopping the application if the lease is not renewed."""
 
     term: Term
     terminate_at: Instant
@@ -112,20 +118,20 @@ def view_raft(now: Instant, status: NodeStatus, record: BootstrapRecord | None, 
 
 
 def granted_until(raft: RaftView, vote_refusal_period: Milliseconds, lease: Milliseconds) -> Instant:
-    """Return the time until which the program may run, even if this member loses its leadership (rule 2).
+    """Return the expiry time of a lease that is granted now.
 
-    `vote_refusal_period` is the longest time for which a voter refuses to elect a new leader after it has heard from
-    the current one.
+    The program may run until then, even if this member loses its leadership (rule 2). `vote_refusal_period` is how long
+    a voter may refuse to elect a new leader after hearing from the current one.
     """
     nobody_elected_before = min(raft.now, raft.quorum_until - vote_refusal_period)
     return nobody_elected_before + CLOCK_RATE_MARGIN * lease
 
 
 def ends_at(lease: Milliseconds, elected_at: Instant, granted_at: Instant = NEVER) -> Instant:
-    """Return the time by which a program has certainly stopped, because its lease has expired (rule 4).
+    """Return the time at which a program's lease has certainly expired, so that the next program may start (rule 4).
 
-    `elected_at` is when this leader was elected, or `NEVER` if it recorded the program's start itself. `granted_at` is
-    when it last granted time to the program.
+    `elected_at` is when this leader was elected, or `NEVER` if this leader itself allowed the program to start.
+    `granted_at` is when this leader last renewed the lease.
     """
     return max(elected_at, granted_at) + lease
 
@@ -133,9 +139,9 @@ def ends_at(lease: Milliseconds, elected_at: Instant, granted_at: Instant = NEVE
 def forgotten_until(
     raft: RaftView, elected_at: Instant, longest: Milliseconds, in_new_cluster: Milliseconds
 ) -> Instant:
-    """Return the time by which any program whose start is missing from the log has stopped (rule 6).
+    """Return the time until which a leader must wait for programs of an earlier cluster to stop (rule 6).
 
-    `elected_at` is when this leader was elected. Such a program is assumed to have the lease `longest` if this cluster
-    continues an earlier one, and the lease `in_new_cluster` if no earlier cluster is known.
+    The wait begins at `elected_at`, when this leader was elected. It lasts `longest` in a recovered or restored
+    cluster, and `in_new_cluster` otherwise.
     """
     return elected_at + (longest if raft.first_term > FIRST_TERM else in_new_cluster)

@@ -16,10 +16,10 @@ _INTERVAL_S: Final = 1.0
 
 
 async def reap_orphans() -> None:
-    """Reap zombie children until cancelled.
+    """Reap zombie child processes once a second, until cancelled.
 
-    The event loop promptly reaps the processes that it has started, and needs their exit codes. To avoid taking those,
-    this function reaps only children that were already zombies in the previous round.
+    A child is reaped only if it was already a zombie a second earlier. This gives the event loop time to collect the
+    exit codes of the processes that it started.
     """
     ended: set[int] = set()
     while True:

@@ -28,7 +28,7 @@ from raftq_k8s.programs.lease import Lease
 from raftq_k8s.raft.types import Instant, Milliseconds
 
 _KEYS_REMEMBERED: Final[Milliseconds] = 3000.0
-"""A program that has a key polls several times within this period, so a longer silence means that it is gone."""
+"""Milliseconds without a poll after which a waiting `raftq run --server` process is considered gone."""
 _PLAIN: Final = r"^[A-Za-z0-9_./-]*\Z"
 
 
@@ -38,14 +38,12 @@ class Program(msgspec.Struct, frozen=True):
     key: Annotated[str, msgspec.Meta(max_length=64, pattern=_PLAIN)] = ""
     """Random key that is new for each start of the program. Empty if the program sends no key."""
     container: Annotated[str, msgspec.Meta(max_length=256, pattern=_PLAIN)] = ""
-    """Identity of the program's container, if a restart of that container proves the exit (`run/container.py`)."""
+    """Identity of the program's container. Empty if a container restart would not prove that the program exited."""
     instance: Instant = 0.0
-    """Start time of this instance of the container, which is used to order the instances."""
+    """Time since boot at which the sender started, in milliseconds. It orders the restarts of one container."""
 
     def replaces(self, former: "Program") -> bool:
-        """Return whether this program runs in a later instance of the same container, which proves that `former`
-        exited.
-        """
+        """Return whether this program runs in the container of `former` after a restart, so `former` has exited."""
         return former.container != "" and former.container == self.container and former.instance < self.instance
 
 
@@ -55,9 +53,9 @@ class ProgramClaim:
     def __init__(self) -> None:
         self._program: Program | None = None
         self._asked_at: Instant = 0.0
-        """Time of the admitted program's latest request."""
+        """Time of the latest request from the program that is allowed to run."""
         self._told: Lease | None = None
-        """Latest lease that was sent to the admitted program."""
+        """Latest lease that was sent to the program that is allowed to run."""
         self._is_promoted = False
         self._key_seen_at: Instant | None = None
         self._wanted_since: Instant = 0.0
@@ -67,7 +65,10 @@ class ProgramClaim:
         self._wanted_since = now
 
     def admits(self, program: Program, now: Instant) -> bool:
-        """Record a request, and return whether its program may run once the Raft log records it."""
+        """Record a poll from `program`, and return whether it is the one program that may run.
+
+        The first program to poll is chosen. The caller must record it in the Raft log before telling it to run.
+        """
         if program.key:
             self._key_seen_at = now
         elif not self._is_promoted and self._key_seen_at is not None and now < self._key_seen_at + _KEYS_REMEMBERED:
@@ -80,22 +81,29 @@ class ProgramClaim:
         return True
 
     def told(self, lease: Lease) -> None:
-        """Record the lease that is being sent to the admitted program."""
+        """Record the lease that is being sent to the program that is allowed to run."""
         self._told = lease
 
     def promoted(self) -> None:
         self._is_promoted = True
 
     def belongs_to(self, program: Program) -> bool:
-        """Return whether `program` is the program that was admitted, judging by its key."""
+        """Return whether `program` has the same key as the program that is allowed to run.
+
+        If no program has been chosen, only a program without a key matches.
+        """
         return program.key == ("" if self._program is None else self._program.key)
 
     def is_replaced_by(self, program: Program) -> bool:
-        """Return whether a request from `program` proves that the admitted program has exited."""
+        """Return whether `program` comes from the chosen program's container after a restart of that container."""
         return self._program is not None and program.replaces(self._program)
 
     def is_silent(self, now: Instant) -> bool:
-        """Return whether the admitted program has stopped polling, or all waiting programs are gone (rule 3)."""
+        """Return whether the program has stopped polling the agent, and must be treated as failed (rule 3).
+
+        If no program has been chosen yet, return whether all waiting programs have stopped polling. A program without a
+        key never counts as failed.
+        """
         if self._program is None and self._key_seen_at is not None:
             return now >= max(self._key_seen_at, self._wanted_since) + _KEYS_REMEMBERED
         if self._told is None:  # no lease was sent yet, because the program is not in the Raft log yet
@@ -103,7 +111,7 @@ class ProgramClaim:
         return self._has_key and now >= self._told.terminate_at
 
     def ends_by(self, granted: Instant) -> Instant:
-        """Return the time by which the admitted program has certainly stopped.
+        """Return the time by which the program has certainly stopped, because every lease it received has expired.
 
         `granted` is the expiry time of the latest lease that a program without a key could have read.
         """

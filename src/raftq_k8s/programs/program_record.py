@@ -28,14 +28,17 @@ from raftq_k8s.state.commands import ApplicationStarting, ApplicationStopped
 from raftq_k8s.state.machine import ApplicationHolder
 
 COMMIT_ERRORS: Final = (NoLeader, NotLeader, NotStarted, OutcomeUnknown, Overloaded)
-"""Errors of a commit that can be retried: the program polls again, and the commit is repeated if still needed."""
+"""Transient errors of a Raft commit. The commit is retried on the program's next poll."""
 _TIMEOUT_S: Final = 0.8
-"""Timeout for a commit or a read. It is shorter than the request timeout of `raftq run --server`."""
+"""Timeout in seconds for a Raft commit or read. It is below the 1-second request timeout of `raftq run --server`."""
 
 
 class ProgramRecord:
     def __init__(self, node: Raftq, agent: str, stops_within_ms: int) -> None:
-        """Create the record. `agent` is the name under which the Raft log records this process as the lease holder."""
+        """Initialize the object.
+
+        `agent` is this agent's name as the holder of the application lease in the Raft log.
+        """
         self._node = node
         self._agent = agent
         self._stops_within_ms = stops_within_ms
@@ -50,15 +53,15 @@ class ProgramRecord:
         return self._node.state.application == holder and self._node.status().term == term
 
     def is_about(self, program: Program) -> bool:
-        """Return whether the Raft log records this start of the program as the one that may run."""
+        """Return whether the Raft log records `program`, identified by its key, as the holder of the lease."""
         named = _program_of(self._node.state.application)
         return named is not None and named.key == program.key
 
     async def release(self, asks: Program, *, has_stopped: bool) -> bool:
-        """Release the lease of a program from an earlier term, if this request proves that the program has exited.
+        """Release the application lease of an earlier term, if a request from `asks` proves that its program exited.
 
-        Return whether the lease was released. Raise `NoLeader`, `NotStarted`, `Overloaded` or `OutcomeUnknown` if that
-        is unknown, in which case the program must repeat its report.
+        `has_stopped` is whether the request is an exit report. Return whether the lease was released. Raise `NoLeader`,
+        `NotStarted`, `Overloaded` or `OutcomeUnknown` if that is unknown; the program must then repeat its report.
         """
         if not (has_stopped and asks.key) and not _proves_end(asks, self._node.state.application, has_stopped):
             return False

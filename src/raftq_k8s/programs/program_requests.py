@@ -24,7 +24,7 @@ from raftq_k8s.raft.types import NO_TERM, Instant, Term
 log = logging.getLogger(__name__)
 
 _HELD_S: Final = 0.5
-"""Longest time for which a new leader delays its response to a program while the application is about to start."""
+"""Maximum seconds for which the leader delays a response while it waits for permission to start the application."""
 
 
 class Application(Protocol):
@@ -59,8 +59,8 @@ class ProgramRequests:
     async def answer(self, program: Program) -> ApplicationState:
         """Return the state that tells a polling program whether to run.
 
-        Only one program is told to run, but all get the same `state` and `holder`. If a new leader is still waiting for
-        the previous application to stop, it delays the response briefly in case that wait is about to finish.
+        Only one program is told to run, but all get the same `state` and `holder`. A new leader that cannot start the
+        application yet delays the response by up to 0.5 seconds, in case it can by then.
         """
         await self._accept_proof(program)
         if program.key and self._hook is not None and self._may_start_soon(program):
@@ -92,7 +92,10 @@ class ProgramRequests:
         return leads and not self._lease.suspended and not self._record.is_about(program)
 
     async def _accept_proof(self, program: Program) -> None:
-        """Record an earlier program's exit if this request proves it, even if a previous agent process started it."""
+        """Record that the previous program has exited if `program` comes from the same container after a restart.
+
+        This works even if an earlier agent process started the previous program.
+        """
         if self._claim is None:
             return
         if self._claim.is_replaced_by(program):
@@ -102,10 +105,9 @@ class ProgramRequests:
                 await self._record.release(program, has_stopped=False)
 
     async def _answer_now(self, program: Program, *, has_stopped: bool = False) -> ApplicationState:
-        """Return the state for this program without waiting for the application to start.
+        """Return the response for `program` without waiting for the application to be started.
 
-        `has_stopped` means that the program is reporting its exit, possibly not for the first time, and must not be
-        told to run.
+        Pass `has_stopped` if the request is an exit report, so that the program is not told to run again.
         """
         claim, term = self._claim, None if has_stopped else self._running_term()
         if claim is None:
@@ -136,7 +138,9 @@ class ProgramRequests:
         # A key identifies one start. In `fenced` mode, that start may exit after the next term has begun.
         has_ended = state == "stopped" and claim is not None and program.key != "" and claim.belongs_to(program)
         if term != now.term and not has_ended:
-            raise ReportRejected(f"the report is about term {term}, but the current term is {now.term}")
+            raise ReportRejected(
+                f"cannot accept a report for term {term}, because the application's current term is {now.term}"
+            )
         if state == "promoted":
             if now.wanted != "running":
                 raise ReportRejected("the application is not allowed to run on this member: stop it")
@@ -144,7 +148,8 @@ class ProgramRequests:
             self._hook.promoted(Term(now.term or NO_TERM))
         elif claim is not None and not claim.belongs_to(program):
             raise ReportRejected(
-                "the report does not come from the program that this agent allowed to run, or no program is running"
+                "cannot accept the exit report: no program is running, or the sender is not the program that this "
+                "agent allowed to run"
             )
         else:
             self._program_ended()
@@ -157,7 +162,7 @@ class ProgramRequests:
 
 
 async def _wait_until_begun(hook: HttpHook) -> None:
-    """Wait until the hook is ready for reports, but for at most `_HELD_S` seconds."""
+    """Wait until `hook.start` has been called, but for at most `_HELD_S` seconds."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(_HELD_S):
             await hook.started.wait()

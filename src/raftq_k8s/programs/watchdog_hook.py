@@ -1,4 +1,7 @@
-"""The hook for `raftq run`, which has the watchdog process (`run/watchdog.py`) start and stop COMMAND."""
+"""The hook of an agent under `raftq run`.
+
+It tells the watchdog process (`run/watchdog.py`) to start and stop COMMAND.
+"""
 
 import asyncio
 import contextlib
@@ -18,7 +21,7 @@ from raftq_k8s.run.watchdog import PACKET_BYTES
 log = logging.getLogger(__name__)
 
 _REPEAT_S: Final = 0.2
-"""Interval at which an order to the watchdog is repeated until it is answered, because a busy watchdog may miss one."""
+"""Seconds after which an unanswered start or stop request is sent to the watchdog again."""
 
 
 class WatchdogHook(Hook):
@@ -41,11 +44,11 @@ class WatchdogHook(Hook):
         self._kill_at: Instant = 0.0
         self._environment: dict[str, str] = {}
         self._running: bool | None = None
-        """Whether the latest start of COMMAND is running, or `None` while that is unknown."""
+        """Whether COMMAND is running, or `None` if the watchdog has not answered the latest start request yet."""
         self._exit = 0
         self._stops = first
         self._stopped = 0
-        """Number of the latest stop order that the watchdog has answered."""
+        """Sequence number of the latest stop request that the watchdog has confirmed."""
         self._reported = asyncio.Event()
         self._listening = False
 
@@ -90,7 +93,9 @@ class WatchdogHook(Hook):
         except BlockingIOError:
             pass
         except OSError as error:
-            raise HookFailed("the watchdog process of raftq run has exited") from error
+            raise HookFailed(
+                "cannot start or stop COMMAND, because the watchdog process of raftq run has exited"
+            ) from error
 
     def _receive(self) -> None:
         try:

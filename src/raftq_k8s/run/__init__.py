@@ -1,1 +1,1 @@
-"""The processes of `raftq run`. They use only the standard library, so that they also work in images without Python."""
+"""The processes of `raftq run`. They need only the standard library, so a minimal interpreter can run them."""

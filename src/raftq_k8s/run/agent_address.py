@@ -1,4 +1,4 @@
-"""Parses the agent addresses and reads the token that `raftq run` is given.
+"""Parses the agent addresses and reads the API token for `raftq run`.
 
 This module has few imports, because every wrapper process loads it.
 """
@@ -11,11 +11,11 @@ from raftq_k8s.release import VERSION
 from raftq_k8s.text_input import read_text, trim
 
 RELEASE = {"User-Agent": f"raftq/{VERSION}"}
-"""Header that is sent with every request, so that agents can treat older versions of the wrapper differently."""
+"""The `User-Agent` header, which tells the agents the version of `raftq run`."""
 SET_TOKEN = "set the token with --token-file FILE, RAFTQ_TOKEN_FILE or RAFTQ_TOKEN"
 _DEFAULT_PORT = 7480
 _PORT_FOR_MEMBERS = b"This port is for members"
-"""The first bytes of an agent's response to an HTTP client that connects to its member port.
+"""The beginning of the response body that an HTTP client gets if it connects to an agent's Raft port by mistake.
 
 Released clients compare these bytes too, so they are a fixed marker that `transport/websocket.py` must keep sending.
 """
@@ -42,7 +42,7 @@ def parse_address(url: str) -> tuple[str, int]:
 
 
 def describe_other_server(status: int, body: bytes) -> str:
-    """Describe the server behind a response that did not come from an agent's HTTP API."""
+    """Return an error message for an HTTP response that did not come from an agent's HTTP API."""
     if body.startswith(_PORT_FOR_MEMBERS):
         return (
             f"this port carries Raft traffic between the agents; use their HTTP port instead ({_DEFAULT_PORT} by "
@@ -52,12 +52,12 @@ def describe_other_server(status: int, body: bytes) -> str:
 
 
 def current_token(text: str) -> str:
-    """Return the token on the first line. During a token rotation, the text has a second line."""
+    """Return the first line of `text`, which is the current API token. A second line exists during a token rotation."""
     return trim(trim(text).partition("\n")[0])
 
 
 def read_token(file: Path) -> str:
-    """Return the current token from a file. Raise `ValueError` if the file cannot be read."""
+    """Return the API token on the first line of a file. Raise `ValueError` if the file cannot be read."""
     try:
         return current_token(read_text(file))
     except (OSError, ValueError) as error:

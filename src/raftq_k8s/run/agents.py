@@ -19,12 +19,12 @@ from raftq_k8s.run.wrapper import Request
 
 _CONNECT_S = 1.0
 _PROBLEM = "urn:raftq:problem:"
-"""Prefix of the `type` of every error response from an agent."""
+"""Prefix of the `type` field in the JSON error responses of an agent."""
 _TOKEN_PROBLEMS = (f"{_PROBLEM}token-missing", f"{_PROBLEM}invalid-token")
 _RELEASED_POD_TOKEN_DETAILS = ("the token of this pod ", "the token belongs to the pod ", "this pod does not say ")
-"""Prefixes by which errors about a pod's service account token are recognized if they have no `token_kind`.
+"""The beginnings of the error messages with which agents before version 0.3.0 reject a service account token.
 
-Agents before version 0.3.0 do not send that field.
+Newer agents mark these errors with the field `token_kind` instead.
 """
 _OTHER_SERVER = "set --server to the address of the raftq agents, for example http://raftq.raftq:7480"
 
@@ -32,7 +32,7 @@ Address = tuple[str, int]
 
 
 class AgentUnavailable(Exception):
-    """The agent could not be reached or could not handle the request. Another agent may be able to."""
+    """The agent could not be reached or could not handle the request. The caller should try the next agent."""
 
 
 class RequestRefused(Exception):
@@ -62,7 +62,10 @@ class Names:
         """Whether `connect` must fail rather than wait for a DNS lookup."""
 
     def connect(self, host: str, port: int) -> socket.socket:
-        """Connect to the host's cached address, or look the host up unless `is_urgent` is set. May raise `OSError`."""
+        """Connect to a host, using its cached IP address if possible. May raise `OSError`.
+
+        If no address is cached or the cached one fails, look the host up in DNS, unless `is_urgent` is set.
+        """
         known = host if _is_ip_address(host) else self._known.get(host)
         if known is not None:
             try:
@@ -71,9 +74,7 @@ class Names:
                 if self.is_urgent or known == host:
                     raise
         elif self.is_urgent:
-            raise OSError(
-                "its IP address is not known yet, and waiting for DNS could delay a lease renewal or an exit report"
-            )
+            raise OSError("the host name has not been resolved yet, and this request is too urgent to wait for DNS")
         connected = socket.create_connection((host, port), _CONNECT_S)
         self._known[host] = connected.getpeername()[0]
         return connected
@@ -97,7 +98,7 @@ def _is_ip_address(host: str) -> bool:
 
 
 def _describe_refusal(answer: Mapping[str, Any], status: int) -> str:
-    """Return the message for a rejected request, with advice on the token options if the token was the cause.
+    """Return the error message for a rejected request. If the API token was the cause, add how to set it.
 
     Errors about a pod's service account token get no advice, because the agent's message already has the remedy.
     """
@@ -120,15 +121,15 @@ class _Connection(http.client.HTTPConnection):
 
 
 class Agents:
-    """The agents of one cluster, and the connection to the agent that is currently in use.
+    """HTTP client for the agents of one cluster. It uses one agent at a time, and fails over to the next.
 
-    The agents are tried in rounds. A round finishes when an agent responds successfully or when all have been tried. If
-    an agent points to the leader, the leader is tried next. This happens only once per round, because a proxy can cause
-    a follower to report an address that does not reach the leader.
+    A *round* is one pass through the agents, and finishes when one responds successfully or all have failed. If an
+    agent reports the leader's address, that address is tried next. This happens only once per round, because behind a
+    proxy the address may not reach the leader.
     """
 
     def __init__(self, given: Sequence[Address], election: str, token_file: Path | None) -> None:
-        """Create the client. `given` has at least one address of a Service or an agent, all of the same cluster."""
+        """Create the client. `given` contains the addresses from `--server`, and must not be empty."""
         self._given = given
         self._election = election
         self._token_file = token_file
@@ -137,14 +138,14 @@ class Agents:
         self._address = given[0]
         """Address of the agent that is currently in use."""
         self._asked: set[Address] = set()
-        """Addresses that have failed in the current round."""
+        """Addresses that have failed so far in the current pass through the agents."""
         self._has_followed_hint = False
-        """Whether an agent's pointer to the leader has been followed in the current round."""
+        """Whether a follower's redirect to the leader has been followed in the current pass through the agents."""
         self._connection: _Connection | None = None
 
     @property
     def begins_round(self) -> bool:
-        """Whether a new round is beginning, because the latest request succeeded or all agents have failed."""
+        """Whether the next request begins a new pass through the agents: the last one succeeded, or all have failed."""
         return not self._asked
 
     def send(self, request: Request, *, urgent: bool) -> socket.socket:
@@ -170,7 +171,10 @@ class Agents:
         return self._connection.sock
 
     def receive(self) -> dict[str, Any]:
-        """Read and return the response once its socket is readable. Raise `AgentUnavailable` or `RequestRefused`."""
+        """Read and return the JSON response. Call this when the socket that `send` returned is readable.
+
+        May raise `AgentUnavailable` or `RequestRefused`.
+        """
         assert self._connection is not None
         answer: dict[str, Any] = {}
         try:
@@ -190,7 +194,9 @@ class Agents:
         except (OSError, http.client.HTTPException, ValueError, TypeError) as error:
             raise self.unavailable(error) from error
         if response.status != 200:
-            raise self.unavailable("it is not the Raft leader, and the cluster may have no leader", leader)
+            raise self.unavailable(
+                "that agent is not the Raft leader; the cluster may currently have no leader", leader
+            )
         self._begin_round()
         return answer
 
@@ -237,7 +243,7 @@ class Agents:
         self._has_followed_hint = False
 
     def search(self) -> None:
-        """Resolve the `--server` host names in the background, because all agents may have new addresses by now."""
+        """Refresh the cached IP addresses of the `--server` hosts in the background."""
         for host, _ in self._given:
             self._names.search(host)
 

@@ -32,33 +32,33 @@ from raftq_k8s.run.wrapper import Request, Wrapper
 PROJECTED_TOKEN = Path("/var/run/secrets/raftq/token")
 _NAMESPACE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
 _RETRY_MS = (50.0, 100.0, 200.0, 500.0, 1000.0)
-"""Successive retry delays after rounds in which no agent responded successfully."""
+"""Back-off delays in milliseconds after all agents have failed to respond. The last delay repeats."""
 _QUIET_ROUNDS = 3
-"""Number of failed rounds that are normal during a Raft election. Only further failures are logged."""
+"""Number of times that all agents may fail before an error is logged. Some failures are normal in a Raft election."""
 _CONFLICT = 409
 _REPORT_MS = 5000.0
-"""Time for which an exiting wrapper keeps trying to report the program's exit.
+"""Milliseconds for which `raftq run` keeps trying to report the program's exit before it exits itself.
 
-If the report fails, the next start has to wait for other proof or for the lease to expire.
+Without the report, a standby has to wait for other proof of the exit, or for the lease to expire.
 """
 _KEEPS_REPORT_MS = 600_000.0
-"""Time for which an exiting wrapper keeps trying to report the exit of a program with `--on-outage keep`.
+"""Milliseconds for which `raftq run --on-outage keep` keeps trying to report the program's exit before it exits.
 
-It is longer because the next start might otherwise wait for an operator. The kubelet usually kills the process much
-earlier.
+The time is long because without the report, a standby may have to wait for an operator. In a terminating pod, the
+kubelet usually kills the process much earlier.
 """
 _KEEP_IS_UNKNOWN = "the agents' version does not support --on-outage keep: upgrade the agents, or remove the option"
 _REPORTS_ON = (
-    "the program has exited, but no agent responds. Still trying to report the exit; if that fails, run raftq "
+    "cannot report the program's exit, because no agent responds; retrying. If the report never succeeds, run raftq "
     "elections release so that a standby can start"
 )
 _SHORT_MS = 10_000.0
-"""A program that exits within this time has probably failed to start."""
+"""Run time in milliseconds below which a program's exit is logged with a hint on why it may have failed to start."""
 _WHY_IT_ENDED = {
-    0: "It must stay in the foreground, because its background processes are killed when it exits. If it is meant to "
+    0: "The program must stay in the foreground: when it exits, its background processes are killed. If it is meant to "
     "finish, use a CronJob instead",
-    126: "The program's output should show which file could not be executed",
-    127: "The program's output should show which command is missing from the image",
+    126: "This exit code usually means that a file could not be executed: check the program's output",
+    127: "This exit code usually means that a command is missing from the image: check the program's output",
 }
 _WHY_NOT_EXECUTED = {
     "No such file or directory": "its interpreter (the #! line of a script) or dynamic loader is not in this image",
@@ -75,7 +75,7 @@ class RunCandidate:
         health_check: HealthCheck | None = None,
         termination_log: TerminationLog | None = None,
     ) -> None:
-        """Create the candidate. Pass `termination_log` only if the container's exit proves the program's exit."""
+        """Create the candidate. Pass `termination_log` only if the program cannot outlive this container."""
         self._wrapper = wrapper
         self._agents = agents
         self._watchdog = watchdog
@@ -83,7 +83,7 @@ class RunCandidate:
         self._request: Request | None = None
         """The request that has been sent and not yet answered, if any."""
         self._answers = watchdog
-        """Socket on which the response to the open request arrives."""
+        """Socket on which the response to the pending request arrives. The watchdog's socket if none is pending."""
         self._asked_at = self._retry_at = 0.0
         self._failed_rounds = 0
         self._last_message = ""
@@ -98,11 +98,14 @@ class RunCandidate:
         """Time at which the watchdog last reported that it had started the program."""
         self._health_check = health_check
         self._health: HealthWatch | None = None
-        """Health watch of the running program, if it has a health check."""
+        """The background health checker, or `None` if there is no health check or the program should not run."""
         self._signals, self._signal_writer = socket.socketpair()
 
     def run(self) -> int:
-        """Run until the program exits on its own or fails its health check, or until SIGTERM. Return the exit code."""
+        """Take part in the election, and return the exit code for `raftq run`.
+
+        Return after the program exits on its own or fails its health check, or after SIGTERM.
+        """
         self._signal_writer.setblocking(False)
         signal.set_wakeup_fd(self._signal_writer.fileno())
         signal.signal(signal.SIGTERM, self._end)
@@ -221,11 +224,14 @@ class RunCandidate:
 
     @property
     def _is_urgent(self) -> bool:
-        """Whether requests are time-critical, because the lease must be renewed or an exit must be reported."""
+        """Whether requests must not wait for DNS, because the program is running or this process is exiting."""
         return self._program_runs or self._is_ending
 
     def _change(self, change: Callable[[], None]) -> None:
-        """Change the wrapper's state, send the resulting order to the watchdog, and drop an obsolete request."""
+        """Call `change` to update the election state, and then tell the watchdog whether to run the program.
+
+        Also update the termination log and the health checker, and cancel the pending request if it is obsolete.
+        """
         change()
         if self._termination_log is not None:
             self._termination_log.name_start(self._wrapper.unreported_key)  # must be written before the program starts
@@ -237,7 +243,7 @@ class RunCandidate:
             self._forget_request()
 
     def _follow_health(self) -> None:
-        """Begin a new health watch when the program starts, and stop the watch when the program is told to stop."""
+        """Start the health checker when the program starts, and stop it when the program is told to stop."""
         if self._health is not None and not self._wrapper.is_wanted:
             self._health.end()
             self._health = None
@@ -245,7 +251,7 @@ class RunCandidate:
             self._health = HealthWatch(self._health_check.find_problem, self._wake)
 
     def _end_hanging_program(self, problem: str | None) -> None:
-        """Stop the program and exit with code 1 if its health check has found a problem.
+        """Begin to shut down with a non-zero exit code if the health check has reported a `problem`.
 
         This is not called while the agents are unreachable. No other pod could take over then, and the same outage may
         be what makes the check fail.
@@ -280,7 +286,7 @@ class RunCandidate:
         self._change(self._wrapper.ended)
 
     def _log_exit(self, report: dict[str, Any]) -> None:
-        """Log why the program exited, with a hint for a user who sees only a container that keeps restarting."""
+        """Log the program's exit. If it failed to start or ran for less than 10 seconds, add a troubleshooting hint."""
         ran_ms = boottime() - self._started_at
         if "error" in report:
             reason = next((why for known, why in _WHY_NOT_EXECUTED.items() if known in report["error"]), "")
@@ -293,7 +299,7 @@ class RunCandidate:
 
 
 def _place() -> dict[str, str]:
-    """Return the container, pod and namespace by which this wrapper identifies itself to the agents."""
+    """Return the container identity, pod name and namespace that this candidate sends to the agents."""
     namespace = ""
     with contextlib.suppress(OSError, UnicodeDecodeError):
         namespace = _NAMESPACE.read_text().strip()

@@ -43,7 +43,7 @@ _USAGE = """raftq run [--SETTING VALUE]… -- COMMAND
                  [--stop-timeout SECONDS] [--health-check URL] -- COMMAND
        raftq run --server URL [--token-file FILE] -- COMMAND"""
 OPTIONS = ("--election", "--server", "--token-file", "--lease", "--on-outage", "--stop-timeout", "--health-check")
-"""The options of `raftq run` itself, as opposed to the agent settings that it passes on."""
+"""The options of `raftq run` itself. Agent settings are not included."""
 _LEASE_S = (5.0, 60.0)
 _DEFAULT_LEASE_S = 10.0
 _ON_OUTAGE = ("stop", "keep")
@@ -51,7 +51,7 @@ _DEFAULT_SERVER = "http://127.0.0.1:7480"
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Parse the arguments, and replace this process with the watchdog.
+    """Parse the arguments, and replace this process with the watchdog process, which starts and stops COMMAND.
 
     Return an exit code only if nothing was run: 0 for `--help`, 2 for invalid arguments, and 126 or 127 for a command
     that cannot be executed.
@@ -89,7 +89,7 @@ def main(arguments: Sequence[str]) -> int:
 def _explain_missing(program: str) -> tuple[int, str]:
     """Return the exit code and the error message for a program that cannot be executed."""
     if program.startswith("-"):
-        return 2, "this looks like an option, but COMMAND begins after --: put the options of raftq run before --"
+        return 2, "expected COMMAND after --, but found an option: put the options of raftq run before --"
     path = Path(program)
     if "/" in program and path.is_dir():
         return _NOT_EXECUTABLE, "this is a directory: specify the path of the executable"
@@ -114,7 +114,7 @@ class _Parser(argparse.ArgumentParser):
 
 
 def _open_standard_streams() -> None:
-    """Open `/dev/null` for each standard stream that is closed, so that no socket gets its file descriptor."""
+    """Open `/dev/null` in place of a closed stdin, stdout or stderr, so that no socket gets that file descriptor."""
     for descriptor in range(3):
         try:
             os.fstat(descriptor)
@@ -165,8 +165,8 @@ def _candidate_command(own: list[str]) -> list[str]:
 def _parse_name(text: str) -> str:
     if not ELECTION_NAME.fullmatch(trim(text)):
         raise argparse.ArgumentTypeError(
-            f"{text!r} is not a valid election name: use letters, digits, dots and dashes, and start and end with a "
-            "letter or digit"
+            f"{text!r} is not a valid election name: use at most 253 letters, digits, dots, dashes and underscores, "
+            "and start and end with a letter or digit"
         )
     return trim(text)
 
@@ -195,9 +195,9 @@ def _parse_on_outage(text: str) -> str:
 
 
 def _find_escapes() -> str | None:
-    """Return an error message if this is a pod in which COMMAND could outlive this process, or `None` otherwise.
+    """Return an error message if this process runs in a pod but is not PID 1, or `None` otherwise.
 
-    Outside a pod, print a warning instead.
+    COMMAND could then outlive `raftq run`. Outside a pod, only print a warning.
     """
     if os.getpid() == 1:
         return None
@@ -235,15 +235,17 @@ def _follower_command(own: list[str]) -> list[str]:
 def _lock(server: str) -> None:
     """Wait until no other `raftq run` in this network namespace uses the same agent address.
 
-    A current agent allows only one program to run, whatever its network namespace (`programs/program_claim.py`). Agents
-    of version 0.1.0 allow every program that polls them, and wrappers of that version send no key, so any agent treats
-    them as one program.
+    The lock keeps two programs from running at the same time if version 0.1.0 is involved. Its agents let every polling
+    program run, and its wrappers send no key by which an agent could tell them apart. Current versions do not depend on
+    the lock (`programs/program_claim.py`).
     """
     reported = False
     while not hold_name(f"raftq-run {server}"[:_MAX_SOCKET_NAME]):
         if not reported:
             reported = True
-            print_unless_full(f"raftq run: waiting for another raftq run that uses {server} to exit")
+            print_unless_full(
+                f"raftq run: waiting to start, because another raftq run process is using the agent at {server}"
+            )
         time.sleep(_LOCK_RETRY_S)
 
 

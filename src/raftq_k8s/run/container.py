@@ -1,4 +1,4 @@
-"""Identifies the watchdog's container, so that its next instance can prove that this one has exited.
+"""Identifies the container of `raftq run`, so that a container restart can prove that the program has exited.
 
 This is one of the proofs in rule 5 of `programs/lease.py`. When PID 1 of a container exits, the kernel kills all other
 processes in it, and only then does the kubelet start the next instance. A watchdog that is PID 1 therefore knows, as
@@ -33,20 +33,26 @@ PROGRAM_HEADER = "Raftq-Program"
 The value is a JSON object with the fields of `Program` (`programs/program_claim.py`).
 """
 IDENTITY_VARIABLE = "_RAFTQ_CONTAINER"
-"""Environment variable that passes the result of `claim_container` to the controller. COMMAND does not get it."""
+"""Environment variable that passes the container's identity to the `raftq run` subprocess that talks to the agents.
+
+COMMAND does not get this variable.
+"""
 _MOUNTS = Path("/proc/self/mountinfo")
 _NETWORK = Path("/proc/self/ns/net")
 _TERMINATION_LOG = re.compile(r"^\d+ \d+ \S+ \S*/pods/([^/\s]+)/containers/([^/\s]+)/[^/\s]+ (/[^\\\s]+) ", re.M)
-"""Matches the mount of the termination log: `/dev/termination-log`, unless the pod sets `terminationMessagePath`."""
+"""Matches the termination log's line in `/proc/self/mountinfo`. Captures the pod UID, container name and path."""
 
 
 def container_of_watchdog() -> str | None:
-    """Return the container's identity in a controller process, or `None` if its restart would prove nothing."""
+    """Return the container identity that `raftq run` passed to this subprocess.
+
+    Return `None` if there is none. A container restart then does not prove that the program has exited.
+    """
     return os.environ.get(IDENTITY_VARIABLE) or None
 
 
 def claim_container() -> str:
-    """Claim this container, and return its identity as `POD-UID/CONTAINER/NETWORK-NAMESPACE`.
+    """Lock this container against a second instance, and return its identity: `POD-UID/CONTAINER/NETWORK-NAMESPACE`.
 
     Return an empty string unless this process is PID 1 of a container that a kubelet started, and no other instance of
     that container is running.
@@ -66,20 +72,20 @@ def claim_container() -> str:
     except OSError:
         return ""
     print_unless_full(
-        "raftq run: another instance of this container is still running, so a container restart cannot prove that "
-        "the program has exited, and a failover may have to wait for the lease to expire; delete the pod to fix this"
+        "raftq run: another instance of this container is still running. After a crash, failover may therefore have "
+        "to wait for the lease to expire. Delete the pod to fix this"
     )
     return ""
 
 
 def container_in(mounts: str) -> str | None:
-    """Return `POD-UID/CONTAINER` from the content of `/proc/self/mountinfo`, or `None` without a termination log."""
+    """Extract `POD-UID/CONTAINER` from `/proc/self/mountinfo` text. Return `None` if no termination log is mounted."""
     found = _TERMINATION_LOG.search(mounts)
     return None if found is None else f"{found[1]}/{found[2]}"
 
 
 def find_termination_log() -> Path | None:
-    """Return the path of the file that the kubelet copies into the pod's status when this container exits, if any."""
+    """Return the path of this container's termination log (`terminationMessagePath`), or `None` if it has none."""
     with contextlib.suppress(OSError):
         if found := _TERMINATION_LOG.search(_MOUNTS.read_text()):
             return Path(found[3])
@@ -87,7 +93,7 @@ def find_termination_log() -> Path | None:
 
 
 def hold_name(name: str) -> bool:
-    """Bind an abstract socket name, and hold it until this process exits, even across `exec`.
+    """Acquire a lock by binding an abstract Unix socket. The lock is held until this process exits, even across `exec`.
 
     Return whether the name was free. Raise `OSError` on any other failure, including a name longer than 107 bytes.
 

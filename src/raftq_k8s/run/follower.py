@@ -1,4 +1,4 @@
-"""The controller process of `raftq run --server`, which polls an agent and tells the watchdog when to run the program.
+"""The subprocess of `raftq run --server` that polls an agent and tells the watchdog when to run the program.
 
 It is a separate process because an HTTP request can be slow and the watchdog must never block. Each lease is counted
 from before the request was sent. If the agent does not respond, no order is sent, and the latest lease expires. The
@@ -32,7 +32,7 @@ from raftq_k8s.text_input import trim
 
 _POLL_INTERVAL_S = 0.25
 _RETRY_INTERVAL_S = 0.05
-"""Poll interval while the agent refuses connections, so that a restarted agent soon learns of the program's exit."""
+"""Seconds between polls while the agent refuses connections. It is short so that exit reports arrive quickly."""
 _TIMEOUT_S = 1.0
 _AFTER_REPORT_S = 0.01
 
@@ -46,11 +46,11 @@ class AgentEnded(AgentUnavailable):
 
 
 class ReportRefused(AgentUnavailable):
-    """The agent rejected a report, because that start has already finished or another program is running."""
+    """The agent rejected a state report with 409 Conflict, because it is outdated or another program is running."""
 
 
 class ApplicationClient:
-    """Client for an agent's `/v1/application`. In each method, `key` identifies one start of the program."""
+    """Client for an agent's `/v1/application`. The argument `key` is a random ID for one run of the program."""
 
     def __init__(self, url: str, token_file: str) -> None:
         """Create the client. Raise `ValueError` if `url` is invalid."""
@@ -59,11 +59,11 @@ class ApplicationClient:
         self._place = {"container": container_of_watchdog() or "", "instance": boottime()}
 
     def state(self, key: str) -> dict[str, Any]:
-        """Return the application state that the agent reports for this start. May raise `AgentUnavailable`."""
+        """Return the response of `GET /v1/application`. May raise `AgentUnavailable`."""
         return self._request("GET", key, None)
 
     def report(self, key: str, **report: object) -> None:
-        """Send a report about this start to the agent. May raise `AgentUnavailable` or `ReportRefused`."""
+        """Report the program's state with `PUT /v1/application`. May raise `AgentUnavailable` or `ReportRefused`."""
         self._request("PUT", key, json.dumps(report))
 
     def _request(self, method: str, key: str, body: str | None) -> dict[str, Any]:
@@ -114,11 +114,11 @@ class RunFollower:
         self._watchdog = watchdog
         self._start = 0
         self._key = urandom(8).hex()
-        """Key of the current start or, if there is none, of the next start."""
+        """Random ID of the program's current run, or of its next run if it is not running."""
         self._unreported: tuple[str, int | None] | None = None
-        """Key and term of a start whose exit has not yet been reported to the agent."""
+        """Key and Raft term of a program run whose exit has not yet been reported to the agent."""
         self._term: int | None = None
-        """Term of the current start."""
+        """Raft term in which the program was last started."""
         self._wanted = False
         self._may_run = False
         self._runs = False
@@ -154,7 +154,7 @@ class RunFollower:
         self._ending = True
 
     def _poll(self) -> str:
-        """Poll the agent once and send the resulting order. Return a status message to log, or an empty string."""
+        """Poll the agent once, and tell the watchdog to run or stop the program. Return a message to log, or `""`."""
         if self._ending:
             self._order_stop()
             return ""
@@ -172,7 +172,7 @@ class RunFollower:
             with contextlib.suppress(ReportRefused):
                 self._agent.report(urandom(8).hex(), state="stopped", term=state["term"])
         return (
-            "waiting, because this agent has allowed another program to run"
+            "waiting to start the program, because the agent has already allowed another program to run"
             if state["state"] in ("starting", "promoted")
             else ""
         )
@@ -201,9 +201,9 @@ class RunFollower:
             self._send({"start": 0, "stop": self._stops, "kill_at": self._kill_at})
 
     def _ended(self) -> None:
-        """Record and report the program's exit.
+        """Record the program's exit, and try to report it to the agent.
 
-        The next start gets a new key, so that a late report cannot affect it.
+        The next run gets a new key, so that a late report cannot affect it.
         """
         if self._may_run:
             self._unreported = self._key, self._term

@@ -1,4 +1,4 @@
-"""Handles environment variables of the user's image that COMMAND needs but that would break the wrapper's interpreter.
+"""Passes variables such as `LD_PRELOAD` on to COMMAND without letting them affect the interpreter of `raftq run`.
 
 An image may use variables to preload a library or to choose a different allocator. They are meant for the image's C
 library, whereas the directory `/raftq` brings its own. The launcher in that directory (`deploy/portable_folder.py`)
@@ -11,22 +11,28 @@ import os
 import re
 
 VARIABLE = "_RAFTQ_IMAGE_VARIABLES"
-"""Environment variable that passes the result of `take_hidden` to the controller. COMMAND does not get it."""
+"""Environment variable that carries variables such as `LD_PRELOAD`, as JSON, until they are set for COMMAND.
+
+Only the subprocess that talks to the agents gets this variable.
+"""
 _HIDDEN = (b"LD", b"MALL", b"GLIB")
-"""Prefixes of the variable names that the launcher hides. Some variables with these prefixes are harmless."""
+"""Name prefixes of the environment variables that the launcher in `/raftq` renames to hide them from glibc."""
 _DISTURBING = re.compile(
     r"GLIBC_TUNABLES|MALLOC_\w+|LD_(ASSUME_KERNEL|AUDIT|BIND_NO[TW]|DEBUG|DEBUG_OUTPUT|DYNAMIC_WEAK|HWCAP_MASK|"
     r"LIBRARY_PATH|ORIGIN_PATH|POINTER_GUARD|PREFER_MAP_32BIT_EXEC|PRELOAD|PROFILE|PROFILE_OUTPUT|SHOW_AUXV|"
     r"TRACE_LOADED_OBJECTS|USE_LOAD_BIAS|VERBOSE|WARN)"
 )
-"""Matches the variables that glibc reads (see ld.so(8) and mallopt(3)).
+"""Matches the names of the environment variables that glibc reads (see ld.so(8) and mallopt(3)).
 
 Only these are passed on a command line, because other hidden variables may contain secrets.
 """
 
 
 def take_hidden() -> dict[str, str]:
-    """Restore the harmless hidden variables to this process's environment, and return those that glibc would read."""
+    """Recover the environment variables that the launcher in `/raftq` renamed to hide them from glibc.
+
+    Return those that glibc reads, such as `LD_PRELOAD`. Restore the others to this process's environment.
+    """
     disturbing: dict[str, str] = {}
     for hidden in list(os.environb):
         name = bytes([hidden[0] & 0x7F]) + hidden[1:] if hidden else hidden
@@ -38,5 +44,5 @@ def take_hidden() -> dict[str, str]:
 
 
 def variables_for_command() -> dict[str, str]:
-    """Return the hidden variables that the controller must add to the environment of COMMAND."""
+    """Return the image's glibc variables, such as `LD_PRELOAD`, which only COMMAND must get."""
     return dict(json.loads(os.environ.get(VARIABLE) or "{}"))

@@ -13,7 +13,7 @@ from pathlib import Path
 
 _TASKS = Path("/proc/self/task")
 _SEARCHES = 5
-"""Maximum number of scans for newly forked processes in `signal_all`. The watchdog's next round continues the work."""
+"""Maximum number of times that one call of `signal_all` scans `/proc` for newly forked processes."""
 _NOT_FOUND, _NOT_EXECUTABLE = 127, 126
 """The exit codes that a shell uses for a command that is missing or not executable."""
 
@@ -65,14 +65,14 @@ class ProcessTree:
         self._command = command
         self._process: subprocess.Popen[bytes] | None = None
         self.others: set[int] = set()
-        """Children of the watchdog that do not belong to COMMAND."""
+        """Process IDs of the watchdog's children that are not part of COMMAND, and must not be signalled with it."""
 
     @property
     def pid(self) -> int | None:
         return None if self._process is None else self._process.pid
 
     def start(self, environment: dict[str, str], prepare: Callable[[], None]) -> None:
-        """Start COMMAND, calling `prepare` in the new process first. Raise `NotExecuted` on failure."""
+        """Start COMMAND, with `prepare` as its `preexec_fn`. Raise `NotExecuted` on failure."""
         if os.getpid() not in _processes():
             raise NotExecuted(_NOT_EXECUTABLE, f"{self._command[0]}: not started, because /proc is not mounted")
         try:
@@ -92,7 +92,10 @@ class ProcessTree:
             _signal(os.kill, self._process.pid, number)
 
     def signal_all(self, *numbers: int) -> None:
-        """Send the signals to COMMAND and all of its descendants, including those that are forked during the call."""
+        """Send the signals to COMMAND and all of its descendants.
+
+        Up to `_SEARCHES` scans look for processes that are forked during the call. Later forks are missed.
+        """
         family = {os.getpid()}
         for _ in range(_SEARCHES):
             known = len(family)
@@ -123,10 +126,10 @@ class ProcessTree:
 
 
 def _signal(send: Callable[[int, int], None], process: int, number: int) -> None:
-    """Send a signal to a process that may have exited or may belong to another user.
+    """Send a signal, ignoring the error if the process has exited or belongs to another user.
 
-    A process that the watchdog has no permission to kill keeps running, so the program's exit is never reported. If the
-    watchdog is PID 1, it exits instead, which makes the kernel kill every process in the container.
+    A process that the watchdog may not kill keeps running, so the program's exit is not reported. If SIGKILL is denied
+    and the watchdog is PID 1, the watchdog exits, which makes the kernel kill every process in the container.
     """
     try:
         send(process, number)

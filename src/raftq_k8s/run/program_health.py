@@ -16,11 +16,11 @@ from raftq_k8s.run.agent_address import RELEASE
 from raftq_k8s.text_input import trim
 
 INTERVAL_S = 3.0
-"""Interval between two checks in seconds, which is also the timeout of each check."""
+"""Seconds between two health checks. This is also the timeout of each check."""
 TRIES = 10
-"""Number of consecutive failed checks after which the program is replaced."""
+"""Number of consecutive failed health checks after which the singleton is stopped so that a standby takes over."""
 FIRST_TRIES = 100
-"""Number of consecutive failed checks after which a program that has not yet passed one is replaced.
+"""Number of failed health checks after which a singleton is stopped if it has not passed a check yet.
 
 It is higher than `TRIES` to allow for a slow start.
 """
@@ -59,7 +59,10 @@ class HealthCheck(NamedTuple):
             return f"{self.target}: {(error.strerror if isinstance(error, OSError) else None) or error}"
 
     def _connect(self, timeout_s: float) -> socket.socket:
-        """Connect without a name lookup, because the image may lack /etc/hosts. May raise `OSError`."""
+        """Connect to the target. May raise `OSError`.
+
+        `localhost` is not looked up, because the image may lack `/etc/hosts`. Instead, 127.0.0.1 and ::1 are tried.
+        """
         first, *others = _LOOPBACK if self.host == "localhost" else (self.host,)
         try:
             return socket.create_connection((first, self.port), timeout_s)
@@ -88,7 +91,7 @@ def parse_health_check(text: str) -> HealthCheck:
     if not host or not (is_url or (parts.scheme == "tcp" and port and not parts.path)):
         raise ValueError(f"{target!r} is neither an http URL nor HOST:PORT")
     if not _is_local(host):
-        raise ValueError(f"{target!r} is not in this pod: use localhost")
+        raise ValueError(f"cannot check {target!r}: the host must be localhost or an IP address of this pod")
     path = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
     return HealthCheck(target, host, port or 80, path if is_url else None)
 
@@ -108,7 +111,7 @@ def _is_local(host: str) -> bool:
 
 
 class HealthWatch:
-    """Checks the health of one start of the program in a background thread, until `end` is called."""
+    """Checks the program's health periodically in a background thread, until `end` is called."""
 
     def __init__(
         self,
@@ -122,7 +125,7 @@ class HealthWatch:
         self._interval_s = interval_s
         self._has_ended = Event()
         self.problem: str | None = None
-        """Reason for replacing the program, or `None` unless too many consecutive checks have failed."""
+        """Description of the failure once too many consecutive checks have failed, and `None` otherwise."""
         Thread(target=self._watch, name="health check", daemon=True).start()
 
     def end(self) -> None:

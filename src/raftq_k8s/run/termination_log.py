@@ -1,4 +1,4 @@
-"""Writes the identity of the current start to the container's termination log, so that the pod's status includes it.
+"""Marks the container's termination log, so that the pod's status shows which run of a singleton exited with it.
 
 When a container exits, for whatever reason, the kubelet copies this file into the pod's status. The Raft log identifies
 a start by the digest of its key. The file contains the same digest from before the program starts until the agents know
@@ -16,17 +16,17 @@ from hashlib import sha256
 from pathlib import Path
 
 _LINE = "raftq run could not report the program's exit to the agents: see this container's log [start {}]\n"
-"""The line in the termination log.
+"""Template of the line that `raftq run` keeps in the termination log until it has reported the program's exit.
 
 Agents parse only the `[start …]` suffix, so the wording may vary between versions.
 """
 _NAMED = re.compile(r"[^\n]*\[start ([0-9a-f]{64})\]\n")
 _SHOWN_BYTES = 4096
-"""Maximum number of bytes that the kubelet copies into the pod's status. It takes them from the end of the file."""
+"""Maximum number of bytes that the kubelet copies from the end of a termination log into the pod's status."""
 
 
 def named_start(message: str) -> bytes | None:
-    """Return the key digest from the first line of a termination message, or `None` if it has none."""
+    """Return the digest in the `[start DIGEST]` marker on the first line of a termination message, or `None`."""
     found = _NAMED.match(message)
     return None if found is None else bytes.fromhex(found[1])
 
@@ -38,9 +38,9 @@ class TerminationLog:
         """The line that this process last wrote, or tried to write, to the file."""
 
     def name_start(self, key: str | None) -> None:
-        """Write the digest of `key` to the file, or remove the wrapper's line if `key` is `None`.
+        """Write a line with the digest of `key` to the termination log, or remove that line if `key` is `None`.
 
-        Errors are ignored, because another proof or the expiry of the lease can also establish the program's exit.
+        Errors are ignored. The agents then rely on other proof of the program's exit, or on the expiry of its lease.
         """
         line = b"" if key is None else _LINE.format(sha256(key.encode()).hexdigest()).encode()
         if line != self._line:

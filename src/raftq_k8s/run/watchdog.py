@@ -1,4 +1,4 @@
-"""The watchdog of `raftq run`: the process that starts COMMAND, and stops it when told to or when its orders expire.
+"""The watchdog of `raftq run`: the process that starts COMMAND, and stops it when told to or when its lease expires.
 
 The watchdog gets its orders from a *controller*, which is an agent or a process that talks to agents. The controller
 may freeze or die at any moment, so the watchdog relies only on the deadlines in its orders and on its own clock. To
@@ -59,7 +59,7 @@ from raftq_k8s.run.watchdog_state import MIN_POLL_MS, Order, WatchdogState
 PACKET_BYTES = 65536
 _FINAL_KILL_MS = 1000.0
 _MAX_REAPED = 1000
-"""Maximum number of processes that are reaped in one round, so that a program that keeps forking cannot stall it."""
+"""Maximum number of processes to reap at a time, so that a program that keeps forking cannot stall the watchdog."""
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
 _ENDING_SIGNALS = {signal.SIGTERM, signal.SIGINT}
@@ -68,7 +68,7 @@ _OWN_SIGNALS = {
     *(signal.SIGILL, signal.SIGTRAP, signal.SIGABRT, signal.SIGBUS, signal.SIGFPE, signal.SIGSEGV, signal.SIGSYS),
     *(signal.SIGPIPE, signal.SIGXCPU, signal.SIGXFSZ),
 }
-"""Signals that concern the watchdog process itself. All other signals are forwarded to COMMAND."""
+"""Signals that concern the watchdog process itself, and are never forwarded to COMMAND."""
 _FORWARDED_SIGNALS = signal.valid_signals() - _OWN_SIGNALS
 _WENT_TO_BACKGROUND = (
     "exited with code 0, and its background processes were stopped. It must stay in the foreground: look for an "
@@ -102,9 +102,9 @@ class Watchdog:
     def __init__(
         self, command: Sequence[str], controller: Sequence[str], controller_environment: Mapping[str, str]
     ) -> None:
-        """Start the controller process.
+        """Start the controller, which is the subprocess that tells the watchdog when to run COMMAND.
 
-        `controller` is its command line, to which the file descriptor of its socket is appended.
+        `controller` is its command line. The file descriptor of its socket is appended as the last argument.
         `controller_environment` has variables that only the controller gets, not COMMAND.
         """
         self._state = WatchdogState()
@@ -115,7 +115,7 @@ class Watchdog:
         self._command_exit: int | None = None
         """Exit code of COMMAND, which is kept here until all of its descendants have exited too."""
         self._advice: str | None = None
-        """Message to add to the exit report if COMMAND did not exit cleanly."""
+        """Warning to log when COMMAND has exited, if it had to be killed or left background processes behind."""
         self._controller_exit: int | None = None
         self._signals: list[int] = []
         self._ignored = {number for number in _FORWARDED_SIGNALS if signal.getsignal(number) == signal.SIG_IGN}
@@ -146,7 +146,10 @@ class Watchdog:
         signal.pthread_sigmask(signal.SIG_SETMASK, ())  # `command.py` blocked all signals before the exec
 
     def _prepare_child(self) -> Callable[[], None]:
-        """Return a `preexec_fn` that restores the ignored signals, and makes the child die with the watchdog."""
+        """Return a `preexec_fn` that makes the child die with the watchdog.
+
+        The child also ignores the signals that were ignored when `raftq run` started.
+        """
         die = die_with_parent(os.getpid())
 
         def prepare() -> None:

@@ -7,42 +7,45 @@ import math
 from typing import NamedTuple
 
 _MAX_POLL_MS = 100.0
-"""Longest poll timeout while COMMAND runs.
+"""Maximum milliseconds that the watchdog sleeps while COMMAND runs.
 
-It is short because the deadlines include time for which the machine is suspended, but a poll timeout does not.
+It is short because a poll timeout pauses while the machine is suspended, but the lease deadlines do not.
 """
 _MAX_IDLE_POLL_MS = 60_000.0
 MIN_POLL_MS = 5.0
 _HELPER_MS = 100.0
-"""Time that helper processes, such as those of Python's `multiprocessing`, get to exit on their own after COMMAND."""
-_REMAINDER_MS = 3000.0
-"""Time that the remaining processes get to stop after COMMAND has exited on its own.
+"""Milliseconds that leftover child processes get to exit before SIGTERM, if COMMAND exited on its own.
 
-It matches the default of s6-overlay. The next start of the program waits for these processes.
+Helpers such as those of Python's `multiprocessing` need this time to notice the exit.
+"""
+_REMAINDER_MS = 3000.0
+"""Milliseconds after which leftover child processes are killed, if COMMAND exited on its own.
+
+The value matches the default of s6-overlay. The program cannot start elsewhere until these processes are gone.
 """
 
 
 class Order(NamedTuple):
     start: int
-    """Sequence number of the start that should run, or 0 for an order to stop."""
+    """Sequence number of the requested run of COMMAND, or 0 to request a stop."""
     terminate_at: float
     kill_at: float
     environment: dict[str, str]
     extends: bool = False
-    """Whether this order to stop may postpone the time at which COMMAND is killed."""
+    """Whether this stop request may postpone the time at which COMMAND is killed."""
     stop_timeout_ms: float = math.inf
-    """Time that COMMAND gets to stop if the controller is lost, unless `kill_at` comes first."""
+    """Milliseconds that COMMAND gets to stop if the sender of this request exits. `kill_at` still applies."""
     start_by: float = math.inf
-    """Latest time at which this order may start COMMAND."""
+    """Deadline for starting COMMAND. If the watchdog handles the request later, it does not start COMMAND."""
 
 
 class WatchdogState:
-    """Decides what to do with COMMAND next, based on the orders received, the time, and the state of its processes."""
+    """Decides when the watchdog starts, terminates or kills COMMAND. It does no I/O."""
 
     def __init__(self) -> None:
         self._order = Order(0, 0.0, 0.0, {})
         self.running = 0
-        """Sequence number of the running start, or 0 if nothing is running."""
+        """Sequence number of the current run of COMMAND, or 0 if none of its processes is running."""
         self._last_start = 0
         self._terminate_at = self._kill_at = 0.0
         self._stop_timeout_ms = math.inf
@@ -65,7 +68,7 @@ class WatchdogState:
                 self._kill_at = order.kill_at if may_extend else min(self._kill_at, order.kill_at)
 
     def lose_controller(self, now: float) -> None:
-        """Schedule the stop of COMMAND, because the controller is gone and no more orders will arrive."""
+        """Schedule the stop of COMMAND after the subprocess that renews its lease has exited."""
         self._kill_at = min(self._kill_at, now + self._stop_timeout_ms)
         self._order = Order(0, 0.0, self._kill_at, {})
         self._terminate_at = 0.0
@@ -109,7 +112,10 @@ class WatchdogState:
             self._kill_at = min(self._kill_at, now + _REMAINDER_MS)
 
     def ended(self) -> tuple[int, bool]:
-        """Record that no process is left. Return the start's number and whether COMMAND had been asked to stop."""
+        """Record that all processes of COMMAND have exited.
+
+        Return the sequence number of that run, and whether COMMAND had been asked to stop.
+        """
         ended, self.running = self.running, 0
         return ended, self.asked
 

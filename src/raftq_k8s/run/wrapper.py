@@ -1,4 +1,4 @@
-"""Decision logic of `raftq run --election`: which requests to send to the agents, and which orders to the watchdog.
+"""Decision logic of `raftq run --election`: what to request from the agents, and when to run the program.
 
 `programs/desk.py` has the rules of an election. This module does no I/O, and all times are passed in as milliseconds of
 one local clock. It imports only the standard library, because it also runs in images without Python.
@@ -19,14 +19,14 @@ from typing import Any, NamedTuple
 
 ELECTION_NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9_.-]{0,251}[A-Za-z0-9])?")
 KEEPS_MS = 10**12
-"""Lease of a program that runs with `--on-outage keep`: about 31 years, so it never expires in practice.
+"""Lease duration in milliseconds for `--on-outage keep`. It is about 31 years, so it never expires in practice.
 
-The next start waits for proof that the program has exited, or for an operator (`raftq elections release`).
+A standby must wait for proof that the program has exited, or for an operator (`raftq elections release`).
 """
 _KEEPS_PACE_MS = 10_000
-"""With `--on-outage keep`, requests are sent as often as for a lease of this length."""
+"""Lease duration in milliseconds that determines the request intervals with `--on-outage keep`."""
 _LOST_MS = 1000.0
-"""Time that a program gets to stop after the agents have said that it no longer holds the lease."""
+"""Milliseconds that a program gets to stop after the agents have refused to renew its lease."""
 _REPORT_SHARE = 0.1
 """Fraction of the stop timeout that is reserved for reporting the program's exit when the pod terminates.
 
@@ -38,7 +38,7 @@ _RENEWALS = 10
 _STOP_SHARE = 0.3
 """Fraction of the lease duration that the program gets for a graceful shutdown if renewals fail."""
 _LATE_SHARE = 0.7
-"""If less than this fraction of the lease is left, the agent is asked to respond to a renewal without delay."""
+"""Remaining fraction of the lease below which renewals ask for an immediate response instead of a long poll."""
 
 
 class Request(NamedTuple):
@@ -46,7 +46,7 @@ class Request(NamedTuple):
     """Last segment of the request path: `join`, `renew` or `stopped`."""
     body: dict[str, Any]
     timeout_ms: float
-    """Time within which a healthy agent responds to this request."""
+    """Milliseconds to wait for the response before trying another agent."""
 
 
 class Wrapper:
@@ -59,7 +59,7 @@ class Wrapper:
         began_at: float,
         environment: Mapping[str, str] | None = None,
     ) -> None:
-        """Create the state of a wrapper.
+        """Create the election state of one `raftq run --election` process.
 
         - `place` describes this container to the agents.
         - `key` is random and unique to this wrapper. It is the prefix of the key of each start.
@@ -78,26 +78,26 @@ class Wrapper:
         self._environment = dict(environment or {})
         self._keys = (f"{key}-{number}" for number in count())
         self._key = next(self._keys)
-        """Key of the current start or, if there is none, of the next start."""
+        """Secret key that identifies the program's current run to the agents, or its next run if it is not running."""
         self._token: int | None = None
-        """Fencing token of the current start, from the invitation until the program has exited."""
+        """Fencing token, from when this candidate is chosen until its program has exited. `None` at other times."""
         self._unreported: list[dict[str, Any]] = []
-        """Pending `stopped` reports for starts that have exited but may still be recorded in the Raft log."""
+        """Request bodies of the exit reports that the agents have not acknowledged yet."""
         self._start = 0
-        """Sequence number that identifies the current start to the watchdog."""
+        """Sequence number that identifies the program's current run to the watchdog."""
         self._may_run = False
         """Whether the watchdog was told to run the program and has not yet reported its exit."""
         self._kill_at = 0.0
         self._start_by = 0.0
-        """Latest time at which the program may start without another renewal.
+        """Deadline for starting the program after the latest lease renewal.
 
-        After that time, an operator may have released the election.
+        A later start would be unsafe, because an operator may have released the election in the meantime.
         """
         self._stops = 0
         self._stop_by: float | None = None
         """Time by which the program must have stopped, or `None` if it has not been asked to stop."""
         self._is_lost = False
-        """Whether the agents have refused to renew the current start."""
+        """Whether the agents have refused to renew the lease for the current fencing token."""
         self._is_ending = False
         self._problem: str | None = None
         """Problem with the election that an agent reported while this wrapper was waiting."""
@@ -123,7 +123,7 @@ class Wrapper:
 
     @property
     def renewal_interval_ms(self) -> float:
-        """Interval between two renewals in normal operation."""
+        """Milliseconds between two lease renewals in normal operation."""
         return self._pace_ms / _RENEWALS
 
     @property
@@ -160,13 +160,13 @@ class Wrapper:
                 self._stop(now + self._stop_timeout_ms)
 
     def _lost(self, now: float) -> None:
-        """Handle a refused renewal, which means that the Raft log records a different start, or none.
+        """Stop the program within 1 second, because the agents have refused to renew its lease.
 
-        With correct clocks, the program would already have stopped. So the cluster has lost its state or this machine
-        was frozen, and another instance of the program may already be running.
+        The Raft log records another holder, or none. With correct clocks, the program would already have stopped. So
+        the cluster has lost its state or this machine was frozen, and another instance may already be running.
 
-        The exit is still reported, because this start may become the current one again if the leader's proposal is not
-        committed.
+        The exit is still reported, because this candidate remains the holder if the leader's proposal to replace it is
+        not committed.
         """
         self._is_lost = True
         if self._may_run:
@@ -177,7 +177,10 @@ class Wrapper:
     # ----------------------------------------------------------------------------------------------------------- orders
 
     def order(self) -> dict[str, Any] | None:
-        """Return the order to send to the watchdog after each change, or `None` if no program is running."""
+        """Return the message that tells the watchdog to run or stop the program, or `None` if there is no program.
+
+        Send this message after each change of state.
+        """
         if not self._may_run:
             return None
         if self._stop_by is not None:
@@ -193,13 +196,13 @@ class Wrapper:
         }
 
     def _stop(self, by: float) -> None:
-        """Order the program to stop before the time `by`. A later call can shorten the deadline but not extend it."""
+        """Ask the program to stop before the time `by`. A later call can shorten the deadline but not extend it."""
         if self._stop_by is None:
             self._stops, self._stop_by = self._stops + 1, by
         self._stop_by = min(self._stop_by, by)
 
     def end(self, now: float) -> None:
-        """Leave the election, and ask a running program to stop within 90% of its stop timeout."""
+        """Leave the election. If the program is running, ask it to stop within 90% of `--stop-timeout`."""
         self._is_ending = True
         if self._may_run:
             self._stop(now + (1 - _REPORT_SHARE) * self._stop_timeout_ms)
@@ -207,20 +210,19 @@ class Wrapper:
             self.ended()
 
     def ends_start(self, report: Mapping[str, Any]) -> bool:
-        """Return whether a report from the watchdog shows that all processes of the current start have exited.
+        """Return whether a report from the watchdog shows that all processes of the program's current run have exited.
 
-        The watchdog may answer a repeated stop order after the next start was ordered, and such a report does not
-        count.
+        A late report about an earlier run does not count.
         """
         if report["start"] == 0:
             return self._stop_by is not None and bool(report["stop"] == self._stops)
         return bool(report["start"] == self._start and not report["running"])
 
     def ended(self) -> None:
-        """Record that all processes of the program have exited.
+        """Record that all processes of the program have exited, and queue the exit report for the agents.
 
-        The next start gets a new key. Otherwise an agent could confuse the two starts, and a late report would stop the
-        new one.
+        The next run gets a new key. Otherwise an agent could confuse the two runs, and a late report would stop the new
+        one.
         """
         if self._token is not None:
             self._unreported.append(self._election_of_start)
@@ -230,7 +232,10 @@ class Wrapper:
 
     @property
     def unreported_key(self) -> str | None:
-        """Key of the start that the Raft log may record, from the invitation until the exit is reported, or `None`."""
+        """Key of the program run whose exit the agents have yet to acknowledge, or `None` if there is no such run.
+
+        The key is available from the moment this candidate is chosen, before the program starts.
+        """
         if self._token is not None:
             return self._key
         return next((each["key"] for each in self._unreported if "key" in each), None)
