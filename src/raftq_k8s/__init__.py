@@ -82,7 +82,10 @@ __all__ = [  # noqa: F405
 if not TYPE_CHECKING:  # a type checker would accept any name in a module that defines `__getattr__`
 
     def __getattr__(name: str) -> object:
-        """Import a public name on first use, because `raftq run --server` needs none of them and must start fast."""
+        """Import a public name on first use.
+
+        Importing lazily lets `raftq run --server` start faster, because it needs none of these names.
+        """
         if name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         return getattr(import_module("raftq_k8s.library"), name)

@@ -1,4 +1,4 @@
-"""The clock for leases and timeouts. It keeps running while the machine is suspended, and is never set.
+"""The monotonic clock for leases and timeouts. It keeps running while the machine is suspended.
 
 All processes on a machine share this clock, so they can exchange its timestamps.
 """
@@ -15,4 +15,4 @@ def boottime() -> float:
 
 
 _CLOCK: int = getattr(time, "CLOCK_BOOTTIME", None) or getattr(time, "CLOCK_MONOTONIC", 0)
-"""The clock to read. macOS lacks `CLOCK_BOOTTIME`, but its `CLOCK_MONOTONIC` keeps running during sleep."""
+"""ID of a monotonic clock that keeps running during suspend: `CLOCK_BOOTTIME`, or `CLOCK_MONOTONIC` on macOS."""

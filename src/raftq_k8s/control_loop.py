@@ -1,4 +1,4 @@
-"""What all controllers share: wake-ups, back-off after failures, and suppression of repeated log messages.
+"""Helpers that the controllers share: waking up, backing off after failures, and suppressing repeated log messages.
 
 A controller compares the current state with the desired state, acts, and then waits until something may have changed.
 It acts on the state that it finds, not on the events that woke it, so a lost event or a crash only causes a delay.
@@ -21,7 +21,7 @@ def backoff(failures: int, first: float, maximum: float) -> float:
 
 
 class ControlLoop:
-    """The wake-ups, retry delays and logged problems of one controller."""
+    """Lets one controller sleep until it is woken, back off after failures, and log each problem only once."""
 
     def __init__(self, log: logging.Logger) -> None:
         self._log = log
@@ -31,16 +31,19 @@ class ControlLoop:
         self._problems: dict[str, str] = {}
 
     def wake(self) -> None:
-        """Interrupt the current `rest`. If the controller is reconciling, its next `rest` returns immediately."""
+        """Wake the controller from `rest`. If it is not in `rest` now, its next call to `rest` returns immediately."""
         self._is_woken = True
         self._end_rest()
 
     def start_round(self) -> None:
-        """Discard earlier wake-ups. Call this before reading the state to reconcile."""
+        """Begin a reconciliation by discarding earlier calls to `wake`. Call this before reading the current state."""
         self._is_woken = False
 
     async def rest(self, seconds: float | None) -> bool:
-        """Wait for `wake`, for at most `seconds` unless that is `None`. Return whether the controller was woken."""
+        """Sleep until `wake` is called or `seconds` have passed. Return whether `wake` was called.
+
+        If `seconds` is `None`, there is no timeout.
+        """
         if not self._is_woken:
             loop = asyncio.get_running_loop()
             self._rest = loop.create_future()
@@ -58,7 +61,10 @@ class ControlLoop:
             self._rest.set_result(None)
 
     def retry_delay(self, first_s: float, maximum_s: float) -> float:
-        """Count a failure and return the seconds until the next attempt, shortened at random by up to 25 percent."""
+        """Count a failure, and return the seconds to wait before retrying.
+
+        The delay starts at `first_s` and doubles up to `maximum_s`. It is then reduced by a random amount of up to 25%.
+        """
         self._failures += 1
         return backoff(self._failures, first_s, maximum_s) * random.uniform(0.75, 1.0)
 
@@ -67,13 +73,16 @@ class ControlLoop:
         self._failures = 0
 
     def report(self, problem: str, detail: object = None, *, source: str = "") -> None:
-        """Log a problem, unless it is the last one that `source` reported."""
+        """Log `problem` and `detail` as a warning, unless `problem` repeats the previous report.
+
+        Repetitions are tracked separately for each value of `source`.
+        """
         if self._problems.get(source) != problem:
             self._problems[source] = problem
             self._log.warning("%s%s", problem, "" if detail is None else f": {detail}")
 
     def resolved(self, message: str | None = None, *, source: str = "") -> None:
-        """Forget the problem of `source`. If it had one, log `message`."""
+        """Clear the problem that was last reported for `source`. If there was one, log `message`."""
         if self._problems.pop(source, None) is not None and message is not None:
             self._log.info("%s", message)
 
@@ -98,7 +107,7 @@ async def all_completed(calls: Iterable[Coroutine[Any, Any, None]]) -> None:
 
 
 async def run_with_restarts(name: str, run: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Run a controller until cancelled, and restart it after a crash. Elections and writes do not depend on it."""
+    """Run a controller until cancelled. If it returns or raises an exception, restart it after one second."""
     while True:
         try:
             await run()

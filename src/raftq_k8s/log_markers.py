@@ -1,7 +1,7 @@
-"""Fixed strings by which `raftq doctor` recognizes a cause in the log of a pod that is not ready.
+"""Fixed phrases in the agent's log that `raftq doctor` searches for to explain why a pod is not Ready.
 
-They are codes, although they read like phrases. The doctor also reads the logs of other versions, so these strings must
-never change. The text around them may.
+Never change these phrases, because `raftq doctor` also reads the logs of other raftq versions. The text around them may
+change.
 """
 
 from typing import Final

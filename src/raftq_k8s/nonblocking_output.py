@@ -1,4 +1,6 @@
-"""Standard error and output that never block. Lines are dropped while nothing reads them, and their count is logged.
+"""Non-blocking replacements for `sys.stderr` and `sys.stdout`.
+
+If the reader falls too far behind, further lines are dropped, and their number is logged later.
 
 When a log driver hangs, the pipe behind standard error fills up, and writes to it block. In an agent's event loop, that
 would stop elections, probes and connections. A dedicated thread therefore does the writing, from a bounded queue. This
@@ -25,7 +27,7 @@ _EXIT_WAIT_S = 1.0
 
 
 class NonblockingOutput(io.TextIOBase):
-    """Replacement of `sys.stderr` or `sys.stdout`."""
+    """A replacement for `sys.stderr` or `sys.stdout` that never blocks. A background thread does the writing."""
 
     def __init__(
         self, descriptor: int, encoding: str, name: str = "this log", on_closed: Callable[[], None] = lambda: None
@@ -90,7 +92,9 @@ class NonblockingOutput(io.TextIOBase):
             import logging  # imported late, because it would add 5 ms to every start of `raftq run`
 
             logging.getLogger(__name__).error(
-                "dropped %d lines of %s because they were not read fast enough", lost, self._name
+                "dropped %d lines of %s, because the process that reads the output was too slow or writing failed",
+                lost,
+                self._name,
             )
 
     def _write(self, data: bytes) -> bool:
@@ -110,7 +114,7 @@ class NonblockingOutput(io.TextIOBase):
 
 
 def install() -> None:
-    """Replace `sys.stderr` for the rest of this process."""
+    """Replace `sys.stderr` with a `NonblockingOutput` for the rest of this process."""
     if sys.stderr is None:  # closed by the caller
         return
     sys.stderr.flush()
@@ -119,7 +123,7 @@ def install() -> None:
 
 
 def install_stdout(on_closed: Callable[[], None]) -> None:
-    """Replace `sys.stdout` for the rest of this process. See `NonblockingOutput` for `on_closed`."""
+    """Replace `sys.stdout` with a `NonblockingOutput`. `on_closed` is called if a write finds the pipe closed."""
     sys.stdout.flush()
     sys.stdout = NonblockingOutput(sys.stdout.fileno(), sys.stdout.encoding, "standard output", on_closed)
     atexit.register(drain)
@@ -136,7 +140,10 @@ def print_unless_full(line: str) -> None:
 
 
 def drain() -> None:
-    """Wait briefly for queued lines to be written. Call this before `os._exit` or `os.exec*`, which skip `atexit`."""
+    """Wait up to one second each for the queued lines of `sys.stdout` and `sys.stderr` to be written.
+
+    This runs automatically on a normal exit. Call it explicitly before `os._exit` or `os.exec*`.
+    """
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, NonblockingOutput):
             stream.drain()

@@ -1,8 +1,8 @@
-"""Version of this package, and the commit that it was built from.
+"""The version of this package, and the commit that it was built from.
 
-The commit is found in one of two places. In a source archive, a wheel or an image, it is in `commit.txt` next to this
-module, written by `git archive`, by `hatch_build.py` or from the build argument `COMMIT`, respectively. In a Git
-checkout, that file is only a template, and the commit is read from `.git`.
+The commit is normally read from `commit.txt` next to this module. That file is filled in by `git archive` for a source
+archive, by `hatch_build.py` for a wheel, and from the build argument `COMMIT` for an image. In a Git checkout, the file
+is only a template, and the commit is read from `.git` instead.
 """
 
 from functools import cache
@@ -25,13 +25,19 @@ def describe_release(version: str, commit: str | None) -> str:
 
 @cache
 def commit() -> str | None:
-    """Return the short commit hash, or `None` if it is unknown. It is cached, because a checkout may change later."""
+    """Return the short hash of the commit that this package was built from, or `None` if it is unknown.
+
+    The result is cached, so it does not change if the Git checkout is updated while the process runs.
+    """
     module = Path(__file__).resolve()
     return find_commit(module.with_name("commit.txt"), module.parents[2])
 
 
 def find_commit(written: Path, checkout: Path) -> str | None:
-    """Return the short hash in the file `written`, or else that of HEAD in the directory `checkout`, or `None`."""
+    """Return the short commit hash from the file `written`, or else from HEAD of the Git repository `checkout`.
+
+    Return `None` if neither has a hash, or if a file cannot be read.
+    """
     try:
         return _short_hash(written.read_text()) or _short_hash(_read_head(checkout / ".git"))
     except (OSError, UnicodeDecodeError):
@@ -39,7 +45,10 @@ def find_commit(written: Path, checkout: Path) -> str | None:
 
 
 def _read_head(git: Path) -> str:
-    """Return the full hash of HEAD, or an empty string. Reading the files is faster than running Git."""
+    """Return the commit hash of HEAD by reading the files in `.git`, which is faster than running Git.
+
+    Return an empty string if the current branch is not found. Raise `OSError` if a file cannot be read.
+    """
     if git.is_file():  # a worktree, or a submodule
         git = git.parent / git.read_text().removeprefix("gitdir:").strip()
     head = (git / "HEAD").read_text().strip()

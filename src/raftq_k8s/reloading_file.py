@@ -1,4 +1,4 @@
-"""Files that are replaced while the process runs, such as certificates, secrets and tokens on Kubernetes volumes."""
+"""Reloads files that are replaced while the process runs, such as certificates, secrets and API tokens."""
 
 import logging
 import time
@@ -17,9 +17,9 @@ class UnusableFile(Exception):
 
 
 class ReloadingFile(Generic[_T]):
-    """A value loaded from files, and loaded again when one of them changes.
+    """A value that is loaded from files, and reloaded when one of them changes.
 
-    `get` raises while the files are unusable; `get_last_valid` keeps the previous value instead.
+    If the files become unusable, `get` raises `UnusableFile`, whereas `get_last_valid` returns the previous value.
     """
 
     def __init__(
@@ -31,11 +31,13 @@ class ReloadingFile(Generic[_T]):
         check_interval_s: float = 0.0,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Set up the loading. `description` identifies the value in log messages, for example "member certificate".
+        """Store the arguments. The files are not loaded until the first call to `get` or `get_last_valid`.
 
-        `load` reads the files. It may raise `OSError`, `ValueError` with a reason to which the file names are added, or
-        `UnusableFile` with a complete message. Nothing is loaded before the first `get` or `get_last_valid`, and the
-        files are checked for changes at most once per `check_interval_s`.
+        `description` identifies the value in log messages, for example "member certificate". The files are checked for
+        changes at most once per `check_interval_s`.
+
+        `load` reads the files and returns the value. It may raise `OSError`, `ValueError` or `UnusableFile`. The
+        message of a `ValueError` is prefixed with the file names.
         """
         self._description = description
         self._paths = tuple(paths)
@@ -44,23 +46,24 @@ class ReloadingFile(Generic[_T]):
         self._clock = clock
         self._next_check = float("-inf")
         self._versions: _Versions | None = None
-        """Versions of the files at the last load, or `None` if they must be loaded at the next call."""
+        """The inode, timestamps and size of each file when it was last loaded. `None` forces a reload."""
         self._value: tuple[_T] | None = None
         self._error: str | None = None
         self._try_again = False
         self._logged_error: str | None = None
 
     def get(self) -> _T:
-        """Return the value of the current files. Raises `UnusableFile` if they cannot be loaded."""
+        """Return the value, reloading it if the files have changed. Raises `UnusableFile` if they cannot be loaded."""
         self._refresh()
         if self._error is not None or self._value is None:
             raise UnusableFile(self._error)
         return self._value[0]
 
     def get_last_valid(self) -> _T:
-        """Return the last value that loaded successfully. Raises `UnusableFile` if no load has succeeded yet.
+        """Return the value, reloading it if the files have changed.
 
-        An unusable replacement is logged once.
+        If the changed files are unusable, log the error once and return the previous value. Raises `UnusableFile` if no
+        load has succeeded yet.
         """
         self._refresh()
         if self._value is None:
@@ -71,7 +74,7 @@ class ReloadingFile(Generic[_T]):
         return self._value[0]
 
     def invalidate(self) -> None:
-        """Load the files at the next call even if they seem unchanged."""
+        """Force the next `get` or `get_last_valid` to reload the files, even if they seem unchanged."""
         self._versions = None
         self._next_check = float("-inf")
 
@@ -104,7 +107,10 @@ class ReloadingFile(Generic[_T]):
 
 
 def _version(path: Path) -> tuple[int, int, int, int] | None:
-    """Return a value that changes with the file, or `None` if `stat` fails. The ctime covers permission changes."""
+    """Return the file's inode, mtime, ctime and size for detecting changes, or `None` if `stat` fails.
+
+    The ctime is included so that a change of permissions is detected too.
+    """
     try:
         status = path.stat()
     except OSError:

@@ -1,4 +1,4 @@
-"""Deprecated names of modules, classes, methods and arguments, which keep working alongside the current names.
+"""Keeps the deprecated names of renamed classes, attributes, methods and arguments working.
 
 Every module lists its earlier names in one table, after its definitions:
 
@@ -26,7 +26,10 @@ from typing import Any
 
 
 def keep_earlier_names(module: str, names: Mapping[str, str]) -> None:
-    """Add earlier names to a module that is being imported. `names` maps each earlier name to the current one."""
+    """Make deprecated names available in `module`. `names` maps each deprecated name to the current one.
+
+    Call this at the end of the module. Using a deprecated name emits a `DeprecationWarning`.
+    """
     namespace = vars(sys.modules[module])
     of_module = {earlier: today for earlier, today in names.items() if "." not in earlier}
     if of_module:
@@ -44,7 +47,7 @@ def keep_earlier_names(module: str, names: Mapping[str, str]) -> None:
 
 
 def _module_getattr(module: str, names: Mapping[str, str]) -> Callable[[str], Any]:
-    """Return a module-level `__getattr__` (PEP 562) that resolves the earlier names."""
+    """Return a module-level `__getattr__` (PEP 562) that resolves deprecated names and warns about them."""
 
     def find(name: str) -> Any:
         if name not in names:
@@ -57,7 +60,10 @@ def _module_getattr(module: str, names: Mapping[str, str]) -> Callable[[str], An
 
 
 class EarlierMember:
-    """Descriptor that warns and reads the renamed attribute. The current name may be a path, like `state.document`."""
+    """A descriptor for a deprecated attribute name. It emits a warning and returns the attribute's current value.
+
+    The current name may be a dotted path, such as `state.document`.
+    """
 
     def __init__(self, owner: str, earlier: str, today: str) -> None:
         self._earlier = f"{owner}.{earlier}"
@@ -83,5 +89,5 @@ def _with_earlier_argument(function: Callable[..., Any], earlier: str, today: st
 
 
 def _warn(earlier: str, today: str) -> None:
-    """Warn at the line that uses the earlier name: the caller of this function's caller."""
+    """Emit a `DeprecationWarning` that points to the line of the user's code that used the deprecated name."""
     warnings.warn(f"{earlier} is deprecated; use {today} instead", DeprecationWarning, stacklevel=3)

@@ -1,4 +1,4 @@
-"""Normalizes text that users save or type, in the same way for settings, tokens, secrets and JSON from any source.
+"""Normalizes the encoding and surrounding whitespace of user input, such as settings, tokens, secrets and JSON.
 
 Editors and shells on Windows may write a byte order mark or UTF-16. A value from a file, a ConfigMap or the clipboard
 may be surrounded by spaces or line breaks. Use `to_utf8` for the content of files and request bodies, `trim` for a
@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 _AROUND = string.whitespace + "\u00a0\u200b\ufeff"
-"""Characters to trim: whitespace, the special spaces that are copied from web pages, and the byte order mark."""
+"""Characters that `trim` removes: whitespace, the no-break space, the zero-width space and the byte order mark."""
 
 
 def to_utf8(data: bytes) -> bytes:
@@ -26,7 +26,7 @@ def to_utf8(data: bytes) -> bytes:
 
 
 def _encoding_of(data: bytes) -> str:
-    """Return the encoding to convert from, or an empty string if the data has no byte order mark and is not UTF-16."""
+    """Detect UTF-16, or UTF-8 with a byte order mark, and return the codec's name. Otherwise return an empty string."""
     if data.startswith(codecs.BOM_UTF8):
         return "utf-8-sig"
     if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
@@ -42,7 +42,7 @@ def read_text(path: Path) -> str:
     try:
         return to_utf8(path.read_bytes()).decode()
     except UnicodeDecodeError as error:
-        raise ValueError(f"byte {error.start + 1} is not valid UTF-8; save the file as UTF-8") from None
+        raise ValueError(f"the file is not valid UTF-8 at byte {error.start + 1}; save the file as UTF-8") from None
 
 
 def suggest(name: str, names: Iterable[str]) -> str:

@@ -12,10 +12,10 @@ def rfc3339(seconds: float | None = None) -> str:
 
 
 def seconds_since(written: str) -> float:
-    """Return a lower bound, never negative, on the seconds since a timestamp that `rfc3339` produced.
+    """Return the minimum number of seconds that have passed since the RFC 3339 timestamp `written`.
 
-    One second is subtracted, because the timestamp was rounded down. The bound holds only if the writer's clock agrees
-    with this one. Raises `ValueError` for an invalid timestamp.
+    One second is subtracted, because `rfc3339` rounds down to whole seconds. The result is never negative, and assumes
+    that the writer's clock agrees with this machine's. Raises `ValueError` for an invalid timestamp.
     """
     at = datetime.fromisoformat(written)  # much faster than `strptime`
     return max(0.0, time.time() - (at if at.tzinfo else at.replace(tzinfo=UTC)).timestamp() - 1.0)

@@ -24,7 +24,7 @@ from raftq_k8s.transport.dialer import HostPort
 
 
 class ConfigError(Exception):
-    """An invalid setting. The message is one line that gives the setting and the remedy."""
+    """The agent cannot run with its settings. The message explains the problem in one line."""
 
 
 Profile = Literal["fast", "steady"]
@@ -35,7 +35,10 @@ _Timeout = Annotated[float, Meta(ge=1, le=60000)]
 _Wait = Annotated[int, Meta(ge=0, le=3600000)]
 _Descriptor = Annotated[int, Meta(ge=0, le=1 << 20)]
 _MAX_MEMBERS = 64
-"""Maximum initial size of a cluster. It matches the number of pod names in the chart's RBAC Role."""
+"""Maximum number of members with which a new cluster can be bootstrapped.
+
+The chart's RBAC Role lists the same number of pod names.
+"""
 
 
 def _doc(text: str, *, ge: float | None = None, le: float | None = None) -> Meta:
@@ -79,8 +82,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     advertise_http: Annotated[
         str,
         _doc(
-            "HOST:PORT at which clients and other members reach this member's HTTP API (default: derived from the "
-            "setting peers or service, with http_port)"
+            "HOST:PORT at which clients and other members reach this member's HTTP API (default: this member's host "
+            "in peers, or its DNS name in the headless Service, with http_port)"
         ),
     ] = ""
 
@@ -149,9 +152,9 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     follow_pod_readiness: Annotated[
         Switch,
         _doc(
-            "whether a leader whose pod is not Ready hands leadership over to a Ready pod, and planned leadership "
-            "transfers prefer Ready pods. The value auto turns this on unless the agent starts and stops the "
-            "application"
+            "whether pod readiness influences which member leads. If on, a leader whose pod is not Ready transfers "
+            "leadership to a Ready pod, and planned transfers prefer Ready pods. The value auto means on, unless the "
+            "agent starts and stops the application"
         ),
     ] = "auto"
     max_voters: Annotated[
@@ -237,9 +240,9 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     auth_secret: Annotated[
         str,
         _doc(
-            "directory in which the Secret NAME-auth is mounted. If that Secret is empty, the agents generate a "
-            "shared secret and an API token and store them in it. Each agent copies them to the files raftq.secret "
-            "and raftq.token in its data directory, for use as peer_secret_file and token_file"
+            "directory in which the Secret NAME-auth is mounted. If that Secret is empty, the agents fill it with a "
+            "generated shared secret and API token. Each agent copies these two values to the files raftq.secret and "
+            "raftq.token in its data directory. Set peer_secret_file and token_file to those files to use them"
         ),
     ] = ""
     tls_cert: Annotated[
@@ -256,8 +259,9 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     peer_secret_file: Annotated[
         str,
         _doc(
-            "file that contains the shared secret with which members authenticate each other. To allow rotation, the "
-            "agent also accepts a secret on the second line from other members. The file is reloaded when it changes"
+            "file that contains the shared secret with which members authenticate each other. The agent uses the "
+            "secret on the first line. To allow rotation, it also accepts the secrets on any further lines. The file "
+            "is reloaded when it changes"
         ),
     ] = ""
 
@@ -308,9 +312,9 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     leader_services: Annotated[
         str,
         _doc(
-            "comma-separated namespaces in which the agents manage leader Services, that is, route each Service "
-            "labelled raftq.io/leader-of to one healthy pod. Requires RBAC permission to write EndpointSlices in "
-            "those namespaces"
+            "comma-separated namespaces in which the agents manage leader Services. A leader Service has the label "
+            "raftq.io/leader-of, and the agents route it to one healthy pod. Requires RBAC permission to write "
+            "EndpointSlices in those namespaces"
         ),
     ] = ""
 
@@ -327,8 +331,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     quorum_wait_ms: Annotated[
         _Wait | None,
         _doc(
-            "maximum time in milliseconds for which the agent delays its shutdown if stopping would leave the cluster "
-            "without a quorum, so that a missing voter can return (default: 10000 on Kubernetes, otherwise 0)"
+            "maximum time in milliseconds for which a stopping agent waits for a missing voter to return. The agent "
+            "waits only if the cluster would otherwise lose its quorum (default: 10000 on Kubernetes, otherwise 0)"
         ),
     ] = None
     endpoint_settle_ms: Annotated[
@@ -428,9 +432,7 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     ] = ""
 
     warnings: tuple[str, ...] = ()
-    """Warnings about deprecated setting names that were used. This is not a setting. `resolve` adds
-    further warnings.
-    """
+    """Warnings about the deprecated settings that the user specified. This field is not itself a setting."""
 
 
 SECTIONS: Mapping[str, tuple[str, ...]] = {
@@ -497,7 +499,7 @@ _MAY_BE_SECRET = frozenset({"application_exec", "application_webhook", "applicat
 
 
 def describe_settings(config: AgentConfig) -> dict[str, Any]:
-    """Return the settings that differ from their defaults, with values that may contain a secret masked."""
+    """Return the settings that differ from their defaults. Values that may contain a secret are shown as `(set)`."""
     defaults = msgspec.structs.asdict(AgentConfig())
     return {
         key: "(set)" if key in _MAY_BE_SECRET else value
@@ -521,14 +523,17 @@ class ResolvedConfig(NamedTuple):
     config: AgentConfig
     name: MemberId
     name_prefix: str
-    """Member name without its ordinal, which is the name of the StatefulSet."""
+    """The member name without its ordinal, such as `raftq` for `raftq-0`."""
     peers: Mapping[MemberId, HostPort]
     """Raft address of each member. Empty if the members are discovered through DNS."""
     bootstrap_rule: BootstrapRule
     kubernetes: bool
     """Whether the Kubernetes API is used."""
     direct_route: OwnRoute | None
-    """The direct route to which this member writes its address while it leads, or `None` if there is none."""
+    """The Service and pod details that this member needs to write the direct route's EndpointSlices as the leader.
+
+    It is `None` if no direct route is configured or the agent does not use Kubernetes.
+    """
     leader_services: tuple[str, ...]
     """Namespaces in which the agents manage leader Services."""
     released_leases: tuple[ReleasedLease, ...]
@@ -536,13 +541,13 @@ class ResolvedConfig(NamedTuple):
     """Leader priority of each member, by ordinal."""
     timings: RaftTimings
     address: str | None
-    """Host at which others reach this member: its pod's IP address, or its host in `peers`. `None` if it is unknown."""
+    """This member's host: its pod's first IP address, or else its host in `peers`. `None` if neither is set."""
     advertise_http: str
     warnings: tuple[str, ...]
 
 
 _RUN_ONCE = "; to run a singleton instead of a cluster member, use: raftq run --election NAME --server URL -- COMMAND"
-"""Hint for a user who may have forgotten `--election`, without which `raftq run` starts a cluster member."""
+"""Hint appended to an invalid-member-name error if the user may have forgotten `--election` in `raftq run`."""
 
 
 def resolve(config: AgentConfig) -> ResolvedConfig:
@@ -576,8 +581,9 @@ def resolve(config: AgentConfig) -> ResolvedConfig:
         )
     if peers and peers[name].port != config.raft_port:
         warnings.append(
-            f"the peers setting lists port {peers[name].port} for {name}, but raft_port is {config.raft_port}: other "
-            "members can connect only if the first port is forwarded to the second"
+            f"other members may be unable to connect: the peers setting lists port {peers[name].port} for {name}, but "
+            f"this agent listens on raft_port {config.raft_port}; use the same port in both, unless you forward one "
+            "to the other"
         )
     return ResolvedConfig(
         config=config,
@@ -605,7 +611,7 @@ _HOST = "[A-Za-z0-9_]([-A-Za-z0-9_.]{0,251}[A-Za-z0-9_.])?"
 
 def _check_cluster(config: AgentConfig, peers: Mapping[MemberId, HostPort]) -> None:
     if peers and config.service:
-        raise ConfigError("peers and service are both set: set only one of them")
+        raise ConfigError("the settings peers and service cannot be used together: set only one of them")
     if not peers and not config.service:
         raise ConfigError(
             "the agent cannot discover the members: set either peers (NAME-0=HOST:PORT,…) or service (the name of the "
@@ -617,8 +623,8 @@ def _check_cluster(config: AgentConfig, peers: Mapping[MemberId, HostPort]) -> N
         )
     if config.service and not config.namespace:
         raise ConfigError(
-            "service requires the namespace setting when the agent runs outside of a pod, because the members' DNS "
-            "names include the namespace"
+            "the service setting requires the namespace setting when the agent runs outside of a pod, because the "
+            "members' DNS names include the namespace"
         )
 
 
@@ -640,7 +646,9 @@ def _check_security(config: AgentConfig) -> None:
     if any((config.tls_cert, config.tls_key, config.tls_ca)):
         missing = [key for key in ("tls_cert", "tls_key", "tls_ca") if not getattr(config, key)]
         if missing:
-            raise ConfigError(f"TLS between members also requires {' and '.join(missing)}")
+            raise ConfigError(
+                f"cannot enable TLS between members: the TLS settings are incomplete; also set {' and '.join(missing)}"
+            )
     if config.auth_reads == "on" and not config.token_file:
         raise ConfigError("auth_reads requires token_file: set token_file, or set auth_reads to off")
     if config.auth_reads == "on" and config.auth_writes == "off":
@@ -679,7 +687,9 @@ def _parse_leases(text: str) -> tuple[ReleasedLease, ...]:
 def _parse_port(text: str) -> EndpointPort:
     match = re.fullmatch(r"(?P<name>[a-z0-9-]+)=(?P<port>[0-9]{1,5})(/(?P<protocol>TCP|UDP|SCTP))?", text.strip())
     if match is None or not 1 <= int(match["port"]) <= 65535:
-        raise ConfigError(f"direct_route_ports: {text!r} must have the form NAME=PORT or NAME=PORT/UDP")
+        raise ConfigError(
+            f"invalid entry {text!r} in the direct_route_ports setting: use the form NAME=PORT or NAME=PORT/UDP"
+        )
     return EndpointPort(match["name"], int(match["port"]), match["protocol"] or "TCP")
 
 
@@ -696,10 +706,10 @@ def _parse_peers(text: str) -> dict[MemberId, HostPort]:
     for item in filter(None, (part.strip() for part in text.split(","))):
         name, equals, address = (part.strip() for part in item.partition("="))
         if not equals:
-            raise ConfigError(f"peers: {item!r} must have the form NAME-0=HOST:PORT")
+            raise ConfigError(f"invalid entry {item!r} in the peers setting: use the form NAME-0=HOST:PORT")
         split_member_name(name)
         if name in peers:
-            raise ConfigError(f"peers: {name} is listed twice")
+            raise ConfigError(f"the peers setting lists {name} twice: remove one of the entries")
         peers[MemberId(name)] = parse_address("peers", address)
     return peers
 
@@ -708,7 +718,9 @@ def _parse_priorities(text: str) -> dict[int, int]:
     priorities: dict[int, int] = {}
     for item in filter(None, (part.strip() for part in text.split(","))):
         if not re.fullmatch("[0-9]{1,5}=-?[0-9]{1,9}", item):
-            raise ConfigError(f"leader_priority: {item!r} must have the form ORDINAL=PRIORITY")
+            raise ConfigError(
+                f"invalid entry {item!r} in the leader_priority setting: use the form ORDINAL=PRIORITY, such as 0=10"
+            )
         ordinal, _, priority = item.partition("=")
         priorities[int(ordinal)] = int(priority)
     return priorities
@@ -720,12 +732,12 @@ def parse_address(setting: str, text: str) -> HostPort:
     host = _without_brackets(given)
     valid = _is_ipv6(host) if host != given else re.fullmatch(_HOST, host)
     if not valid or not re.fullmatch("[0-9]{1,5}", port) or not 1 <= int(port) <= 65535:
-        raise ConfigError(f"{setting}: {text!r} must have the form HOST:PORT")
+        raise ConfigError(f"invalid address {text!r} in the {setting} setting: use the form HOST:PORT")
     return HostPort(host, int(port))
 
 
 def _without_brackets(host: str) -> str:
-    """Strip the square brackets from an IPv6 address. Users often write them even when no port follows."""
+    """Remove the square brackets around an IPv6 address, if it has any."""
     return host[1:-1] if host.startswith("[") and host.endswith("]") else host
 
 
@@ -748,8 +760,8 @@ def _initial_members(config: AgentConfig, name_prefix: str, peers: Mapping[Membe
         peers.keys() >= set(members) and all(split_member_name(peer)[0] == name_prefix for peer in peers)
     ):
         raise ConfigError(
-            f"the peers setting lists {', '.join(sorted(peers))}, but an initial cluster of {size} consists of "
-            f"{', '.join(members)}: list all of these members, and use the same name prefix for every member"
+            f"the peers setting must include all {size} initial members ({', '.join(members)}), and every name must "
+            f"have the same prefix; it lists {', '.join(sorted(peers))}"
         )
     return members
 
@@ -757,7 +769,8 @@ def _initial_members(config: AgentConfig, name_prefix: str, peers: Mapping[Membe
 def _resolve_timings(config: AgentConfig) -> RaftTimings:
     """Return the heartbeat interval and election timeouts. Raise `ConfigError` if they are inconsistent.
 
-    A value that is not set comes from the profile, and is reduced if it is too long for a timeout that is set.
+    Unset values come from the profile. An unset minimum election timeout is capped at half of the maximum, and an unset
+    heartbeat interval at 25% of the minimum election timeout.
     """
     profile = PROFILES[config.profile]
     maximum = config.maximum_election_timeout_ms or profile.maximum_election

@@ -50,7 +50,10 @@ _SERVICE_LINK_URL = re.compile(r"(tcp|udp|sctp)://.*")
 
 
 class SettingInfo(msgspec.Struct, frozen=True):
-    """The name, description and type of a setting, from which its option, variable and documentation are derived."""
+    """The name, description, default and type of one setting.
+
+    The setting's command-line option, environment variable and documentation are derived from these.
+    """
 
     key: str
     description: str
@@ -78,7 +81,7 @@ class SettingInfo(msgspec.Struct, frozen=True):
 
     @property
     def expects(self) -> str:
-        """A description of the valid values, worded to follow "is not" in an error message."""
+        """A phrase that describes the valid values in an error message, such as "a whole number from 1 to 65535"."""
         if self.choices:
             return "one of " + ", ".join(self.choices)
         if not {int, float} & set(_parts(self.type)):
@@ -94,7 +97,7 @@ class SettingInfo(msgspec.Struct, frozen=True):
 
 @cache
 def all_settings() -> Mapping[str, SettingInfo]:
-    """Return the current settings by key, in the order of `SECTIONS`."""
+    """Return all settings that are not deprecated, by key and in the order of `SECTIONS`."""
     fields = {field.name: field for field in msgspec.structs.fields(AgentConfig)}
     return {
         key: SettingInfo(key, _description(fields[key].type), fields[key].default, fields[key].type)
@@ -105,14 +108,15 @@ def all_settings() -> Mapping[str, SettingInfo]:
 
 @cache
 def _readable_settings() -> Mapping[str, SettingInfo]:
-    """Return the current and the deprecated settings by key."""
+    """Return all settings that the agent accepts, including the deprecated ones, by key."""
     renamed = {earlier: msgspec.structs.replace(all_settings()[key], key=earlier) for earlier, key in RENAMED.items()}
     return {**all_settings(), **renamed, BIRTH: SettingInfo(BIRTH, "", None, BirthRule)}
 
 
 def load_config(arguments: Sequence[str], environment: Mapping[str, str]) -> AgentConfig:
-    """Read and merge the settings from all sources. Raise `ConfigError` if one is invalid. `--help` exits
-    the process.
+    """Read the settings from the TOML file, the environment and the command line, and merge them.
+
+    Raise `ConfigError` if a setting is invalid. If `--help` is given, print the help and exit the process.
     """
     options = _parse_options(arguments)
     file = trim(options.pop("config", None) or environment.get(CONFIG, ""))
@@ -179,7 +183,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def _help_width() -> int:
-    """Return a help width that fits the terminal, which would otherwise wrap long lines in the middle of words."""
+    """Return the width for `--help` in columns: one less than the terminal's width, but at most `_HELP_WIDTH`."""
     return min(_HELP_WIDTH, shutil.get_terminal_size((_HELP_WIDTH + 1, 0)).columns - 1)
 
 
@@ -189,7 +193,10 @@ class _OneLineParser(argparse.ArgumentParser):
 
 
 def _from_pod(environment: Mapping[str, str]) -> dict[str, Any]:
-    """Return the pod's name and namespace, from `POD_NAME`, `POD_NAMESPACE` and the mounted service account."""
+    """Return the defaults for the settings `name` and `namespace`, from `POD_NAME` and `POD_NAMESPACE`.
+
+    If `POD_NAMESPACE` is not set, the namespace is read from the mounted service account.
+    """
     values = {}
     if environment.get("POD_NAME"):
         values["name"] = environment["POD_NAME"]
@@ -235,10 +242,10 @@ def _is_service_link(variable: str, value: str) -> bool:
 
 
 def _converted(given: Mapping[str, tuple[str, Any]]) -> dict[str, Any]:
-    """Convert values to the types of their settings, and return them by key. Raise `ConfigError` for an invalid one.
+    """Convert each value to the type of its setting, and return the values by key.
 
-    `given` maps the origin of each value, as shown in error messages, to `(key, value)`. A string is parsed as any
-    type, while other values must already have the correct type.
+    `given` maps the origin of each value, such as `--raft-port`, to `(key, value)`. Strings are parsed, and other
+    values must already have the correct type. An invalid value raises a `ConfigError` that includes its origin.
     """
     settings = _readable_settings()
     values = {}
@@ -254,7 +261,7 @@ def _converted(given: Mapping[str, tuple[str, Any]]) -> dict[str, Any]:
 
 
 def _parts(kind: Any) -> tuple[Any, ...]:
-    """Return a type and, recursively, its annotations and the members of its unions."""
+    """Flatten a type annotation into the annotation itself and all types and metadata that are nested in it."""
     inner = () if get_origin(kind) is Literal else get_args(kind)
     return (kind, *(part for each in inner for part in _parts(each)))
 

@@ -1,7 +1,7 @@
-"""Deprecated settings from earlier releases, which still work as options, environment variables and TOML keys.
+"""Support for deprecated settings, which still work as options, environment variables and TOML keys.
 
-The agent logs a warning for each one that is used. If one source (the file, the environment or the command line) has a
-setting under both names, the values must be equal.
+The agent logs a warning for each deprecated setting that is used. If one source (the file, the environment or the
+command line) uses both the deprecated and the current name of a setting, the two values must be equal.
 """
 
 from collections.abc import Mapping
@@ -18,18 +18,20 @@ RENAMED: Final[Mapping[str, str]] = {
 """Maps each deprecated setting name to the current one. Both names take the same values."""
 
 BIRTH: Final = "birth"
-"""Name of the deprecated setting that chose how a cluster is bootstrapped. The setting `kubernetes` now decides that,
-and a new cluster always waits for all of its initial members. With the value `witness` a majority was enough, and that
-majority could exclude the member whose volume still had the data.
+"""Name of the deprecated setting `birth`, which chose how a new cluster is bootstrapped.
+
+The setting `kubernetes` replaces it. A new cluster always waits for all of its initial members, even with
+`birth=witness`, because a mere majority could exclude the one member whose volume still has data.
 """
 
 BirthRule = Literal["lowest", "witness"]
 
 
 def use_current_names(given: Mapping[str, Any]) -> tuple[dict[str, Any], list[str]]:
-    """Return the settings of one source under their current names, and a warning for each deprecated name.
+    """Rename the deprecated settings in `given`. Return the renamed settings, and a warning for each deprecated name.
 
-    `birth` is left for `replace_birth`. Raise `ConfigError` if the two names of a setting have different values.
+    Raise `ConfigError` if a setting is given under both names with different values. The deprecated setting `birth` is
+    left unchanged, because `replace_birth` handles it.
     """
     values, warnings = dict(given), []
     for earlier, key in RENAMED.items():
@@ -46,11 +48,11 @@ def use_current_names(given: Mapping[str, Any]) -> tuple[dict[str, Any], list[st
 
 
 def replace_birth(values: dict[str, Any]) -> list[str]:
-    """Replace `birth` in the merged settings with its current equivalent, and return a warning if it was set.
+    """Remove the deprecated setting `birth` from `values`, and return a deprecation warning if it was set.
 
-    `lowest` changes nothing, because it is the current behaviour: outside of Kubernetes the member with the lowest
-    ordinal creates the cluster, and in Kubernetes the ConfigMap must allow it. `witness` needs the ConfigMap, so it
-    turns `kubernetes` on. Raise `ConfigError` if `kubernetes` is explicitly off in that case.
+    `birth=lowest` has no effect, because it describes the default behaviour. `birth=witness` needs the bootstrap
+    ConfigMap, so it sets `kubernetes` to `on`. Raise `ConfigError` if `birth=witness` is combined with
+    `kubernetes=off`.
     """
     match values.pop(BIRTH, None):
         case None:

@@ -32,15 +32,18 @@ from raftq_k8s.storage.permissions import share_with_group
 
 FILE = "failovers.json"
 MAX_BYTES = 64 << 10
-"""Maximum size of the file. 50 failovers always fit, so a larger file must have been written by another program."""
+"""Maximum size of the failover history file, in bytes.
+
+The full history of 50 failovers is smaller, so a larger file is treated as invalid.
+"""
 WRITE_DELAY_S = 5.0
-"""Delay between a leader change and writing the file."""
+"""Seconds between a change of leader and saving the failover history."""
 
 log = logging.getLogger(__name__)
 
 
 class Remembered(msgspec.Struct, frozen=True):
-    """Failovers of one cluster, oldest first."""
+    """The content of the failover history file: a cluster's ID and its failovers, oldest first."""
 
     cluster: ClusterId | None = None
     failovers: tuple[Failover, ...] = ()
@@ -57,7 +60,7 @@ def encode(remembered: Remembered) -> bytes:
 
 
 def decode(data: bytes) -> Remembered:
-    """Decode the content of the file. Raise `ValueError` if it is malformed or its checksum is wrong."""
+    """Decode the failover history file. Raise `ValueError` if it is malformed or its checksum is wrong."""
     file = msgspec.json.decode(data, type=_File)
     if crc32(file.content) != file.checksum:
         raise ValueError("wrong checksum")
@@ -69,7 +72,7 @@ class FailoverLog:
         self._node = node
         self._path = directory / FILE
         self._earlier: Remembered | None = None
-        """Content of the file when this process started, or `None` until it has been read."""
+        """The failover history that earlier processes saved, or `None` until the file has been read."""
         self._written: Remembered | None = None
         self._writing = threading.Lock()
         self._loop = ControlLoop(log)
@@ -82,7 +85,7 @@ class FailoverLog:
         return merge_failovers({self._node.status().member: (*self._earlier.failovers, *seen)})
 
     async def run(self) -> None:
-        """Read the file, and write it after changes of leader, until the node stops."""
+        """Load the saved failover history, and then save it after each change of leader until the node stops."""
         if self._earlier is None:
             self._earlier = self._written = await asyncio.to_thread(self._read)
         with contextlib.suppress(NotStarted):
@@ -93,7 +96,10 @@ class FailoverLog:
                 await asyncio.sleep(WRITE_DELAY_S)
 
     async def save(self) -> None:
-        """Write the file if there are new failovers and the volume is not full. Write errors are logged, not raised."""
+        """Save the failover history if it has changed and the volume is not full.
+
+        Write errors are logged, not raised.
+        """
         record = self._node.bootstrap_record
         if self._earlier is None or record is None or self._node.status().volume_full:
             return
@@ -129,8 +135,9 @@ class FailoverLog:
 
 
 def _terms(remembered: Remembered | None) -> Sequence[object]:
-    """Return a key for detecting new failovers. It omits their times, which vary slightly each time they
-    are computed.
+    """Return the cluster ID and the term of each failover, for checking whether two histories differ.
+
+    The times of the failovers are omitted, because they vary slightly each time they are computed.
     """
     return [] if remembered is None else [remembered.cluster, *(each.term for each in remembered.failovers)]
 
@@ -141,5 +148,5 @@ def _read_file(path: Path) -> bytes:
     with os.fdopen(descriptor, "rb") as file:
         found = os.fstat(descriptor)
         if not stat.S_ISREG(found.st_mode) or found.st_size > MAX_BYTES:
-            raise ValueError("it is too large or is not a regular file")
+            raise ValueError("the file is too large or is not a regular file")
         return file.read(MAX_BYTES)

@@ -1,7 +1,8 @@
-"""Hands the leadership over when the leader's pod is not Ready, or its application fails the health check.
+"""Transfers leadership when the leader's pod is not Ready or its application fails the health check.
 
-`node/handover.py` decides. This controller collects the facts and starts the transfer. While the leader is healthy, it
-sleeps until a pod, the health check or the leadership changes. Otherwise it asks the other agents once a second.
+`node/handover.py` decides whether to transfer and to which member. This controller collects the inputs for that
+decision and starts the transfer. While the leader is healthy, the controller sleeps until a pod, the health check or
+the leadership changes. While the leader is unhealthy, the controller queries the other agents' health once a second.
 """
 
 import asyncio
@@ -40,12 +41,18 @@ from raftq_k8s.raft.types import MemberId
 _POLL_S: Final = 1.0
 _REQUIRED_ANSWER_S: Final = 2.0
 _OPTIONAL_ANSWER_S: Final = 0.5
-"""Without a health check, a member that does not answer can still take over, so it should not delay the handover."""
+"""Seconds to wait for another agent's health report if no application health check is configured.
+
+The timeout is short because a member can then become the leader even if it does not answer.
+"""
 _TRANSFER_TIMEOUT_S: Final = 5.0
 _FIRST_RETRY_S: Final = 1.0
 _MAX_RETRY_S: Final = 30.0
 _REMEMBERED_HANDOVERS: Final = 16
-"""More than the back-off needs to reach its maximum."""
+"""Number of recent handover times that are kept to compute the back-off between handovers.
+
+The back-off reaches its maximum with fewer handovers than this.
+"""
 
 log = logging.getLogger(__name__)
 
@@ -63,8 +70,11 @@ class HandoverController:
         ask: Callable[[str, float], Awaitable[PeerHealth | None]] = ask_peer,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Without `pods`, readiness is not followed. An `application` that this agent has started is stopped before a
-        transfer. `ask` queries the agent at `host:port` within a timeout, and `clock` returns seconds."""
+        """Create the controller.
+
+        If `pods` is `None`, pod readiness is ignored. If `application` is given, it is stopped before each transfer.
+        `ask` queries the health of the agent at `host:port`, with a timeout in seconds. `clock` returns seconds.
+        """
         self._node = node
         self._member = member
         self._pods = pods
@@ -75,12 +85,15 @@ class HandoverController:
         self._clock = clock
         self._loop = ControlLoop(log)
         self._ready_until = -math.inf
-        """When this pod stopped being Ready. Infinite while it is Ready."""
+        """The `clock` time at which this pod stopped being Ready.
+
+        It is `math.inf` while the pod is Ready, and `-math.inf` if this process has never seen it Ready.
+        """
         self._retry_at = -math.inf
         self._attempts: dict[MemberId, float] = {}
         self._handovers: deque[float] = deque(maxlen=_REMEMBERED_HANDOVERS)
         self.blocked: StayReason | None = None
-        """Why this agent keeps the leadership although it should hand over."""
+        """Why this unhealthy leader has not transferred its leadership, or `None` if no transfer is blocked."""
         if pods is not None:
             pods.on_change = self._pods_changed
         if health_check is not None:
@@ -91,13 +104,17 @@ class HandoverController:
         return self._pods is not None
 
     def peer_health(self) -> PeerHealth:
-        """Return what this agent tells a leader that wants to hand over."""
+        """Return this agent's health report, which an unhealthy leader uses to choose its successor."""
         healthy = self._health_check is None or self._health_check.is_healthy
         now = self._clock()
         return PeerHealth(healthy, self._may_lead(), tuple(now - at for at in self._handovers))
 
     async def ready_successor(self) -> MemberId | None:
-        """Choose a Ready pod for a transfer without a given target. Return `None` if readiness makes no difference."""
+        """Choose a member with a Ready pod as the target of a leadership transfer.
+
+        Return `None` to leave the choice to Raft. That happens if pod readiness is ignored, if no candidate's pod is
+        known to be unready, or if no suitable candidate is Ready.
+        """
         candidates = successor_candidates(self._member, self._node.members.statuses())
         if self._pods is None or self._pods.unready().isdisjoint(each.name for each in candidates):
             return None
@@ -105,7 +122,10 @@ class HandoverController:
         return best_successor(Candidate(peer.name) for peer in peers if peer.pod == PodHealth(ready=True))
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Call `check` whenever health or leadership changes, until cancelled.
+
+        While this member is an unhealthy leader, `check` is also called every second.
+        """
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(watch_serving_role(self._node, None, self._loop.wake))
             while True:
@@ -115,7 +135,7 @@ class HandoverController:
                 await self._loop.rest(_POLL_S if is_unhealthy_leader else None)
 
     async def check(self) -> None:
-        """Hand over if this agent leads and should do so now."""
+        """Transfer leadership if this member is an unhealthy leader and `decide_handover` chooses a successor."""
         if not self._leads() or find_cause(self._leader_health()) is None:
             self._stay(None)
             self._loop.succeeded()
@@ -216,4 +236,6 @@ class HandoverController:
         if reason is None:
             self._loop.resolved()
         elif reason is not StayReason.STARTING:
-            self._loop.report(f"this pod is unhealthy, but leadership stays here because {reason.description}", error)
+            self._loop.report(
+                f"not transferring leadership away from this unhealthy pod, because {reason.description}", error
+            )

@@ -5,9 +5,9 @@ all members, so the leader can rank the others without contacting them. Only the
 leadership transfer. Ranks do not influence elections, so if no preferred member is healthy, any other member leads. If
 the agents follow pod readiness, a member whose pod is not Ready does not count as healthy.
 
-**No flapping.** The target must be the best choice for a whole minute before leadership moves. That time doubles with
-each failed transfer, and with each time after the first that the target lost leadership within the last hour, up to 64
-minutes.
+To prevent flapping, the target must be the best choice for one minute before leadership moves. Each failed transfer
+doubles that time. So does each loss of leadership by the target within the last hour, except the first. The maximum is
+64 minutes.
 """
 
 import asyncio
@@ -47,7 +47,10 @@ class Preference(msgspec.Struct, frozen=True):
     """Zone in which the leader should run. Empty if there is no preference."""
 
     def rank(self, member: MemberId, zones: Mapping[str, str | None]) -> tuple[int, bool]:
-        """Return the member's rank; the highest rank should lead. `zones` maps pod names to their zones, if known."""
+        """Return the member's rank as `(priority, is in the preferred zone)`. A higher rank is preferred as the leader.
+
+        `zones` maps pod names to their availability zones.
+        """
         ordinal = int(member.rpartition("-")[2])
         return self.priorities.get(ordinal, 0), bool(self.zone) and zones.get(member) == self.zone
 
@@ -55,16 +58,17 @@ class Preference(msgspec.Struct, frozen=True):
 def preferred_leader(
     me: MemberId, members: Sequence[MemberStatus], rank: Callable[[MemberId], tuple[int, bool]]
 ) -> MemberId | None:
-    """Return the healthy voter that should lead instead of the leader `me`, or `None` if none ranks higher."""
+    """Return the healthy voter with the highest rank, or `None` if it does not outrank the current leader `me`."""
     healthy = (each for each in successor_candidates(me, members) if each.lag is not None and not each.volume_full)
     best = best_successor(Candidate(each.name, preference=rank(each.name)) for each in healthy)
     return best if best is not None and rank(best) > rank(me) else None
 
 
 def stable_time(target: MemberId, failed_transfers: int, failovers: Sequence[Failover], time_s: float) -> float:
-    """Return the number of seconds for which `target` must be the best choice before leadership moves to it.
+    """Return how many seconds `target` must remain the preferred leader before leadership is transferred to it.
 
-    `time_s` is the current time in seconds since the epoch.
+    The time is 60 seconds, and grows if transfers to `target` failed or if it repeatedly lost leadership within the
+    last hour. `time_s` is the current time in seconds since the epoch.
     """
     losses = sum(failover.from_ == target and time_s - failover.at < _HOUR_S for failover in failovers)
     return _STABLE_S * 2.0 ** min(max(0, losses - 1) + failed_transfers, _MAX_DOUBLINGS)
@@ -91,8 +95,8 @@ class PreferenceController:
     ) -> None:
         """Create the controller. `clock` returns seconds.
 
-        `service` is the headless Service of the agents. Zones are read from its EndpointSlices, because that needs no
-        permissions outside of the namespace.
+        `service` is the agents' headless Service. The pods' zones are read from its EndpointSlices, because reading
+        them from Nodes would need a cluster-wide RBAC permission.
         """
         self._node = node
         self._preference = preference
@@ -108,7 +112,7 @@ class PreferenceController:
         self._target: MemberId | None = None
         self._target_since = 0.0
         self._failed_transfers = 0
-        """Number of failed transfers to the current target."""
+        """Number of failed leadership transfers to the member that is currently preferred."""
 
     async def run(self) -> None:
         """Call `check` periodically until cancelled."""
@@ -117,7 +121,7 @@ class PreferenceController:
             await asyncio.sleep(_CHECK_INTERVAL_S)
 
     async def check(self) -> None:
-        """Transfer leadership if another member has been the best choice for long enough."""
+        """Transfer leadership to the preferred member once it has been preferred for `stable_time` seconds."""
         target = await self._find_target()
         now = self._clock()
         if target != self._target:
@@ -144,7 +148,10 @@ class PreferenceController:
         return preferred_leader(status.member, members, lambda member: self._preference.rank(member, self._zones))
 
     async def _read_zones(self, me: MemberId) -> None:
-        """Refresh the zones of the pods at most once a minute, unless this leader is already in the preferred zone."""
+        """Read the pods' availability zones from the Kubernetes API, at most once a minute.
+
+        Do nothing if no zone is preferred, or if this leader is already in the preferred zone.
+        """
         zone, now = self._preference.zone, self._clock()
         if self._kube is None or zone in ("", self._zones.get(me)) or now - self._zones_read_at < _ZONES_INTERVAL_S:
             return
@@ -152,7 +159,9 @@ class PreferenceController:
         try:
             self._zones = zones_of_pods(await self._kube.list_endpoint_slices(self._service))
         except KubeError as error:
-            self._loop.report("cannot read the pods' availability zones, which leader_zone requires", error)
+            self._loop.report(
+                "cannot read the pods' availability zones, so the leader_zone setting may not take effect", error
+            )
         else:
             self._loop.resolved("the pods' availability zones can be read again")
 

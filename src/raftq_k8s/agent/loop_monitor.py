@@ -1,11 +1,12 @@
 """Measures how late the event loop runs timers, and warns of stalls.
 
 Heartbeats, votes and responses all wait for the event loop, and a leader whose loop stalls for an election timeout is
-replaced. As an early warning, a stall longer than 25 % of the minimum election timeout is logged and counted.
+replaced. As an early warning, a delay of more than 25% of the minimum election timeout is counted as a stall. Stalls
+are logged at most once every 10 seconds.
 
-The lag is the delay between the time at which a timer is due and the time at which it runs. The timer wakes up an idle
-process, so it runs only often enough to detect every stall of three times the limit. The CPU time of the thread
-distinguishes a blocking operation from a process that was frozen, throttled or starved.
+To avoid waking an idle process too often, the monitor's timer fires only twice per minimum election timeout. It can
+therefore miss a stall that is shorter than 75% of that timeout. The thread's CPU time shows whether the agent itself
+blocked the loop, or whether the process was frozen, throttled or starved of CPU.
 """
 
 import asyncio
@@ -41,7 +42,7 @@ class LoopMonitor:
         self._not_logged = 0
         self.lag = Histogram(_BUCKETS_S)
         self.stalls = 0
-        """Number of stalls longer than 25 % of the minimum election timeout."""
+        """Number of times that the monitor's timer ran late by more than 25% of the minimum election timeout."""
 
     async def run(self) -> None:
         while True:

@@ -3,8 +3,7 @@
 Exit codes:
 - 0: the agent stopped as requested.
 - 1: the agent failed while running, and a restart may help.
-- 2: the agent cannot run as configured, because of a setting, a port or the volume. It prints the reason in one line,
-  and has changed nothing on disk.
+- 2: the agent cannot run as configured, because of a setting, a port or the volume. It prints the reason in one line.
 """
 
 import asyncio
@@ -27,10 +26,16 @@ from raftq_k8s.release import release
 from raftq_k8s.storage.volume import DiskFull, VolumeUnusable, WriteFailed
 
 CLOSE_TIMEOUT_S = 5.0
-"""Time limit for closing the agent. It fits into what remains of a pod's grace period after the shutdown steps."""
+"""Seconds that closing the agent may take before the process exits anyway.
+
+This fits into the part of a pod's termination grace period that remains after the graceful shutdown.
+"""
 
 _STOP_REQUESTED = 1
-"""Result of `_first` when a stop signal arrives first. Callers pass `signals.stop.wait()` at this index."""
+"""The value that `_first` returns if a stop signal arrives first.
+
+Callers must therefore pass `signals.stop.wait()` as the second argument.
+"""
 
 logger = logging.getLogger(__name__)
 
@@ -53,7 +58,10 @@ def main(arguments: Sequence[str]) -> int:
 
 
 async def _run(resolved: ResolvedConfig, close_timeout_s: float) -> int | None:
-    """Run and close the agent. Return the exit code, or `None` to restart. Exit the process if closing hangs."""
+    """Run the agent and then close it. Return the exit code, or `None` if the process should restart.
+
+    If closing takes longer than `close_timeout_s`, exit the process immediately.
+    """
     signals = _Signals()
     config = resolved.config
     log_filter = process.configure_logging(resolved.name, config.log_format, config.log_level)
@@ -76,7 +84,7 @@ async def _run(resolved: ResolvedConfig, close_timeout_s: float) -> int | None:
 
 
 async def _run_agent(agent: Agent, log_filter: process.MemberLogFilter, signals: "_Signals") -> int | None:
-    """Run the agent until it is ready to be closed. Return the exit code, or `None` to restart."""
+    """Run the agent until it is stopped, fails or requests a restart. Return the exit code, or `None` for a restart."""
     try:
         ended = await _first(_start_and_wait(agent, log_filter), signals.stop.wait(), agent.restart.wait_requested())
         if ended == _STOP_REQUESTED:
@@ -105,14 +113,17 @@ async def _start_and_wait(agent: Agent, log_filter: process.MemberLogFilter) -> 
     try:
         await agent.wait_failed()
     except DiskFull as error:  # a restart would free no space, so keep running and report the problem
-        logger.error("waiting for disk space: %s", error)
+        logger.error("the disk is full; waiting for disk space: %s", error)
         await agent.wait_for_disk_space()
         agent.restart.request(process.no_work)
         await agent.restart.wait_requested()
 
 
 async def _first(*calls: Coroutine[Any, Any, Any]) -> int:
-    """Run the calls concurrently until one finishes, and cancel the others. Return its index, or raise its error."""
+    """Run the calls concurrently, and return the index of the first one that finishes.
+
+    The other calls are cancelled. If the finished call raised an exception, raise it.
+    """
     tasks = [asyncio.create_task(call) for call in calls]
     done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     for task in tasks:
@@ -124,10 +135,10 @@ async def _first(*calls: Coroutine[Any, Any, Any]) -> int:
 
 
 class _BoundedClose:
-    """Exits the process if closing takes too long or another signal arrives.
+    """Waits for the agent to close, and exits the process if that takes too long or another stop signal arrives.
 
-    A thread that waits for a hanging disk can be neither cancelled nor joined. Exiting is safe, because every
-    acknowledged write is already on disk.
+    Exiting is the only option if the disk hangs, because a blocked thread can be neither cancelled nor joined. It is
+    safe, because every acknowledged write is already on disk.
     """
 
     def __init__(self, agent: Agent, signals: "_Signals", timeout_s: float, code: int) -> None:
@@ -151,12 +162,13 @@ class _BoundedClose:
 
 
 class _Signals:
-    """Handles signals. The first SIGTERM or SIGINT requests a shutdown, and each further one cuts the current wait
-    short.
+    """Handles SIGTERM, SIGINT and SIGHUP.
 
-    SIGHUP is only logged, because logrotate, `systemctl reload` and a closed terminal send it to processes that should
-    keep running. Replaceable files are reloaded automatically anyway. SIGHUP has a handler instead of being ignored,
-    because hooks would inherit an ignored signal.
+    The first SIGTERM or SIGINT starts a graceful shutdown. Each further one skips whatever the shutdown is waiting for.
+
+    SIGHUP is only logged. Logrotate, `systemctl reload` and a closed terminal send it to processes that should keep
+    running, and the agent reloads certificates, secrets and tokens automatically. SIGHUP has a handler instead of being
+    ignored, because hooks would inherit an ignored signal.
     """
 
     def __init__(self) -> None:

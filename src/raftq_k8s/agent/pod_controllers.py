@@ -1,7 +1,7 @@
-"""The part of an agent that exists only on Kubernetes: the controllers that read and write Kubernetes objects.
+"""Creates and runs the agent's Kubernetes controllers, which share one API client.
 
-The controllers share one API client. The shutdown uses this module to choose the next leader, and to check where the
-Services route.
+The graceful shutdown also uses this module, to choose the next leader and to check to which pod the Services
+`NAME-leader` and `NAME-leader-direct` route.
 """
 
 import asyncio
@@ -46,7 +46,7 @@ from raftq_k8s.raft.types import MemberId
 from raftq_k8s.state.commands import ElectionStarting
 
 _READINESS_TIMEOUT_S = 0.5
-"""Longest time for which a shutdown waits to confirm that a pod is not Ready."""
+"""Timeout in seconds for rereading the pods' readiness when a leader that is shutting down chooses its successor."""
 
 
 class PodControllers:
@@ -57,7 +57,10 @@ class PodControllers:
         application: SidecarController | None,
         operations: LocalAgentOperations,
     ) -> None:
-        """Create the controllers and a client that must be closed. Raise `ConfigError` outside of a pod."""
+        """Create the controllers and their Kubernetes API client. The caller must close `client`.
+
+        Raise `ConfigError` if the agent does not run in a pod.
+        """
         config = resolved.config
         self._member = resolved.name
         self._release = release = resolved.name_prefix
@@ -91,7 +94,7 @@ class PodControllers:
         follow = config.follow_pod_readiness
         is_followed = follow == "on" or (follow == "auto" and application is None)
         self.followed_readiness = self.readiness if is_followed else None
-        """The readiness of the pods if it influences which pod leads, otherwise `None`."""
+        """The same object as `readiness` if `follow_pod_readiness` is in effect, and otherwise `None`."""
         self._pod_watch = ObjectWatch(client.config, [_watched(pods)], self._pod_observed)
         self.leader_services = (
             LeaderServices(client, raftq, resolved.leader_services, release) if resolved.leader_services else None
@@ -122,14 +125,15 @@ class PodControllers:
                     tasks.create_task(run_with_restarts(name, controller.run), name=name)
 
     def program_started(self, start: ElectionStarting) -> None:
-        """Record a singleton's start in an Event on its pod, and reconcile the leader Services that
-        follow elections.
+        """Create a Kubernetes Event on the pod in which a singleton starts.
+
+        Also notify the controller for leader Services, because a leader Service may route to the singleton's pod.
         """
         namespace, _, name = start.election.rpartition("/")
         pod, _, container = start.container.partition("/")
         if namespace and container:
             subject = EventSubject("Pod", start.pod, Uid(pod))
-            message = f"this pod runs the singleton {name} with fencing token {start.token}"
+            message = f"starting the singleton {name} in this pod with fencing token {start.token}"
             self._election_events.create(self.client.in_namespace(namespace), subject, "ProgramStarted", message)
         if self.leader_services is not None:
             self.leader_services.election_changed(namespace)
@@ -151,9 +155,10 @@ class PodControllers:
         return choose_successor(self._member, self._raftq.members.statuses(), self.label.state.pods, unready)
 
     async def _find_unready_peers(self) -> frozenset[MemberId]:
-        """Return the members whose pods are not Ready, after confirming that with the Kubernetes API if possible.
+        """Return the members whose pods are not Ready, or an empty set unless this member leads and follows readiness.
 
-        A rollout deletes this pod as soon as the previous pod is Ready, and the watch may not have reported that yet.
+        If another pod seems unready, first try to reread the pods from the Kubernetes API. A rollout deletes this pod
+        as soon as the previously replaced pod is Ready, and the watch may not have reported that yet.
         """
         readiness = self.followed_readiness
         if readiness is None or self._raftq.leadership().role != "leader":
@@ -165,13 +170,13 @@ class PodControllers:
         return readiness.unready()
 
     async def release_routes(self) -> None:
-        """Remove this pod's leader label and release the direct route, within a limited time."""
+        """Remove this pod's leader label, and remove its address from the direct route. Both steps have a timeout."""
         await all_completed(route.release() for route in (self.label, self.direct_route) if route is not None)
 
     async def is_routed_to(self, successor: MemberId) -> bool:
-        """Return whether the Services of the leader route only to `successor`.
+        """Return whether the Services `NAME-leader` and `NAME-leader-direct` route only to `successor`.
 
-        Return false if the Kubernetes API is unreachable, because it may respond later. Raise `KubeError` for other
+        Return `False` if the Kubernetes API is unreachable, so that the caller tries again. Raise `KubeError` for other
         errors.
         """
         try:
@@ -181,7 +186,10 @@ class PodControllers:
         return is_routed_to(successor, object_names.leader_service(self._release), slices)
 
     async def is_routed_here(self) -> bool:
-        """Return whether any Service of the leader routes to this pod. Raise `KubeError` if that is unknown."""
+        """Return whether the Service `NAME-leader` or `NAME-leader-direct` routes to this pod.
+
+        Raise `KubeError` if their EndpointSlices cannot be read.
+        """
         return any(pod == self._member for _, pod in routes(await self._list_leader_endpoints()))
 
     async def _list_leader_endpoints(self) -> tuple[EndpointSlice, ...]:
@@ -190,9 +198,10 @@ class PodControllers:
 
 
 async def obtain_auth_secret(resolved: ResolvedConfig) -> None:
-    """Ensure that the Secret `NAME-auth` is filled and copied to the volume. Call this before creating an `Agent`.
+    """Copy the credentials in the Secret `NAME-auth` to the volume. If the Secret is empty, fill it first.
 
-    Raise `ConfigError` or `VolumeUnusable` if that fails.
+    Call this before creating an `Agent`. It retries until the volume has a copy. Raise `ConfigError` outside of a pod,
+    and `VolumeUnusable` if the volume cannot be written.
     """
     client = _create_client(resolved)
     try:
@@ -206,7 +215,7 @@ def _create_client(resolved: ResolvedConfig) -> KubeClient:
         return KubeClient(KubeClientConfig.in_cluster())
     except NotInCluster as error:
         raise ConfigError(
-            f"the kubernetes setting is {resolved.config.kubernetes}, but the Kubernetes API cannot be used: {error}"
+            f"cannot use the Kubernetes API (the kubernetes setting is {resolved.config.kubernetes}): {error}"
         ) from error
 
 
@@ -236,7 +245,7 @@ def choose_successor(
 ) -> MemberId | None:
     """Return the voter that should lead after `me`, or `None` to let Raft choose.
 
-    Pods with the same revision as this one rank lower, because a rollout has yet to replace them.
+    A pod whose StatefulSet revision differs from this pod's is preferred, because a rollout has already replaced it.
     """
     own = pods.get(me)
     if not isinstance(own, ObservedPod):
@@ -257,7 +266,7 @@ def choose_successor(
 def is_routed_to(pod: MemberId, service: str, slices: Collection[EndpointSlice]) -> bool:
     """Return whether `service` routes to `pod`, and no Service in `slices` routes to another pod.
 
-    If `service` has no slices, it does not exist and has no clients, so only the second condition applies.
+    If `service` has no EndpointSlices, it is assumed not to exist, and only the second condition is checked.
     """
     services, behind = {each.service for each in slices}, routes(slices)
     return all(name == pod for _, name in behind) and (service not in services or (service, pod) in behind)

@@ -26,14 +26,14 @@ log = logging.getLogger(__name__)
 
 MAX_OPEN_FILES = 65536
 _MAX_OPEN_FILES_OF_MACOS = 10240
-"""macOS rejects a higher soft limit, even if the hard limit allows it."""
+"""Highest soft limit on open files that macOS accepts, regardless of the hard limit."""
 
 
 def raise_open_file_limit() -> None:
-    """Raise the soft limit on open files, including sockets, to `MAX_OPEN_FILES` or the hard limit if that is lower.
+    """Raise the soft limit on open files to `MAX_OPEN_FILES`, or as close to it as the system allows.
 
-    Many systems default to 1024 for the sake of programs that use `select`. The HTTP API adapts its connection limit to
-    the result.
+    Sockets count as open files, and many systems allow only 1024 by default. The HTTP API adapts its connection limit
+    to the new value.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for most in (MAX_OPEN_FILES, _MAX_OPEN_FILES_OF_MACOS):
@@ -53,7 +53,10 @@ class ListenAddress(NamedTuple):
 
 
 def check_ports_free(*addresses: ListenAddress) -> None:
-    """Raise `ConfigError` if this process cannot listen on all addresses simultaneously. No socket stays open."""
+    """Check that this process can listen on all the addresses at the same time. Raise `ConfigError` if it cannot.
+
+    The test sockets are closed before this function returns.
+    """
     with ExitStack() as sockets:
         for number, address in enumerate(addresses):
             try:
@@ -61,7 +64,7 @@ def check_ports_free(*addresses: ListenAddress) -> None:
             except OSError as error:
                 reason = os.strerror(error.errno) if error.errno else str(error)
                 others = [each for each in addresses[:number] if each.port == address.port]
-                same = "".join(f" (also the port for {other.purpose})" for other in others)
+                same = "".join(f" (the same port is configured for {other.purpose})" for other in others)
                 place = f"port {address.port} of {address.host or 'all addresses'}"
                 raise ConfigError(f"cannot listen for {address.purpose} on {place}: {reason}{same}") from error
 
@@ -170,13 +173,17 @@ def _json_formatter() -> logging.Formatter:
 
 
 RestartWork: TypeAlias = Callable[[], None]
-"""A blocking function that changes the volume while no agent has it open. If it raises, it has changed nothing."""
+"""A blocking function that modifies the volume during a restart, after the agent has closed the volume.
+
+If the function raises an exception, it must leave the volume's data unchanged.
+"""
 
 
 class Restart:
-    """A request to restart in place.
+    """A request to restart the agent without exiting its process.
 
-    The agent is closed, `work` changes the volume, and the same command is executed again with the same process ID.
+    The agent is closed, and `work` is called to modify the volume. The process then executes its command line again,
+    and keeps its process ID.
     """
 
     def __init__(self) -> None:
@@ -185,7 +192,10 @@ class Restart:
         """The function to call after the agent has been closed."""
 
     def request(self, work: RestartWork) -> bool:
-        """Request a restart that runs `work`. Return `False`, and ignore `work`, if one was already requested."""
+        """Request a restart, during which `work` is called.
+
+        If a restart was already requested, ignore `work` and return `False`.
+        """
         if self._requested.is_set():
             return False
         self.work = work
@@ -197,15 +207,15 @@ class Restart:
 
 
 def no_work() -> None:
-    """Do nothing. This is the `RestartWork` of a restart that needs no change to the volume."""
+    """Do nothing. Pass this to `Restart.request` if the restart does not need to modify the volume."""
 
 
 def run_work(work: RestartWork) -> None:
-    """Run `work`, which blocks. If it fails, log the error, so that the process restarts with the volume unchanged."""
+    """Call `work` to modify the volume before a restart. Log any exception instead of raising it."""
     try:
         work()
     except Exception:  # the restart must happen even if the work fails
-        log.exception("could not change the volume for the recovery; restarting with the volume unchanged")
+        log.exception("the recovery failed or was cancelled; restarting with the previous data")
 
 
 def exec_again() -> NoReturn:

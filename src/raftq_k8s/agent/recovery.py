@@ -1,9 +1,10 @@
 """Recovery from a lost quorum, which `raftq recover` requests from a running agent.
 
-The volume is changed only after the node has stopped. The agent closes, archives its volume, converts the volume to
-that of the new cluster or empties it, and restarts in the same process. A node that recently heard from a leader of its
-cluster rejects the request. That leader has a quorum, so a recovery would create two clusters with the same name that
-serve different data.
+The agent stops its Raft node and archives its volume. It then either converts the volume to that of a new cluster, or
+empties it to join such a cluster. Finally, it restarts in the same process.
+
+The agent refuses the request if it recently heard from a leader of its cluster. That leader may still have a quorum, so
+a recovery could create two clusters that have the same name but serve different data.
 """
 
 import logging
@@ -26,13 +27,16 @@ from raftq_k8s.storage.offline import archive_volume, copy_to_archive
 from raftq_k8s.storage.sqlite import SqliteVolume
 
 LEADERLESS_ELECTION_TIMEOUTS = 10
-"""Time without a leader before a recovery is possible, in maximum election timeouts."""
+"""How long a member must have had no leader before it allows a recovery.
+
+The value is a multiple of the maximum election timeout.
+"""
 
 log = logging.getLogger(__name__)
 
 
 class LocalAgentOperations:
-    """Operations on this agent that an operator requests over HTTP.
+    """Carries out the HTTP requests to diagnose, drain or recover this agent.
 
     An operation that is not allowed raises `OperationRefused` and changes nothing.
     """
@@ -48,10 +52,10 @@ class LocalAgentOperations:
         settings: Mapping[str, Any],
         recent_log: RecentLog,
     ) -> None:
-        """Create the operations.
+        """Set up the operations for the member whose volume is in the directory `data`.
 
-        `request_restart` closes the agent, runs the given work and restarts the process. It returns `False` if a
-        restart was already requested.
+        `request_restart` schedules a restart of the agent. Its argument is a function to call while the volume is
+        closed. It returns `False` if a restart was already requested.
         """
         self._node = node
         self._data = data
@@ -77,17 +81,26 @@ class LocalAgentOperations:
         self.on_drain()
 
     async def recover(self, old: ClusterId) -> ClusterId:
-        """Restart as the only member of a new cluster that has this node's data. Return the ID of the new cluster."""
+        """Schedule a restart as the only member of a new cluster, and return the new cluster's ID.
+
+        The new cluster keeps this member's data. `old` must be the ID of the member's current cluster.
+        """
         status = self._node.status()
         if status.cluster != old:
             raise OperationRefused(
-                f"this member belongs to {_describe(status.cluster)}, not {old}; nothing was changed"
+                f"cannot recover cluster {old}, because this member belongs to {_describe(status.cluster)}; nothing "
+                "was changed"
             )
         self._check_leaderless(status)
         if status.fenced is None and status.waiting_for is not None:
-            raise OperationRefused(f"{status.waiting_for}; nothing was changed")
+            raise OperationRefused(
+                f"cannot recover the cluster on this member: {status.waiting_for}; nothing was changed"
+            )
         if status.member not in (*status.voters, *status.learners):
-            raise OperationRefused(f"{status.member} is no longer a member of cluster {old}; nothing was changed")
+            raise OperationRefused(
+                f"cannot recover cluster {old} on {status.member}, because {status.member} is no longer a member; "
+                "nothing was changed"
+            )
         new = ClusterId(secrets.token_hex(8))
 
         def create_cluster() -> None:
@@ -105,13 +118,15 @@ class LocalAgentOperations:
         return new
 
     async def join(self, new: ClusterId) -> None:
-        """Restart, archive the volume, and join cluster `new` with an empty volume."""
+        """Schedule a restart in which this member archives its volume and joins cluster `new` with an empty one."""
         self.join_cluster(new)
 
     def join_cluster(self, new: ClusterId) -> None:
         status = self._node.status()
         if status.cluster == new:
-            raise OperationRefused(f"this member already belongs to cluster {new}; nothing was changed")
+            raise OperationRefused(
+                f"cannot join cluster {new}, because this member already belongs to it; nothing was changed"
+            )
         self._check_leaderless(status)
 
         def empty_volume() -> None:
@@ -123,20 +138,24 @@ class LocalAgentOperations:
         self._restart(empty_volume)
 
     def join_recovered(self, new: ClusterId) -> None:
-        """Try to join cluster `new`, which was recovered from this node's cluster according to the bootstrap record.
+        """Try to join cluster `new`. If that is refused, log the reason.
 
-        If joining is refused, log the reason.
+        This is called when the bootstrap ConfigMap shows that a recovery has replaced this member's cluster with `new`.
         """
         log.warning(
-            "according to the bootstrap ConfigMap, this member's cluster was recovered as the new cluster %s", new
+            "the bootstrap ConfigMap shows that a recovery has replaced this member's cluster with the new cluster %s",
+            new,
         )
         try:
             self.join_cluster(new)
         except OperationRefused as error:
-            log.warning("cannot join the recovered cluster yet: %s", error)
+            log.warning("not joining the recovered cluster yet: %s", error)
 
     def check_still_leaderless(self) -> None:
-        """Cancel a requested recovery or join if a leader has appeared since. Call this just before the node stops."""
+        """Cancel a pending recovery or join if the cluster has had a leader since the request.
+
+        Call this just before the Raft node stops.
+        """
         try:
             self._check_leaderless(self._node.status())
         except OperationRefused as error:
@@ -148,19 +167,22 @@ class LocalAgentOperations:
 
     def _restart(self, work: RestartWork) -> None:
         if not self._request_restart(work):
-            raise OperationRefused("this agent is already restarting: try again in a moment")
+            raise OperationRefused(
+                "cannot start a recovery, because this agent is already restarting; try again in a moment"
+            )
 
     def _check_leaderless(self, status: NodeStatus) -> None:
         leaderless_ms = 0.0 if status.leader is not None else status.leaderless_ms
         if status.cluster is not None and leaderless_ms < self._leaderless_ms:
             found = (
-                f"{status.leader} is the leader"
+                f"cannot recover, because the cluster still has a leader ({status.leader})"
                 if status.leader is not None
-                else f"there has been no leader for only {leaderless_ms / 1000:.1f} s"
+                else "cannot recover yet, because this member has been without a leader for only "
+                f"{leaderless_ms // 100 / 10:.1f} s"
             )
             raise OperationRefused(
-                f"{found}: recovery is only for a cluster that has permanently lost its quorum, and this member must "
-                f"have had no leader for {self._leaderless_ms / 1000:g} s; nothing was changed"
+                f"{found}; recovery is only for a permanently lost quorum, and is allowed after "
+                f"{self._leaderless_ms / 1000:g} s without a leader; nothing was changed"
             )
 
 

@@ -1,16 +1,16 @@
-"""Graceful shutdown of an agent, so that clients of the cluster do not notice it.
+"""Graceful shutdown of an agent, which moves its clients and its leadership to other members.
 
 Each step has a time limit:
 
 1. The member tells HTTP clients to open their next connection elsewhere.
-2. It waits while the other members would have no quorum without it, because a missing member may be about to return.
-3. The application in its pod is stopped, and that is committed to the log, so that the next leader need not wait for
-   the application.
+2. If the cluster would lose its quorum without this member, it waits for a missing voter to return.
+3. It stops the application in its pod and records that in the Raft log. The next leader then need not wait before
+   starting its own application.
 4. The member makes itself ineligible for election and, if it leads, transfers leadership. It then removes its own
    label, unless the successor has done so. It also removes its address from the direct route, unless another member
    leads.
-5. It waits until the Services of the leader route to the successor.
-6. It keeps forwarding requests for a while, because not every Kubernetes node has the new endpoints yet.
+5. It waits until the Services `NAME-leader` and `NAME-leader-direct` route to the successor.
+6. It keeps forwarding requests for `endpoint_settle_ms`, so that all Kubernetes nodes can learn the new endpoints.
 
 The caller then closes the agent. The first trigger (a signal, `POST /v1/drain`, or the deletion of the pod) starts the
 shutdown, and later triggers wait for the same shutdown. Cancelling a caller does not cancel the shutdown.
@@ -36,9 +36,12 @@ from raftq_k8s.raft.types import MemberId
 log = logging.getLogger(__name__)
 
 TRANSFER_ELECTION_TIMEOUTS = 4
-"""Longest time for the leadership transfer, in maximum election timeouts."""
+"""Timeout for the leadership transfer during a shutdown, as a multiple of the maximum election timeout."""
 QUORUM_WAIT_S, ROUTE_WAIT_S, ENDPOINT_SETTLE_S = 10.0, 5.0, 3.0
-"""Default timeouts on Kubernetes. Elsewhere they are 0, because there are no Services to wait for."""
+"""Default values of `quorum`, `route` and `settle` in `ShutdownTimeouts` on Kubernetes, in seconds.
+
+Outside of Kubernetes, all three default to 0.
+"""
 
 _POLL_S = 0.1
 
@@ -49,9 +52,9 @@ class ShutdownTimeouts(msgspec.Struct, frozen=True):
     quorum: float
     transfer: float
     route: float
-    """Maximum time to wait until the Services of the leader route to the successor."""
+    """Maximum seconds to wait until the Services `NAME-leader` and `NAME-leader-direct` route to the new leader."""
     settle: float
-    """Time for which requests are still forwarded in the last step. The shutdown always waits this long."""
+    """Seconds for which the agent keeps forwarding requests at the end of the shutdown. This is a fixed delay."""
 
 
 class Shutdown:
@@ -74,7 +77,7 @@ class Shutdown:
         self._task: asyncio.Task[None] | None = None
 
     def begin(self, reason: str) -> "asyncio.Task[None]":
-        """Start the shutdown unless it has already started. Return the task, which finishes after the last step."""
+        """Start the graceful shutdown unless it has already started. Return the task that runs it."""
         if self._task is None:
             log.info("shutting down: %s", reason)
             self._task = asyncio.create_task(self._run_steps(), name="shutdown")
@@ -88,7 +91,7 @@ class Shutdown:
         await asyncio.shield(self.begin(reason))
 
     async def cancel(self) -> None:
-        """Skip the remaining steps."""
+        """Cancel the graceful shutdown if it is in progress, and wait until its task has stopped."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
@@ -124,7 +127,10 @@ class Shutdown:
                     await self._sleep(_POLL_S)
 
     async def _transfer_leadership(self) -> MemberId | None:
-        """Transfer leadership and return the new leader, or `None` if this node does not lead or no voter took over."""
+        """Transfer leadership, and return the new leader.
+
+        Return `None` if this member is not the leader, or if no other voter took over in time.
+        """
         try:
             self._node.set_eligible(False)
             async with asyncio.timeout(self._timeouts.transfer):
@@ -137,7 +143,7 @@ class Shutdown:
                             target, self._timeouts.transfer, cause=TransferCause.SHUTDOWN
                         )
                     except (InvalidTransferTarget, TransferFailed) as error:
-                        log.info("leadership not transferred yet: %s", error)
+                        log.info("could not transfer leadership before shutting down: %s", error)
                         target = None
                         if not _connected_others(self._node.status()):
                             return None
@@ -149,7 +155,7 @@ class Shutdown:
             pass
         except TimeoutError:
             log.warning(
-                "leadership not transferred in time: the other members will elect a leader after this agent exits"
+                "the leadership transfer timed out; the other members must elect a leader after this agent exits"
             )
         return None
 
@@ -160,19 +166,22 @@ class Shutdown:
                     await self._sleep(_POLL_S)
         except TimeoutError:
             log.warning(
-                "continuing to shut down, although the Services for the leader do not route to the new leader %s yet",
+                "timed out waiting for the Kubernetes Services to route to the new leader %s; continuing to shut down",
                 successor,
             )
         except KubeError as error:
             log.warning(
-                "cannot check whether the Services for the leader route to the new leader %s: %s", successor, error
+                "cannot check whether the Kubernetes Services route to the new leader %s; continuing to shut down: %s",
+                successor,
+                error,
             )
 
 
 def is_needed_for_quorum(status: NodeStatus) -> bool:
-    """Return whether the connected voters have a quorum only with this member, and a missing voter could return.
+    """Return whether this member should delay its shutdown to preserve the quorum.
 
-    If the quorum is already lost, the shutdown changes nothing. If all voters are connected, there is none to wait for.
+    That is the case if stopping would lose the quorum, and at least one voter is disconnected and could return. Waiting
+    does not help if the quorum is already lost or all voters are connected.
     """
     others, voters = len(_connected_others(status)), len(status.voters)
     return status.member in status.voters and others + 1 == majority(voters) and others < voters - 1

@@ -1,10 +1,11 @@
-"""Makes clients reconnect if the Services of the leader routed them to a pod that no longer leads.
+"""Makes clients reconnect if the Service `NAME-leader` or `NAME-leader-direct` sent them to a former leader.
 
-An open connection stays with its pod even when the endpoints change. The HTTP API of a former leader therefore makes
-its clients reconnect, during the few seconds that Services usually need to follow an election. But while the Kubernetes
-API is unavailable, Services keep routing to the former leader, even after its container restarts. Clients that connect
-during that time would stay permanently, and each of their requests would have to be forwarded. This module makes them
-reconnect once the Services route elsewhere.
+An open connection stays with its pod even when a Service's endpoints change. The HTTP API therefore asks its clients to
+reconnect for 5 seconds after it loses leadership, which is usually long enough for the Services to be updated.
+
+While the Kubernetes API is unavailable, however, the Services keep routing to the former leader, even after its
+container restarts. Clients that connect during that time would stay connected to it, and each of their requests would
+have to be forwarded. This module asks them to reconnect once the Services route elsewhere.
 """
 
 import asyncio
@@ -19,12 +20,15 @@ from raftq_k8s.node.errors import NotStarted
 from raftq_k8s.node.raftq import Raftq
 
 FIRST_DELAY_S, LAST_DELAY_S, REJECTED_DELAY_S = 1.0, 5.0, 60.0
-"""Delays between checks of the Services: the initial delay, the maximum, and the maximum if the Kubernetes API rejects
-the request, for example because a permission is missing.
+"""Back-off between checks of whether the leader's Services still route to this pod, in seconds.
+
+The delay grows from `FIRST_DELAY_S` to `LAST_DELAY_S`. If the Kubernetes API rejects the request, for example because
+an RBAC permission is missing, the delay grows to `REJECTED_DELAY_S` instead.
 """
 PROXY_DELAY_S = 60.0
-"""Time for which nodes may keep their old routes after an outage of the Kubernetes API, because kube-proxy can take up
-to a minute to retry.
+"""Seconds for which Kubernetes nodes may still use outdated Service endpoints after a Kubernetes API outage.
+
+kube-proxy can take this long to reconnect to the API.
 """
 
 log = logging.getLogger(__name__)
@@ -40,9 +44,9 @@ class StaleRoutes:
     ) -> None:
         """Create the controller.
 
-        `is_routed_here` returns whether a Service of the leader routes to this pod, and raises `KubeError` if that is
-        unknown. `reconnect_clients` is called with the number of seconds for which clients may still arrive by the old
-        route.
+        `is_routed_here` returns whether the Service `NAME-leader` or `NAME-leader-direct` routes to this pod. It raises
+        `KubeError` if it cannot tell. `reconnect_clients(seconds)` asks the current HTTP clients to reconnect, and also
+        those that connect within the next `seconds`.
         """
         self._node = node
         self._is_routed_here = is_routed_here
@@ -50,7 +54,10 @@ class StaleRoutes:
         self._sleep = sleep
 
     async def run(self) -> None:
-        """Check the routes at startup and after each loss of leadership, until cancelled."""
+        """Make clients reconnect if they reached this pod by an outdated route. Run until cancelled.
+
+        The Services are checked at startup and after each loss of leadership.
+        """
         leadership = self._node.leadership()
         with contextlib.suppress(NotStarted):
             while True:
@@ -63,9 +70,10 @@ class StaleRoutes:
         await asyncio.Event().wait()  # the node has stopped
 
     async def _follow_routes(self) -> None:
-        """Wait until no Service of the leader routes to this pod, and make clients reconnect if any may have done so.
+        """Wait until the leader's Services no longer route to this pod, and then ask the HTTP clients to reconnect.
 
-        Return early if this member becomes the leader again.
+        The clients are not asked if the first check already shows that the Services route elsewhere. Return early if
+        this member becomes the leader.
         """
         loop, settle_s = ControlLoop(log), 0.0
         while self._node.leadership().role != "leader":
@@ -74,8 +82,8 @@ class StaleRoutes:
                 if not await self._is_routed_here():
                     if settle_s:
                         log.info(
-                            "the Services for the leader no longer route to this pod, so its clients are asked to "
-                            "reconnect"
+                            "asking clients to reconnect, because this pod is not the leader and the leader's "
+                            "Services no longer route to it"
                         )
                         self._reconnect_clients(settle_s)
                     return

@@ -1,17 +1,17 @@
-"""Volume maintenance that the previous process scheduled, and that runs before the volume is opened.
+"""Archives the volume of a removed or rolled-back member at startup, and stores the state of a recovery.
 
-A member that learns that it was *removed* is fenced: it stops participating, and records that on its volume. The next
-process archives the volume and rejoins as a new incarnation. The same happens to a member that was *rolled back* to an
-old copy of its volume, but only once its cluster has a leader with a quorum that can accept it. Until then, the old
-copy may be the only data that is left.
+A member is *fenced* when it learns that it was removed from the cluster, or that its volume was rolled back to an old
+copy. It stops taking part in Raft, and records the reason on its volume. The next process archives the volume and
+rejoins as a new incarnation. A rolled-back volume is archived only once the cluster has a leader with a quorum. Until
+then, the old copy may be the only data that is left.
 
-A process that is fenced while it is serving keeps running, so that it can be inspected. A process that is fenced at
-startup, before it has participated in anything, restarts immediately, so that a pod that returns with an old volume
-rejoins automatically.
+A process that is fenced while it is serving keeps running, so that it can be inspected. A process that is fenced before
+it has caught up restarts as soon as its volume may be archived. A pod that returns with an old volume therefore rejoins
+automatically.
 
-The volume holds two more records. One is the only cluster that this member may join, as requested by `raftq recover
---join`. The other is the cluster from which this member's cluster was recovered, which is needed for the bootstrap
-record in the ConfigMap.
+Two more files on the volume support recovery. `raftq.joins` contains the only cluster that this member may join, as
+requested by `raftq recover --join`. `raftq.recovered` contains the IDs of the old and the new cluster, which are needed
+to update the bootstrap ConfigMap.
 """
 
 import asyncio
@@ -44,32 +44,36 @@ log = logging.getLogger(__name__)
 FencedKind: TypeAlias = Literal["removed", "rolled-back"]
 
 FENCING_REJECTIONS: Mapping[str, FencedKind] = {"removed": "removed", "rolled-back": "rolled-back"}
-"""Kinds of handshake rejection after which a volume can no longer be used."""
+"""The reasons for which peers may reject this member that require it to archive its volume and rejoin."""
 
 
 class FencedVolume(msgspec.Struct, frozen=True):
-    """The record of why the previous process was fenced and stopped participating."""
+    """A note on the volume that this member was removed or rolled back.
+
+    It tells the next process to archive the volume.
+    """
 
     kind: FencedKind
     cluster: ClusterId
     incarnation: Incarnation
-    """Incarnation of the volume that was rejected."""
+    """The incarnation that was removed or rolled back. A volume with another incarnation is not archived."""
     others: tuple[str, ...]
-    """HTTP addresses of the other members, `host:port`."""
+    """HTTP addresses of the cluster's members as `host:port`, for checking whether the cluster has a leader."""
 
 
 HasLeader: TypeAlias = Callable[[ClusterId, tuple[str, ...]], Awaitable[bool]]
-"""Returns whether the cluster has a leader with a quorum, by querying the given HTTP addresses."""
+"""A function that queries the given HTTP addresses, and returns whether the cluster has a leader with a quorum."""
 
 
 async def run_startup_tasks(data: Path, has_leader: HasLeader) -> None:
-    """Finish any interrupted archiving, and archive the volume if the previous process was fenced and that is safe.
+    """Archive the volume if the previous process learned that this member was removed or rolled back.
 
-    Raise `VolumeUnusable` if the volume is not accessible or cannot be archived.
+    A rolled-back volume is archived only if the cluster has a leader with a quorum. Any archiving that was interrupted
+    earlier is completed first. Raise `VolumeUnusable` if the volume is not accessible or cannot be archived.
     """
     check_access(data)  # this comes first, so that an unreadable record is not mistaken for a missing one
     if (folder := finish_archiving(data)) is not None:
-        log.warning("finished archiving the previous volume: it is in %s", folder)
+        log.warning("finished an interrupted archiving of the previous volume; the archive is in %s", folder)
     fenced = _read_fenced_volume(data)
     if fenced is None:
         return
@@ -79,7 +83,8 @@ async def run_startup_tasks(data: Path, has_leader: HasLeader) -> None:
         return
     if not await may_be_archived(fenced, has_leader):
         log.warning(
-            "this volume is an outdated copy; it will be archived only when cluster %s has a leader with a quorum",
+            "this member cannot rejoin yet, because its volume is an outdated copy; it can archive the volume and "
+            "rejoin once cluster %s has a leader with a quorum",
             fenced.cluster,
         )
         return
@@ -88,16 +93,17 @@ async def run_startup_tasks(data: Path, has_leader: HasLeader) -> None:
     if fenced.kind == "removed":
         _delete_earlier_archives(folder)
     log.warning(
-        "this member was fenced (%s): its volume was archived in %s, and it rejoins with an empty volume",
+        "the cluster no longer accepts this member's volume (reason: %s); archived it in %s, and rejoining with an "
+        "empty volume",
         fenced.kind,
         folder,
     )
 
 
 def _delete_earlier_archives(latest: Path) -> None:
-    """Delete all archived volumes of this removed member except `latest`.
+    """Delete the volume archives from this member's earlier removals, and keep only `latest`.
 
-    An autoscaler may remove the member every day, and the other members have its data.
+    Otherwise the archives would accumulate if an autoscaler removed the member regularly.
     """
     for folder in latest.parent.glob("*-removed*"):
         if folder != latest:
@@ -107,16 +113,21 @@ def _delete_earlier_archives(latest: Path) -> None:
 async def watch_fencing(
     node: Raftq, data: Path, has_leader: HasLeader, restart: Callable[[], object], poll_s: float = _POLL_S
 ) -> None:
-    """Wait until this member is fenced, and record that on the volume.
+    """Wait until this member learns that it was removed or rolled back, and record that on the volume.
 
-    If the member has not caught up since it started, call `restart` as soon as the volume may be archived.
+    If the member has not caught up with the cluster since it started, call `restart` as soon as the volume may be
+    archived.
     """
     while (fenced := fenced_volume(node)) is None:  # noqa: ASYNC110 (no event to wait for)
         await asyncio.sleep(poll_s)
     try:
         await asyncio.to_thread(write_fenced_volume, data, fenced)
     except OSError as error:  # the next process learns it again from its peers
-        log.warning("cannot record on the volume that this member was fenced (%s): %s", fenced.kind, error)
+        log.warning(
+            "cannot save to disk that the cluster no longer accepts this member's volume (reason: %s): %s",
+            fenced.kind,
+            error,
+        )
     while True:
         if not node.status().caught_up and await may_be_archived(fenced, has_leader):
             restart()
@@ -125,7 +136,7 @@ async def watch_fencing(
 
 
 def fenced_volume(node: Raftq) -> FencedVolume | None:
-    """Return the record of why this member is fenced, or `None` unless it was removed or rolled back."""
+    """Return a `FencedVolume` if this member has learned that it was removed or rolled back, and otherwise `None`."""
     status = node.status()
     kind = FENCING_REJECTIONS.get(status.fenced or "")
     if kind is None or status.cluster is None or status.incarnation is None:
@@ -143,7 +154,10 @@ def write_fenced_volume(data: Path, fenced: FencedVolume) -> None:
 
 
 def _read_fenced_volume(data: Path) -> FencedVolume | None:
-    """Return the stored record, or `None` if it is missing or damaged. Peers will then reject the member again."""
+    """Read the `FencedVolume` that a previous process stored. Return `None` if the file is missing or damaged.
+
+    Losing the file is harmless, because the peers will reject the member again.
+    """
     try:
         return msgspec.json.decode((data / _FENCED_FILE).read_bytes(), type=FencedVolume)
     except (OSError, msgspec.DecodeError, UnicodeDecodeError):
@@ -151,7 +165,7 @@ def _read_fenced_volume(data: Path) -> FencedVolume | None:
 
 
 class _Status(msgspec.Struct):
-    """The fields of `GET /v1/status` that are needed here."""
+    """The fields of a `GET /v1/status` response that `has_leader` uses."""
 
     cluster: ClusterId | None
     established: bool
@@ -160,10 +174,9 @@ class _Status(msgspec.Struct):
 
 
 async def has_leader(cluster: ClusterId, members: tuple[str, ...]) -> bool:
-    """Return whether a member of the cluster reports over HTTP that it leads with a quorum.
+    """Return whether `cluster` has a leader with a quorum, by querying its members over HTTP.
 
-    Query `members`, given as `host:port`, and also the leader that they report. That leader's address may be missing
-    from `members`, if it was down when this member was fenced.
+    `members` are `host:port` addresses. The list may be incomplete, so any leader that they report is queried too.
     """
     async with ClientSession(timeout=ClientTimeout(_PROBE_TIMEOUT_S)) as session:
         statuses = await _statuses(session, cluster, members)
@@ -208,7 +221,10 @@ def write_recovery_record(data: Path, recovered: RecoveryRecord) -> None:
 
 
 def read_recovery_record(data: Path) -> RecoveryRecord | None:
-    """Return the last recovery that was started on this volume, even if it was not completed, or `None`."""
+    """Return the old and new cluster IDs of the last recovery that was started on this volume.
+
+    The recovery may not have completed. Return `None` if the file is missing or damaged.
+    """
     try:
         found = msgspec.json.decode((data / _RECOVERED_FILE).read_bytes(), type=dict[str, ClusterId])
         if "out_of" in found:  # the name of this field in the first 0.1.0 release

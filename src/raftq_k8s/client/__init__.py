@@ -1,4 +1,4 @@
-"""Client of a raftq cluster over its HTTP API, for programs on asyncio."""
+"""An asyncio client for the HTTP API of a raftq cluster."""
 
 from raftq_k8s.client.client import Client, Consistency, SnapshotStream
 from raftq_k8s.client.errors import (

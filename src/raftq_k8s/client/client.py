@@ -1,4 +1,4 @@
-"""Client of a raftq cluster, for programs on asyncio."""
+"""The `Client` class, which reads and writes data and administers a raftq cluster over HTTP."""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
@@ -51,9 +51,10 @@ class SnapshotStream(NamedTuple):
 
 
 class Client(WriteMethods):
-    """Client of a raftq cluster. Use it as an async context manager.
+    """An asyncio client for a raftq cluster. Use it as an async context manager.
 
-    Each request, including its retries, finishes within `timeout_s` seconds, and raises `ClientError` if it fails.
+    Each request, including its retries, is limited to `timeout_s` seconds, and raises `ClientError` if it fails.
+    Watches and snapshot downloads can run for longer.
     """
 
     def __init__(
@@ -118,9 +119,9 @@ class Client(WriteMethods):
         return await (self._call(request, safety) if server is None else self._call_one(server, request, safety))
 
     async def replace(self, document: Any, *, if_revision: int | None = None) -> int:
-        """Replace the whole document, whatever its size. Returns the new revision.
+        """Replace the whole document, and return the new revision.
 
-        A document that is too large for one request is uploaded in pieces. Readers see either the old or the new
+        A JSON object that is too large for one request is uploaded in pieces. Readers see either the old or the new
         document, never a mixture.
         """
         text = encode_value(document)
@@ -134,7 +135,10 @@ class Client(WriteMethods):
             return await upload(session, text, if_revision)
 
     def session(self) -> WriteSession:
-        """Create a session, in which writes are retried until a server responds and take effect exactly once."""
+        """Create a session whose writes are safe to retry, because the cluster applies each of them at most once.
+
+        Use it as an async context manager. The session retries a failed write until the client's timeout expires.
+        """
         return WriteSession(self._transport)
 
     async def watch(
@@ -143,7 +147,7 @@ class Client(WriteMethods):
         """Yield every change after revision `after` in order, or every future change if `after` is `None`.
 
         If a server fails, the watch resumes on another one. Raises `Compacted` if the requested changes are no longer
-        kept, and the most recent error if no server is available for `reconnect_timeout_s` seconds.
+        kept. If no server is available for `reconnect_timeout_s` seconds, the last `ClientError` is raised.
         """
         query = ({} if after is None else {"after": str(after)}) | ({"prefix": prefix} if prefix else {})
         events = resuming_events(self._transport, HttpRequest("GET", "/v1/events", query), reconnect_timeout_s)
@@ -153,9 +157,9 @@ class Client(WriteMethods):
                     yield _change_set(event.data)
 
     async def leader(self) -> models.LeaderInfo:
-        """Return the current leader. Its term is the fencing token, and is never lower than in an earlier response.
+        """Return the current leader. Raises `Unavailable` if no leader is known before the timeout expires.
 
-        Raises `Unavailable` while there is no leader.
+        The leader's `term` is the fencing token. This client never returns a lower term than it has returned before.
         """
         now = asyncio.get_running_loop().time
         deadline = now() + self._timeout_s
@@ -166,7 +170,8 @@ class Client(WriteMethods):
                 return leader
             if now() > deadline:
                 message = (
-                    f"{response.server} still reports {leader.id} as the leader, although that leader has been replaced"
+                    f"cannot determine the current leader: {response.server} reports {leader.id}, but this client has "
+                    "already seen a newer Raft term"
                 )
                 raise Unavailable(message, ProblemDetails(status=response.status))
             self._endpoints.report_failure(response.server)
@@ -177,7 +182,8 @@ class Client(WriteMethods):
     ) -> AsyncGenerator[models.LeaderInfo | None, None]:
         """Yield the current leader and each later one, or `None` while no leader is known.
 
-        Raises the same errors as `watch`.
+        If a server fails, the watch resumes on another one. Raises `ClientError` if the request is rejected, or if no
+        server is available for `reconnect_timeout_s` seconds.
         """
         previous: tuple[object, ...] = ()
         events = resuming_events(self._transport, HttpRequest("GET", "/v1/leader/events"), reconnect_timeout_s)
@@ -195,18 +201,25 @@ class Client(WriteMethods):
         return term == self._highest_term
 
     async def status(self, server: str | None = None) -> models.AgentStatus:
-        """Return the status and cluster view of `server`, or by default of any server that responds."""
+        """Return the status of `server`, including its view of the cluster. By default, any server may respond."""
         if server is None:
             return decode((await self._read("/v1/status")).body, models.AgentStatus)
         request = HttpRequest("GET", "/v1/status")
         return decode((await self._call_one(server, request, RetrySafety.READ_ONLY)).body, models.AgentStatus)
 
     async def members(self) -> tuple[models.MemberInfo, ...]:
-        """Return the members as the leader sees them, or as another server does if the leader is unreachable."""
+        """Return the members of the cluster.
+
+        The client queries the leader if it can reach the leader directly, and otherwise another server.
+        """
         return decode_field(await self._ask_leader("/v1/members"), "members", tuple[models.MemberInfo, ...])
 
     async def _ask_leader(self, path: str) -> bytes:
-        """Send a GET request to the leader, or to another server if the leader is unreachable, and return the body."""
+        """Send a GET request, preferably to the leader, and return the response body.
+
+        Another server is used if the leader is unknown or unreachable. If the first server's URL is HTTPS, the leader's
+        address is not taken from that server's status, because it is a plain HTTP address.
+        """
         leader = (await self.status()).leader_http
         if leader is not None and self._endpoints.first.startswith("http:"):
             self._endpoints.leader = f"http://{leader}"
@@ -227,13 +240,19 @@ class Client(WriteMethods):
         await self._call(request, RetrySafety.IDEMPOTENT, only_leader=True)
 
     async def transfer_leadership(self, to: str | None = None) -> str:
-        """Transfer leadership to a member (by default the most up-to-date one). Returns the new leader."""
+        """Transfer leadership to the member `to`, and return the new leader's name.
+
+        If `to` is `None`, the current leader chooses its successor.
+        """
         request = HttpRequest("POST", "/v1/transfer", body=msgspec.json.encode({"to": to}))
         safety = RetrySafety.NOT_IDEMPOTENT if to is None else RetrySafety.IDEMPOTENT
         return decode_field((await self._call(request, safety, only_leader=True)).body, "leader", str)
 
     async def services(self) -> ServiceList:
-        """Return the leader Services as the leader sees them. Only the leader knows why a route cannot be written."""
+        """Return the status of each leader Service.
+
+        The client queries the leader if it can, because only the leader knows of errors in writing the EndpointSlices.
+        """
         return decode(await self._ask_leader("/v1/services"), ServiceList)
 
     async def move_service(self, name: str, to: str | None = None, *, namespace: str | None = None) -> str:
@@ -241,7 +260,7 @@ class Client(WriteMethods):
         return await self._move(f"/v1/services/{http.path_segment(name)}/move", to, namespace, "leader")
 
     async def leases(self) -> LeaseList:
-        """Return the Kubernetes Leases that raftq releases when their holder crashes, as the leader sees them."""
+        """Return the status of the Kubernetes Leases that raftq is configured to release when their holder crashes."""
         return decode(await self._ask_leader("/v1/leases"), LeaseList)
 
     async def elections(self) -> ElectionList:
@@ -249,14 +268,15 @@ class Client(WriteMethods):
         return decode(await self._ask_leader("/v1/elections"), ElectionList)
 
     async def move_election(self, name: str, to: str | None = None, *, namespace: str | None = None) -> str:
-        """Stop the singleton of an election, and start it on another candidate. Returns the new holder."""
+        """Stop the singleton `name`, and start it on another candidate. Returns the candidate that takes over."""
         return await self._move(f"/v1/elections/{http.path_segment(name)}/move", to, namespace, "holder")
 
     async def release_election(self, name: str, *, namespace: str | None = None) -> str:
-        """Confirm that a singleton has exited, so that the next candidate may start. Returns the previous holder.
+        """Tell the cluster that a singleton has exited, so that the next candidate may start.
 
-        This is for a singleton that keeps running without the agents (`--on-outage keep`). Call it only if you are
-        certain that the singleton has exited; otherwise two instances may run at the same time.
+        Returns the former holder. Use this for a singleton that keeps running without the agents (`--on-outage keep`).
+        Make sure first that the singleton has exited. The cluster cannot check this, and otherwise two instances may
+        run at the same time.
         """
         path = f"/v1/elections/{http.path_segment(name)}/release"
         request = HttpRequest("POST", path, body=msgspec.json.encode({"namespace": namespace}))
@@ -269,7 +289,10 @@ class Client(WriteMethods):
         return decode_field((await self._call(request, safety, only_leader=True)).body, result, str)
 
     async def failover_history(self, server: str | None = None) -> tuple[Failover, ...]:
-        """Return the recent changes of leader, oldest first, as seen by `server` or by any server that responds."""
+        """Return the recent changes of leader that `server` has seen, oldest first.
+
+        If `server` is `None`, any server may respond.
+        """
         request = HttpRequest("GET", "/v1/history")
         if server is None:
             response = await self._call(request, RetrySafety.READ_ONLY)
@@ -278,17 +301,17 @@ class Client(WriteMethods):
         return decode_field(response.body, "failovers", tuple[Failover, ...])
 
     async def pause(self, reason: str) -> None:
-        """Stop automatic transfers, promotions and removals until `resume`."""
+        """Suspend automatic leadership transfers, learner promotions and member removals until `resume` is called."""
         body = msgspec.json.encode({"reason": reason})
         await self._call(HttpRequest("POST", "/v1/pause", body=body), RetrySafety.IDEMPOTENT)
 
     async def resume(self) -> None:
-        """Resume the automatic transfers, promotions and removals that `pause` stopped."""
+        """Resume automatic leadership transfers, learner promotions and member removals after a `pause`."""
         await self._call(HttpRequest("DELETE", "/v1/pause"), RetrySafety.IDEMPOTENT)
 
     @asynccontextmanager
     async def snapshot(self) -> AsyncIterator[SnapshotStream]:
-        """Download a snapshot of everything that one server has applied. Use this as an async context manager."""
+        """Download a snapshot of the replicated state from one server. Use this as an async context manager."""
         server = (await self._read("/v1/status")).server
         stream = self._transport.http.stream(server, HttpRequest("GET", "/v1/snapshot"), retries.STREAM_IDLE_TIMEOUT_S)
         try:
@@ -301,27 +324,30 @@ class Client(WriteMethods):
                     case retries.Rejected(error) | retries.NotExecuted(error):
                         raise error
                     case _:
-                        raise Unreachable(f"{server} responded to a snapshot request with status {head.status}")
+                        raise Unreachable(f"cannot download a snapshot: {server} responded with status {head.status}")
         except http.RequestNotSent as error:
             raise Unreachable(str(error)) from error
         except http.NoResponse as error:
             raise Unreachable(str(error), response_timed_out=error.timed_out) from error
 
     async def drain(self) -> None:
-        """Make the first server give up its leadership and leave the load balancer, before its process is stopped."""
+        """Ask the first server in `servers` to transfer its leadership and move its clients to other members.
+
+        Call this before stopping that server. It returns as soon as the drain has begun. A drain cannot be undone.
+        """
         await self._call_one(self._endpoints.first, HttpRequest("POST", "/v1/drain"), RetrySafety.IDEMPOTENT)
 
     async def recover(self, cluster: str) -> str:
-        """Make the first server the only member of a new cluster after a loss of quorum. Returns the new cluster's id.
+        """Recover from a lost quorum: make the first server in `servers` the only member of a new cluster.
 
-        `cluster` must be the id of the server's current cluster.
+        `cluster` must be the ID of that server's current cluster. Returns the ID of the new cluster.
         """
         request = HttpRequest("POST", "/v1/recover", body=msgspec.json.encode({"cluster": cluster}))
         response = await self._call_one(self._endpoints.first, request, RetrySafety.NOT_IDEMPOTENT)
         return decode_field(response.body, "cluster", str)
 
     async def join(self, cluster: str) -> None:
-        """Make the first server archive its volume and join `cluster` with an empty volume."""
+        """Make the first server in `servers` archive its volume and join `cluster` with an empty volume."""
         request = HttpRequest("POST", "/v1/recover", body=msgspec.json.encode({"join": cluster}))
         await self._call_one(self._endpoints.first, request, RetrySafety.NOT_IDEMPOTENT)
 
@@ -338,7 +364,7 @@ class Client(WriteMethods):
     @property
     def _transport(self) -> RetryingTransport:
         if self._opened is None:
-            raise RuntimeError("open the client first: `async with Client(...) as client`")
+            raise RuntimeError("the client is not open: use it inside `async with Client(...) as client`")
         return self._opened
 
 

@@ -12,7 +12,7 @@ PROBLEM_TYPE_PREFIX = "urn:raftq:problem:"
 
 
 class ProblemDetails(msgspec.Struct, frozen=True):
-    """Error body of a server (RFC 9457)."""
+    """The JSON body of an error response, in the Problem Details format (RFC 9457)."""
 
     type: str = ""
     title: str = ""
@@ -35,7 +35,7 @@ class ClientError(Exception):
 
 
 class Unreachable(ClientError):
-    """No server responded in time. Nothing was done."""
+    """The client could not reach a server that handles the request before the timeout. Nothing was changed."""
 
     def __init__(self, *args: object, response_timed_out: bool = False) -> None:
         super().__init__(*args)
@@ -44,18 +44,19 @@ class Unreachable(ClientError):
 
 
 class TokenUnreadable(ClientError):
-    """The file of the bearer token cannot be read or holds no token. Nothing was done."""
+    """The file that should contain the API token cannot be read or contains no token. The request was not sent."""
 
 
 class RequestOutcomeUnknown(ClientError):
-    """The request was sent, but its result is unknown: it may have taken effect, may do so later, or never.
+    """The request was sent, but the client cannot tell whether it has taken effect or still will.
 
-    Read the state before you retry the request. Writes in a session are retried automatically until the timeout.
+    Read the current state before you retry the request. A write in a session raises this only after its automatic
+    retries have failed.
     """
 
 
 class InvalidResponse(ClientError):
-    """The server reported success in a form that this release does not understand."""
+    """The server reported success, but the client cannot decode the response."""
 
 
 class _ProblemError(ClientError):
@@ -65,11 +66,14 @@ class _ProblemError(ClientError):
 
 
 class Unavailable(_ProblemError):
-    """The servers respond, but have no leader or are overloaded, and cannot serve the request. Nothing was done."""
+    """The cluster could not serve the request before the timeout. Nothing was changed.
+
+    For example, the cluster has no leader or is overloaded.
+    """
 
 
 class RequestRejected(_ProblemError):
-    """The request was rejected, and would be again. Nothing was done."""
+    """The server rejected the request, and the client does not retry it. Nothing was changed."""
 
 
 class Unauthorized(RequestRejected):
@@ -77,7 +81,7 @@ class Unauthorized(RequestRejected):
 
 
 class PreconditionFailed(RequestRejected):
-    """A condition did not hold when the write was applied."""
+    """A write was rejected because its condition, such as `if_revision`, did not hold."""
 
     @property
     def found(self) -> int | None:
@@ -86,7 +90,7 @@ class PreconditionFailed(RequestRejected):
 
     @property
     def condition(self) -> int:
-        """Position of the failed condition in a transaction, beginning with 0."""
+        """Zero-based index of the transaction's condition that failed."""
         return self.problem.condition
 
 
@@ -95,7 +99,7 @@ class NotAnObject(RequestRejected):
 
 
 class StorageFull(RequestRejected):
-    """The document has reached its maximum size, or the volume is full."""
+    """A write was rejected because the document would exceed its maximum size, or because too many volumes are full."""
 
 
 class Compacted(RequestRejected):

@@ -1,4 +1,4 @@
-"""Sends one HTTP request to one server at most once, and reports whether a failed request may have been executed.
+"""Sends single HTTP requests without retrying them, and reports whether a failed request may have been executed.
 
 aiohttp silently retries a PUT or DELETE when a kept-alive connection breaks. The first attempt may have taken effect,
 and another client may have written since, so only the caller can decide whether to retry (`retries.py`). A middleware
@@ -29,8 +29,9 @@ DATA_PATH = "/v1/data"
 _DEFAULT_PORT = 7480
 _CONNECT_TIMEOUT_S = 2.0
 _KEEP_ALIVE_S = 30.0
-"""How long an idle connection is kept. It is below the servers' idle timeout, so that requests rarely use a connection
-that the server is closing.
+"""Seconds for which the client keeps an idle connection open.
+
+This is shorter than the servers' idle timeout, so that a request rarely uses a connection that the server is closing.
 """
 _MAX_LINE_BYTES = 4 << 20
 
@@ -97,7 +98,7 @@ def _is_token(text: str) -> bool:
 
 
 class HttpTransport:
-    """Connections to any number of servers. Must be created in the event loop that uses it."""
+    """A pool of HTTP connections to any number of servers. Create it in the event loop that will use it."""
 
     def __init__(self, token: BearerToken | None = None, resolver: AbstractResolver | None = None) -> None:
         """Create the connection pool. `resolver` finds the addresses of servers, by default from DNS."""
@@ -133,9 +134,11 @@ class HttpTransport:
     async def stream(
         self, server: str, request: HttpRequest, idle_timeout_s: float
     ) -> AsyncGenerator[bytes | HttpResponse, None]:
-        """Yield the response's status and headers (with an empty body if the status is 200), then the body in chunks.
+        """Send a request, and yield first an `HttpResponse` and then the body in chunks.
 
-        Raises `RequestNotSent`, or `NoResponse` if the stream breaks off or is silent for `idle_timeout_s`.
+        If the status is not 200, the whole body is in the `HttpResponse` instead. Raises `RequestNotSent` if no
+        connection can be established. Raises `NoResponse` if the connection breaks or no data arrives for
+        `idle_timeout_s`.
         """
         async with self._response(server, request, idle_timeout_s) as response:
             body = b"" if response.status == 200 else await response.read()
@@ -147,7 +150,10 @@ class HttpTransport:
     async def _response(
         self, server: str, request: HttpRequest, idle_timeout_s: float | None = None
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """Send a request, and yield the response once its headers arrive. Errors in its body become `NoResponse`."""
+        """Send a request, and yield the response as soon as its headers arrive.
+
+        A network error while the caller reads the body is raised as `NoResponse`.
+        """
         url = URL(server + request.path, encoded=True)
         content_type = {} if request.body is None else {"Content-Type": "application/json"}
         sending = self._http.request(
@@ -213,12 +219,12 @@ class EventStreamDecoder:
 
     def __init__(self) -> None:
         self._line_start: list[bytes] = []
-        """Chunks of the incomplete last line. A line can be long, so they are joined only once."""
+        """The chunks received so far of a line that is still incomplete. They are joined when the line is complete."""
         self._name = ""
         self._data: list[bytes] = []
         self._id = ""
         self.last_event_id = ""
-        """The `id` after which to resume the stream. An event's `id` counts only once the event is complete."""
+        """The `id` of the last complete event. Send it as `Last-Event-ID` to resume the stream."""
 
     def feed(self, chunk: bytes) -> list[ServerSentEvent]:
         *lines, rest = chunk.split(b"\n")
@@ -253,8 +259,8 @@ class EventStreamDecoder:
 class Endpoints:
     """Chooses the server for the next request.
 
-    The same server is used until it fails, and then the next one in round-robin order. The leader's own address is
-    learned from redirects. It is preferred for requests that only the leader can serve, until it fails.
+    The same server is used until it fails, and then the next one in round-robin order. Requests that only the leader
+    can serve go directly to the leader once its address is known, for example from a redirect.
     """
 
     def __init__(self, servers: str | Sequence[str]) -> None:
@@ -291,7 +297,7 @@ class Endpoints:
 def normalize_endpoint(server: str) -> str:
     """Return the full URL of a server. Raises `ValueError` for an invalid address.
 
-    An address without a scheme uses `http`, and also the agent's default port if it has no port.
+    An address without a scheme gets `http://`. If it also has no port, it gets port 7480.
     """
     scheme, separator, rest = trim(server).partition("://")
     if not separator:

@@ -1,4 +1,4 @@
-"""Responses of the servers, as far as the client uses them. Unknown fields are ignored: later releases may add some."""
+"""Types for the servers' responses. Unknown fields are ignored, so that later versions of raftq can add fields."""
 
 from typing import Any, TypeVar
 
@@ -25,7 +25,7 @@ class Value(msgspec.Struct, frozen=True):
 
 
 class KeyValues(msgspec.Struct, frozen=True):
-    """Several keys at one revision."""
+    """The result of `Client.keys`: the matching keys and their values, all read at the same revision."""
 
     revision: int
     """Revision of the whole document. A watch that starts after this revision misses no change."""
@@ -33,15 +33,15 @@ class KeyValues(msgspec.Struct, frozen=True):
 
 
 class WriteResult(msgspec.Struct, frozen=True):
-    """A write that took effect."""
+    """The result of a successful `put`."""
 
     revision: int
     existed: bool
-    """Whether the key existed before."""
+    """Whether the key existed before the write."""
 
 
 class TransactionResult(msgspec.Struct, frozen=True):
-    """A transaction that took effect."""
+    """The result of a successful transaction."""
 
     revision: int
     existed: tuple[bool, ...]
@@ -58,7 +58,10 @@ class Change(msgspec.Struct, frozen=True):
 
     @property
     def value(self) -> Any:
-        """New value. `None` for a deleted key and for JSON `null`; `text` tells them apart."""
+        """The decoded new value.
+
+        It is `None` both for a deleted key and for JSON `null`; use `text` to distinguish them.
+        """
         return None if self.text is None else msgspec.json.decode(self.text)
 
 
@@ -70,35 +73,37 @@ class ChangeSet(msgspec.Struct, frozen=True):
 
 
 class LeaderInfo(msgspec.Struct, frozen=True):
-    """The leader, as the server that responded knows it."""
+    """Information about the current leader, as reported by one server."""
 
     id: str
     address: str | None
     """`host:port` of the leader's HTTP API, if the server knows it."""
     term: int
-    """Fencing token: it only increases, and no two leaders share one."""
+    """The leader's Raft term, which serves as the fencing token. Each new leader of a cluster has a higher term."""
     is_me: bool = False
     """Whether the server that responded is the leader."""
     established: bool = False
     lease_left_ms: float = 0.0
-    """Remaining time of the leader lease when the server responded. No other member can be elected during this time. It
-    is 0 if a follower responded or the setting `lease_reads` is off.
+    """Milliseconds that remained of the leader lease when the server responded.
+
+    No other member can be elected during this time. The value is 0 if a follower responded or the setting `lease_reads`
+    is off.
     """
 
 
 class LabelStatus(msgspec.Struct, frozen=True):
-    """Leader labels in Kubernetes, as the server's agent knows them."""
+    """The state of the leader label on the cluster's pods, as reported by one agent."""
 
     pending: bool
-    """Whether the pod's label may still differ from the member's role."""
+    """Whether the label on this agent's pod may not match the agent's Raft role yet."""
     labelled_leaders: int | None
     """Number of pods with the leader label, `None` before the first response of the Kubernetes API."""
     leaders: tuple[str, ...] | None = None
-    """Names of the pods with the leader label. Servers of earlier releases do not report them (`None`)."""
+    """Names of the pods with the leader label, or `None` if the agent does not report them."""
 
 
 class HealthStatus(msgspec.Struct, frozen=True):
-    """What the server's agent knows about its pod and its application. Fields that it does not know are `None`."""
+    """The health of an agent's pod and application. A field is `None` if it is unknown or does not apply."""
 
     pod_ready: bool | None = None
     """Whether Kubernetes reports the pod as Ready."""
@@ -107,7 +112,7 @@ class HealthStatus(msgspec.Struct, frozen=True):
     leader_endpoints: tuple[str, ...] | None = None
     """Names of the Ready pods with the leader label."""
     handover_blocked: str | None = None
-    """Why the agent keeps the leadership although it should hand over, for example `no-successor`."""
+    """Why this unhealthy leader has not transferred its leadership, for example `no-successor`."""
 
 
 class AgentStatus(NodeStatus, frozen=True):
@@ -119,17 +124,20 @@ class AgentStatus(NodeStatus, frozen=True):
     node: str | None = None
     """Name of the Kubernetes node on which the agent's pod runs."""
     address: str | None = None
-    """Address of the agent's pod, at which the other members reach it."""
+    """The IP address of the agent's pod, or else the agent's host in the setting `peers`.
+
+    It is `None` if neither is known.
+    """
     paused: str | None = None
     """Reason for which the cluster is paused. `None` if it is not paused."""
     label: LabelStatus | None = None
     """State of the leader label. `None` if the agent does not label its pod."""
     health: HealthStatus = HealthStatus()
-    """Readiness of the agent's pod and health of its application. Servers of earlier releases report neither."""
+    """Readiness of the agent's pod and health of its application. Its fields are `None` if the agent omits them."""
 
 
 class MemberInfo(msgspec.Struct, frozen=True):
-    """One member, as the server that responded sees it."""
+    """The status of one member, as reported by the server that responded."""
 
     name: str
     kind: str
@@ -140,9 +148,9 @@ class MemberInfo(msgspec.Struct, frozen=True):
     lag: int | None = None
     """Number of log entries that the member has not acknowledged. Only the leader reports it."""
     rtt_ms: float | None = None
-    """Round-trip time of the latest acknowledged heartbeat. Only the leader reports it."""
+    """Round-trip time of the latest acknowledged heartbeat, in milliseconds. Only the leader reports it."""
     last_seen_ms: float | None = None
-    """Time since the member's last response. Only the leader reports it."""
+    """Milliseconds since the member last responded to the leader. Only the leader reports it."""
     http_address: str | None = None
 
 

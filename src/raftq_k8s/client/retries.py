@@ -1,13 +1,13 @@
 """Decides which requests are retried, on which server and when.
 
-An attempt was either executed, not executed (there was no connection, or the server reports it), or has an unknown
-result. Any request can be retried after an attempt that was not executed. After an unknown result, a request is retried
-only if executing it twice is safe, as for a read or a write in a session. A 5xx response without raftq's problem type
-comes from a proxy that may have forwarded the request, so its result is unknown.
+An attempt counts as not executed if no connection could be established, or if the server reports that it did nothing.
+Any request can then be retried. If an attempt's outcome is unknown, the request is retried only if executing it twice
+is safe, as for a read or a write in a session. A 5xx response that is not in raftq's error format has an unknown
+outcome, because it may come from a proxy that forwarded the request.
 
-The timeout of the call covers all attempts. A request that is safe to retry gets only part of that time for each
-attempt, so that one frozen server cannot use it all. After trying every server, the client backs off exponentially with
-jitter; otherwise all clients of a failed leader would retry at the same moment.
+One timeout covers all attempts of a call. If a request is safe to retry, each attempt gets only part of that time, so
+that one frozen server cannot use it all. After trying every server, the client backs off exponentially. The delays have
+jitter, so that the clients of a failed leader do not all retry at the same moment.
 """
 
 import asyncio
@@ -26,29 +26,41 @@ from raftq_k8s.control_loop import backoff
 from raftq_k8s.run.agent_address import describe_other_server
 
 STREAM_IDLE_TIMEOUT_S = 45.0
-"""Time without data after which a stream counts as broken. Servers send at least a comment far more often."""
+"""Seconds without data after which a stream counts as broken. Servers send a keep-alive on event streams every 15 s."""
 
 _RECONNECT_DELAY_S = 0.05
-"""Delay before reconnecting a stream that had delivered data. It prevents a busy loop if servers close every stream."""
+"""Seconds to wait before reconnecting an event stream that broke after it had delivered data.
+
+The delay prevents a busy loop if the servers close every stream.
+"""
 
 _MIN_BACKOFF_S = 0.1
 _MAX_BACKOFF_S = 1.0
 _MIN_ATTEMPT_S = 0.5
 _MAX_ATTEMPT_SHARE = 0.6
-"""Largest share of the call's timeout for one attempt. Even with a single address a retry is useful, because a Service
-may route it to another pod.
+"""Largest fraction of a call's timeout that one attempt may use, if the request is safe to retry.
+
+This leaves time for a retry even with a single address, because a Service may route the retry to another pod.
+`_MIN_ATTEMPT_S` takes precedence for short timeouts.
 """
 _MIN_REMAINING_SHARE = 0.1
-"""Share of the timeout that must remain to send a non-idempotent write, so that its response can arrive in time."""
+"""Fraction of a call's timeout that must remain for a non-idempotent write to be sent.
+
+With less time, the write would probably time out with an unknown outcome.
+"""
 _MAX_REDIRECTS = 3
-"""Number of consecutive redirects before backing off. During an election, two members may redirect to each other."""
+"""Number of consecutive redirects after which an attempt counts as failed.
+
+During a Raft election, two members may redirect to each other.
+"""
 _DECIDED_BY_LOG = frozenset(
     {"precondition-failed", "not-an-object", "document-full", "patch-too-expensive", "no-such-key", "sequence-reused"}
     | {"upload-incomplete"}
     | {"not-as-expected", "too-much-to-merge"}  # earlier names, sent by 0.1.0 servers with volume format 1
 )
-"""Rejections by the state machine, which are the same for every attempt. Any other rejection leaves open whether an
-earlier attempt took effect.
+"""Problem types that are decided when a write is applied, and are therefore the same for every retry of that write.
+
+After any other rejection, an earlier attempt may still have taken effect.
 """
 
 
@@ -57,9 +69,9 @@ class RetrySafety(Enum):
 
     READ_ONLY = auto()
     IDEMPOTENT = auto()
-    """A write in a session, or a request that sets a desired state, such as a pause."""
+    """The request is safe to repeat, like a write in a session or a request to pause the cluster."""
     NOT_IDEMPOTENT = auto()
-    """A second execution could undo what another client wrote after the first."""
+    """The request is not safe to repeat. For example, a repeated write could overwrite another client's later write."""
 
 
 class Succeeded(msgspec.Struct, frozen=True):
@@ -71,7 +83,10 @@ class Redirected(msgspec.Struct, frozen=True):
 
     server: str
     path: str
-    """Path of the redirect. A member redirects to the request's own path; another path may be a proxy's login page."""
+    """The URL path in the `Location` header.
+
+    A member always redirects to the path of the original request. A different path may be a proxy's login page.
+    """
 
 
 class NotExecuted(msgspec.Struct, frozen=True):
@@ -135,11 +150,15 @@ def _classify_redirect(response: HttpResponse) -> AttemptOutcome:
     location = response.headers["location"]
     scheme, separator, rest = location.partition("://")
     if not separator or scheme not in ("http", "https"):
-        return NotExecuted(Unreachable(f"{response.server} redirects to an invalid address: {location[:200]}"))
+        return NotExecuted(
+            Unreachable(
+                f"cannot follow a redirect from {response.server}, because the address is invalid: {location[:200]}"
+            )
+        )
     if response.server.startswith("https:") and scheme != "https":  # the token must not leave the encrypted connection
         message = (
-            f"{response.server} redirects from https to the unencrypted address {location[:200]}; connect to the "
-            "leader's https address instead"
+            f"refusing to follow a redirect from {response.server} to the unencrypted address {location[:200]}; "
+            "connect to the leader's https address instead"
         )
         return Rejected(RequestRejected(message, errors.ProblemDetails(status=response.status)))
     host, slash, path = rest.partition("?")[0].partition("/")
@@ -147,7 +166,7 @@ def _classify_redirect(response: HttpResponse) -> AttemptOutcome:
 
 
 class RetryBudget:
-    """Time left for one call, and the error to raise when it is used up."""
+    """Tracks the time that remains for a call and its retries, and the error to raise if the call times out."""
 
     def __init__(self, safety: RetrySafety, timeout_s: float, servers: int, now: float) -> None:
         self._safety = safety
@@ -163,7 +182,10 @@ class RetryBudget:
         self._failed = self._cut_short = False
 
     def attempt_timeout_s(self, now: float) -> float:
-        """Return the timeout of the next attempt in seconds. Raises the last error if too little time is left."""
+        """Return the timeout of the next attempt in seconds.
+
+        If too little time is left, raise the error of the last failed attempt.
+        """
         remaining_s = self._deadline - now
         if remaining_s < self._min_remaining_s:
             raise self._last_error
@@ -171,7 +193,10 @@ class RetryBudget:
         return remaining_s if self._safety is RetrySafety.NOT_IDEMPOTENT else min(remaining_s, self._attempt_s)
 
     def record_failure(self, outcome: NotExecuted | PossiblyExecuted) -> None:
-        """Record a failed attempt. Raises `RequestOutcomeUnknown` if the request must not be retried."""
+        """Record a failed attempt.
+
+        Raises `RequestOutcomeUnknown` if the request is not idempotent and the attempt may have taken effect.
+        """
         match outcome, self._safety:
             case NotExecuted(error), _:
                 if not self.possibly_executed:
@@ -190,7 +215,7 @@ class RetryBudget:
     def backoff_s(
         self, outcome: NotExecuted | PossiblyExecuted, *, round_over: bool, took_s: float, now: float
     ) -> float:
-        """Return the seconds to wait before the next attempt. Raises the last error if no time is left for one.
+        """Return the seconds to wait before the next attempt. If too little time is left, raise the call's last error.
 
         A non-idempotent write is retried only if at least as much time remains as its previous attempt took. Otherwise
         it would probably time out with an unknown outcome.
@@ -255,8 +280,8 @@ class RetryingTransport:
             hint = ""
             if server == self.endpoints.leader and server not in self.endpoints:
                 hint = (
-                    "; this is the address of the leader itself; if it is not reachable from here, connect through "
-                    "the leader's Service instead"
+                    "; the client tried to reach the leader directly at this address; if it is not reachable from "
+                    "here, connect through the leader's Service instead"
                 )
             return NotExecuted(Unreachable(f"{error}{hint}"))
         except NoResponse as error:
@@ -266,10 +291,10 @@ class RetryingTransport:
 async def resuming_events(
     transport: RetryingTransport, request: HttpRequest, reconnect_timeout_s: float
 ) -> AsyncGenerator[http.ServerSentEvent, None]:
-    """Yield the events of an endless stream. If a server fails, resume on the next one after the last event.
+    """Yield the events of a server-sent event stream. If a server fails, resume the stream on the next server.
 
-    Raises `ClientError` if the request is rejected, or if no server delivers anything for `reconnect_timeout_s`
-    seconds. For the first connection, the transport's timeout applies instead if it is shorter.
+    Raises `ClientError` if the request is rejected, or if no server sends any data for `reconnect_timeout_s` seconds.
+    For the first connection, the transport's timeout applies instead if it is shorter.
     """
     now = asyncio.get_running_loop().time
     endpoints = transport.endpoints
@@ -312,7 +337,10 @@ class _StreamUnavailable(Exception):
 async def _read_events(
     transport: HttpTransport, server: str, request: HttpRequest
 ) -> AsyncGenerator[tuple[list[http.ServerSentEvent], str], None]:
-    """Yield batches of events from one connection, each with the last event id. A keep-alive gives an empty batch."""
+    """Read an event stream from one server, and yield `(events, last event ID)` for each chunk of data received.
+
+    `events` is empty if the chunk completes no event, as for a keep-alive.
+    """
     decoder = http.EventStreamDecoder()
     async with aclosing(transport.stream(server, request, STREAM_IDLE_TIMEOUT_S)) as stream:
         async for part in stream:
@@ -326,5 +354,7 @@ async def _read_events(
                         raise _StreamUnavailable(outcome)
                     case _:
                         raise _StreamUnavailable(
-                            PossiblyExecuted(f"{server} responded to an event stream request with status {part.status}")
+                            PossiblyExecuted(
+                                f"cannot open the event stream: {server} responded with status {part.status}"
+                            )
                         )

@@ -1,11 +1,11 @@
-"""Writes, and sessions in which each write takes effect exactly once even if it is retried.
+"""The client's write methods, and sessions that prevent a retried write from taking effect twice.
 
-A session is registered with the cluster, and each write carries the session's id and a sequence number. Servers keep
-the replies for the latest 32 sequence numbers, and answer a retried write with its original reply. A write therefore
-waits while another one whose sequence number is at least 32 lower is still in progress.
+A session is registered with the cluster, and each write carries the session's ID and a sequence number. The servers
+keep the replies for the latest 32 sequence numbers, and answer a retried write with its original reply. The client
+therefore delays a new write if its number would be 32 or more above that of a write that is still in progress.
 
-A session expires after 10 idle minutes. If a write finds its session expired and no earlier attempt can have been
-executed, it is sent again in a new session. Otherwise it raises `RequestOutcomeUnknown`.
+A session expires after 10 idle minutes. A write to an expired session is sent again in a new session, unless an earlier
+attempt may have taken effect. In that case, the write raises `RequestOutcomeUnknown`.
 """
 
 import asyncio
@@ -28,7 +28,10 @@ from raftq_k8s.state.json_text import encode_value
 REPLY_WINDOW = 32
 _EXPIRED = "no-such-session"
 _ETAG = re.compile(r'(?:W/)?"([0-9]{1,19})(?:-[a-z]+)?"')
-"""An ETag that holds a revision. A proxy that changes the encoding may make it weak or add a suffix such as `-gzip`."""
+"""Pattern that extracts the revision from an ETag.
+
+It also accepts the prefix `W/` and a suffix such as `-gzip`, which a compressing proxy may add.
+"""
 
 
 class Presence(Enum):
@@ -45,7 +48,7 @@ ExpectedRevision: TypeAlias = int | Presence | None
 
 
 class Condition(msgspec.Struct, frozen=True):
-    """Condition of a transaction."""
+    """A condition that must hold for a transaction to be applied: the expected revision or presence of a key."""
 
     key: str | None
     """The key to check, or `None` to check the whole document."""
@@ -53,32 +56,32 @@ class Condition(msgspec.Struct, frozen=True):
 
 
 class Put(msgspec.Struct, frozen=True, rename={"key": "put"}):
-    """Set one key to a JSON value."""
+    """A transaction operation that sets one key to a JSON value."""
 
     key: str
     value: Any
 
 
 class Delete(msgspec.Struct, frozen=True, rename={"key": "delete"}):
-    """Delete one key."""
+    """A transaction operation that deletes one key."""
 
     key: str
 
 
 class Patch(msgspec.Struct, frozen=True):
-    """JSON merge patch (RFC 7396) of the whole document."""
+    """A transaction operation that applies a JSON merge patch (RFC 7396) to the whole document."""
 
     patch: Any
 
 
 class Replace(msgspec.Struct, frozen=True, rename={"document": "replace"}):
-    """Replace the whole document."""
+    """A transaction operation that replaces the whole document."""
 
     document: Any
 
 
 Operation: TypeAlias = Put | Delete | Patch | Replace
-"""Operation of a transaction, with the field names of its JSON form."""
+"""Any operation of a transaction. Each of these types serializes to the JSON that `POST /v1/transactions` expects."""
 
 
 class WriteMethods(ABC):
@@ -143,7 +146,9 @@ def revision_of(response: HttpResponse) -> int:
     """Return the revision in a response's ETag. Raises `InvalidResponse` if there is none."""
     etag = _ETAG.fullmatch(response.headers.get("etag", ""))
     if etag is None:
-        raise InvalidResponse(f"{response.server}: the response has no revision in its ETag header")
+        raise InvalidResponse(
+            f"cannot determine the revision: the response from {response.server} has no valid ETag header"
+        )
     return int(etag[1])
 
 
@@ -169,7 +174,10 @@ def _encode_condition(condition: Condition) -> dict[str, Any]:
 
 
 class WriteSession(WriteMethods):
-    """A session in which retried writes take effect exactly once. Use it as `async with client.session()`."""
+    """A session in which writes are retried automatically, and never take effect twice.
+
+    Use it as `async with client.session() as session`.
+    """
 
     def __init__(self, transport: RetryingTransport) -> None:
         self._transport = transport
@@ -185,7 +193,7 @@ class WriteSession(WriteMethods):
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """Close the session. If that fails, the session expires later. Its writes are kept in either case."""
+        """Close the session. Errors are ignored, because an unused session expires automatically."""
         if self._id is not None:
             with contextlib.suppress(ClientError):
                 await self._call(HttpRequest("DELETE", f"/v1/sessions/{self._id}"))

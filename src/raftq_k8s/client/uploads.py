@@ -1,4 +1,4 @@
-"""Uploads a document that is too large for one request, in pieces that are small enough not to stall a server."""
+"""Uploads a document in several pieces if it is too large for one request."""
 
 from collections.abc import Iterator
 
@@ -10,11 +10,11 @@ from raftq_k8s.client.sessions import WriteSession, document_condition_headers
 
 UPLOAD_PATH = "/v1/upload"
 PIECE_BYTES = 256 << 10
-"""Approximate maximum size of a piece. A larger value is sent in a piece of its own."""
+"""Approximate maximum size of one upload request, in bytes. A key with a larger value is sent alone in a request."""
 
 
 async def upload(session: WriteSession, document: bytes, if_revision: int | None) -> int:
-    """Replace the document with this JSON object, and return the new revision.
+    """Upload the JSON object `document` in pieces to replace the cluster's document. Return the new revision.
 
     Raises `ClientError` on failure. The document is then unchanged, unless the error is `RequestOutcomeUnknown` or
     `InvalidResponse`.

@@ -1,1 +1,1 @@
-"""Peer discovery, which provides addresses at which to dial members. It never proves that a member is running."""
+"""Peer discovery: finds the addresses of the other members. A discovered member is not necessarily running."""

@@ -1,13 +1,14 @@
-"""Polls a source of peers, passes their addresses to the transport, and dispatches an `ackNode` event for each peer.
+"""Periodically discovers the other members, and passes their addresses to the transport.
 
-The source is polled every second while an expected peer is disconnected or a new pod has not been discovered yet, and
-every 15 s otherwise. Failures, timeouts and answers that omit a peer leave the known peers unchanged, because a missing
-DNS record does not prove that a pod is gone. Only the pod list from the Kubernetes API proves that, and the peer is
-then reported as unavailable. Every poll passes on all the peers that it finds, so the receivers must detect changes
-themselves.
+The source (DNS or a fixed list) is polled every 15 seconds. It is polled every second while an expected peer is
+disconnected or a new pod has not been discovered yet. Every poll reports all the peers that it finds, and dispatches an
+`ackNode` event for each, even if nothing has changed.
 
-A process that starts during a DNS outage discovers no peers, but its peers still know its address and connect to it. In
-that case, the transport is given the DNS names of the configured peers, so that it dials them back and learns their
+A failed or incomplete answer does not remove a known peer, because a missing DNS record does not prove that a pod is
+gone. A peer is reported as gone only if it is missing from the pod list of the Kubernetes API.
+
+A process that starts during a DNS outage discovers no peers, but its peers may still know its address and connect to
+it. The transport is then given the DNS names of the configured peers, so that it dials them back and learns their
 addresses.
 """
 
@@ -28,7 +29,7 @@ logger = logging.getLogger(__name__)
 
 
 class DiscoveryPoller:
-    """Keeps the node informed of its peers. `run` polls until it is cancelled."""
+    """Polls a `PeerSource` for the other members, and reports them to the transport and the Raft node."""
 
     def __init__(
         self,
@@ -64,14 +65,17 @@ class DiscoveryPoller:
         self._passed_on: set[MemberId] = set()
         """Peers whose addresses have been passed to the transport at least once."""
         self._new_pods: set[MemberId] = set()
-        """Pods that the Kubernetes API has listed but that the source has not returned yet."""
+        """Pods that the Kubernetes API has listed, but that discovery has not found yet."""
         self._listed: set[MemberId] | None = None
-        """Names in the latest pod list, or `None` if no list is waiting to be compared with the discovered peers."""
+        """Pod names from the Kubernetes API that `run` has yet to compare with the discovered peers, or `None`."""
         self.peer_counts: dict[str, int] = {}
-        """Number of other members in the latest answer of each source. The pod list has the key `kubernetes`."""
+        """Number of other members that each discovery source last reported.
+
+        The key is `dns`, `static` or `kubernetes`.
+        """
 
     def pods_listed(self, names: Collection[MemberId]) -> None:
-        """Record the cluster's pods as listed by the Kubernetes API, for `run` to compare with the discovered peers."""
+        """Store the pod names that the Kubernetes API has listed. `run` uses them to detect new and deleted pods."""
         self._listed = set(names) - {self._member}
         self.peer_counts["kubernetes"] = len(self._listed)
 
@@ -135,7 +139,9 @@ class DiscoveryPoller:
             async with asyncio.timeout(DISPATCH_TIMEOUT_S):
                 await self._dispatch("ackNode", {"id": member, "time": time_ms})
         except TimeoutError:
-            logger.warning("a listener for the event ackNode did not return within %s s", DISPATCH_TIMEOUT_S)
+            logger.warning(
+                "a listener for the ackNode event timed out after %s s; peer discovery continues", DISPATCH_TIMEOUT_S
+            )
 
     def _log_once(self, level: int, message: str) -> None:
         """Log `message` unless it is the same as the previous message."""

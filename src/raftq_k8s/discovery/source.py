@@ -1,11 +1,12 @@
-"""Sources of discovered peers: the DNS of a headless Service, or a fixed list.
+"""Sources of discovered peers: the DNS records of a headless Service, or a fixed list.
 
 One SRV query returns all pods of the Service and their Raft ports. An expected member that is missing from the answer
-is looked up by its own DNS name. A discovered peer is a *name*, not an IP address: the name is resolved again for each
-dial, so that pods can restart with different addresses. All names are queried with a trailing dot, so that the
-resolver's search list does not multiply the queries.
+is looked up by its own DNS name. Discovery returns DNS names rather than IP addresses. A name is resolved again for
+each connection attempt, so that pods can restart with different addresses. All names are queried with a trailing dot,
+so that the resolver's search list does not multiply the queries.
 
-A negative answer and a failure are different results. Neither removes a peer: see `poller.py`.
+An answer that a name does not exist is distinguished from a failed query. Neither removes a known peer (see
+`poller.py`).
 """
 
 import asyncio
@@ -27,16 +28,17 @@ DEFAULT_RAFT_PORT = 7400
 QUERY_TIMEOUT_S = 0.4
 QUERY_TRIES = 2
 QUERY_DEADLINE_S = 1.25
-"""Deadline in seconds for one query. It covers both tries, given that c-ares doubles the timeout for the second.
+"""Total seconds allowed for one DNS query, including its retry.
 
-`discover` makes two rounds of queries in sequence, so it takes at most 2.5 s.
+The first try may take 0.4 s, and the second 0.8 s. `DnsSource.discover` sends two batches of queries in sequence, so it
+takes at most 2.5 s.
 """
 
 _NEGATIVE = frozenset({pycares.errno.ARES_ENOTFOUND, pycares.errno.ARES_ENODATA})
 
 
 class DiscoveredPeer(msgspec.Struct, frozen=True):
-    """Host and port at which a member may be dialed. The host is a DNS name if there is one."""
+    """A member's name, and the host and port at which it accepts Raft connections. The host is usually a DNS name."""
 
     member: MemberId
     host: str
@@ -49,7 +51,7 @@ class DiscoveryFailed(Exception):
     def __init__(self, reason: str, configured: Sequence[DiscoveredPeer] = ()) -> None:
         super().__init__(reason)
         self.configured = configured
-        """Peers that are expected from the configuration, but whose existence has not been confirmed."""
+        """The peers that the configuration expects. They can be dialed, although discovery has not confirmed them."""
 
 
 class PeerSource(Protocol):
@@ -58,11 +60,11 @@ class PeerSource(Protocol):
         """Name of the source, as used in metrics."""
 
     async def discover(self) -> Sequence[DiscoveredPeer]:
-        """Return all peers known to this source, within a few seconds. Raises `DiscoveryFailed` if the lookup fails."""
+        """Return all peers that this source finds. Raises `DiscoveryFailed` if the lookup fails or times out."""
 
 
 class StaticSource:
-    """Returns a fixed list of peers: for processes on one machine, and for tests."""
+    """A discovery source that always returns the same peers, such as those in the setting `peers`."""
 
     name = "static"
 
@@ -74,13 +76,13 @@ class StaticSource:
 
 
 class QueryFailure(msgspec.Struct, frozen=True):
-    """A query got neither a positive nor a negative answer."""
+    """A DNS query that failed, for example by timing out. An answer that the name does not exist is not a failure."""
 
     reason: str
 
 
 class DnsSource:
-    """Discovers the pods of a headless Service by the DNS of the Kubernetes cluster."""
+    """Discovers the pods of a headless Service through the Kubernetes cluster's DNS."""
 
     name = "dns"
 
@@ -131,8 +133,8 @@ class DnsSource:
             raise DiscoveryFailed(failures[0], configured)
         if service and not found:
             raise DiscoveryFailed(
-                f"the pod names in the DNS records of {self._zone} do not match the member names; this Service must "
-                "be the serviceName of the StatefulSet"
+                f"the DNS records of the Service {self._zone} contain no member names; check that this Service is the "
+                "serviceName of the StatefulSet"
             )
         return tuple(found.values())
 
@@ -160,7 +162,10 @@ class DnsSource:
 
 
 async def _has_address(resolver: aiodns.DNSResolver, name: str) -> bool | QueryFailure:
-    """Return whether `name` has an IPv4 or IPv6 address, or a `QueryFailure` if a query failed and none was found."""
+    """Return whether the DNS name has an IPv4 or IPv6 address.
+
+    Return a `QueryFailure` if no address was found and one of the two queries failed.
+    """
     answers = await asyncio.gather(_query(resolver, name, "A"), _query(resolver, name, "AAAA"))
     if any(answer and not isinstance(answer, QueryFailure) for answer in answers):
         return True
@@ -168,15 +173,22 @@ async def _has_address(resolver: aiodns.DNSResolver, name: str) -> bool | QueryF
 
 
 async def _query(resolver: aiodns.DNSResolver, name: str, kind: str) -> list[object] | QueryFailure:
-    """Return the DNS records of type `kind` for `name`: an empty list if there are none, or a `QueryFailure`."""
+    """Return the DNS records of type `kind` for `name`, or a `QueryFailure` if the query fails.
+
+    The list is empty if the name does not exist or has no such records.
+    """
     try:
         async with asyncio.timeout(QUERY_DEADLINE_S):
             result = await resolver.query_dns(name, kind)
     except TimeoutError:
-        return QueryFailure(f"{kind} {name}: no answer within {QUERY_DEADLINE_S} s")
+        return QueryFailure(f"the DNS query for the {kind} records of {name} timed out after {QUERY_DEADLINE_S} s")
     except aiodns.error.DNSError as error:
         code, sentence = error.args
-        return [] if code in _NEGATIVE else QueryFailure(f"{kind} {name}: {sentence}")
+        return (
+            []
+            if code in _NEGATIVE
+            else QueryFailure(f"the DNS query for the {kind} records of {name} failed: {sentence}")
+        )
     record_type = aiodns.query_type_map[kind]
     return [record.data for record in result.answer if record.type == record_type]
 

@@ -1,1 +1,1 @@
-"""Connections between members: one websocket per pair, with TLS or a shared secret."""
+"""Connections between members: one websocket per pair, optionally authenticated with TLS or a shared secret."""

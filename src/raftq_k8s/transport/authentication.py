@@ -39,16 +39,19 @@ from raftq_k8s.transport.frames import CloseCode
 CHALLENGE_HEADER = "Raftq-Challenge"
 LISTENER, DIALER = b"raftq listener ", b"raftq dialer "
 LEGACY_DIALER = b"raftq dialler "
-"""The dialer's label as spelled by the first 0.1.0 release (volume format 1).
+"""The prefix of the dialer's HMAC input in the first 0.1.0 release, which spells it differently from `DIALER`.
 
-A listener always accepts this label. A dialer uses it after a listener has rejected `DIALER`.
+A listener always accepts this prefix. A dialer tries it after a listener has rejected its proof with `DIALER`.
 """
 
 _CHALLENGE_BYTES = 32
 _MIN_SECRET_BYTES = 16
 
 _MAX_HANDSHAKE_ROUNDS = 4
-"""Number of rounds for which the in-memory TLS handshake is driven. This is more than the handshake needs."""
+"""Number of times that `_test_handshake` lets the client and the server each process their pending TLS messages.
+
+A successful handshake needs fewer.
+"""
 
 _FAILURE_KINDS = {
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "tls-no-certificate",
@@ -58,7 +61,7 @@ _FAILURE_KINDS = {
     "HTTP_REQUEST": "tls-plain",
     "WRONG_VERSION_NUMBER": "tls-plain",
 }
-"""Metric label for each OpenSSL failure reason."""
+"""Maps OpenSSL's reasons for a failed handshake to metric label values. Other reasons count as `tls-handshake`."""
 
 Certificate = Mapping[str, Any]
 """A verified certificate as `ssl.SSLSocket.getpeercert` returns it."""
@@ -89,11 +92,11 @@ class TlsFiles(NamedTuple):
     """Paths of the PEM files for mutual TLS between members."""
 
     certificate: Path
-    """Certificate of this member, followed by any intermediate ones."""
+    """Path of this member's certificate, which may be followed by intermediate CA certificates in the same file."""
     key: Path
-    """Private key without a passphrase."""
+    """Path of this member's private key, which must not have a passphrase."""
     ca: Path
-    """Certificates of the CAs that sign the peers' certificates."""
+    """Path of the CA certificates that are used to verify the members' certificates."""
 
 
 class _LoadedTls(NamedTuple):
@@ -142,8 +145,8 @@ class PeerTls:
             own = _test_handshake(server_context, client_context)
         except ssl.SSLError as error:
             raise UnusableFile(
-                f"{self._files.certificate} must be valid as both a client and a server certificate, but a test "
-                f"handshake with the CA certificates in {self._files.ca} failed: {_reason(error)}"
+                f"cannot use the certificate {self._files.certificate}: a test handshake failed ({_reason(error)}); "
+                f"it must be signed by a CA in {self._files.ca} and be valid for both client and server authentication"
             ) from None
         if not is_certificate_of(own, self._member, self._zone):
             raise UnusableFile(
@@ -168,14 +171,18 @@ class PeerTls:
             context.load_cert_chain(self._files.certificate, self._files.key, password="")
         except ssl.SSLError as error:
             raise UnusableFile(
-                f"{self._files.certificate} and {self._files.key} are not a certificate and its matching private key: "
-                f"{_reason(error)}"
+                f"cannot load the certificate {self._files.certificate} with the private key {self._files.key} "
+                f"({_reason(error)}); both must be PEM files, and the key must be unencrypted and match the "
+                "certificate"
             ) from None
         return context
 
 
 class _ReloadingContext(ssl.SSLContext):
-    """Delegates each handshake to the context that `current` returns."""
+    """An `SSLContext` that delegates each new connection to the context that `current` returns.
+
+    This lets a listening server use reloaded certificates.
+    """
 
     _current: Callable[[], ssl.SSLContext]
 
@@ -190,7 +197,10 @@ class _ReloadingContext(ssl.SSLContext):
 
 
 def _reporting_failures(on_failure: Callable[[str, str], None]) -> type[ssl.SSLObject]:
-    """Return an `SSLObject` subclass that reports failed handshakes to `on_failure`, because asyncio does not."""
+    """Return an `SSLObject` subclass that calls `on_failure` for each failed TLS handshake.
+
+    This is needed because asyncio does not report these failures.
+    """
 
     class ReportingSslObject(ssl.SSLObject):
         def do_handshake(self) -> None:
@@ -210,7 +220,10 @@ def _reason(error: ssl.SSLError) -> str:
 
 
 def _test_handshake(server_context: ssl.SSLContext, client_context: ssl.SSLContext) -> dict[str, Any]:
-    """Perform a handshake in memory, and return the certificate that the server received. Raises `ssl.SSLError`."""
+    """Test the two contexts with an in-memory TLS handshake, and return the client's certificate.
+
+    Raises `ssl.SSLError` if the handshake fails.
+    """
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     server = server_context.wrap_bio(to_server, to_client, server_side=True)
     client = client_context.wrap_bio(to_client, to_server)
@@ -228,9 +241,10 @@ class SecretMismatch(Exception):
 
 
 class SharedSecret:
-    """The shared secrets in a file, one per line. This member authenticates with the first and accepts any of them.
+    """The shared secrets with which members authenticate each other, read from a file with one secret per line.
 
-    This allows rotation: a new secret can be distributed to every member before any member uses it.
+    This member proves that it knows the first secret, and accepts any of the secrets from its peers. To rotate a
+    secret, add the new one to every member's file before moving it to the first line.
     """
 
     def __init__(self, path: Path) -> None:
@@ -239,11 +253,17 @@ class SharedSecret:
         self._secrets.get()
 
     def prove(self, side: bytes, challenges: bytes) -> bytes:
-        """Return the HMAC that proves knowledge of the secret. `side` is `LISTENER` or the dialer's label."""
+        """Return an HMAC of `side` and `challenges` that proves that this member knows the shared secret.
+
+        `side` is `LISTENER`, `DIALER` or `LEGACY_DIALER`.
+        """
         return _proof(self._secrets.get_last_valid()[0], side, challenges)
 
     def verify(self, side: bytes, challenges: bytes, proof: bytes) -> bool:
-        """Return whether `proof` shows that `side` knows one of the secrets. The comparison takes constant time."""
+        """Return whether `proof` is the HMAC of `side` and `challenges` under any accepted secret.
+
+        The comparison takes constant time.
+        """
         matches = [
             hmac.compare_digest(_proof(secret, side, challenges), proof) for secret in self._secrets.get_last_valid()
         ]
@@ -287,10 +307,10 @@ async def authenticate_listener(
 
 
 async def _receive_bytes(websocket: WebSocketResponse | ClientWebSocketResponse) -> bytes:
-    """Return the next message if it is binary, and empty bytes otherwise.
+    """Receive one websocket message during authentication, and return its bytes.
 
-    Raises `ConnectionResetError` if the connection closed, unless the peer closed it with `CloseCode.REJECTED`. A
-    rejection returns empty bytes, which the caller treats as a wrong proof.
+    Return empty bytes if the message is not binary, or if the peer closed the connection with `CloseCode.REJECTED`. The
+    caller treats that as a wrong proof. Raises `ConnectionResetError` if the connection closed for another reason.
     """
     message = await websocket.receive()
     if message.type is WSMsgType.BINARY:
@@ -306,7 +326,10 @@ def _proof(secret: bytes, side: bytes, challenges: bytes) -> bytes:
 
 
 def _read_secrets(path: Path) -> tuple[bytes, ...]:
-    """Return the secret that this member uses, followed by all others that it accepts. Raises `UnusableFile`."""
+    """Read the shared secrets from a file. This member authenticates with the first result, and accepts all of them.
+
+    Raises `UnusableFile` if the file contains no secret or one that is too short.
+    """
     content = path.read_bytes()
     found = tuple(filter(None, map(bytes.strip, to_utf8(content).split(b"\n"))))
     if not found:

@@ -1,4 +1,4 @@
-"""One websocket between two members, with a bounded send queue, frame-by-frame receiving and close reasons.
+"""Sends and receives frames on one websocket between two members.
 
 This module knows the frame format, but not which peer may send which messages. The owner of a connection reads from it
 in one task. Each connection writes in its own task, so that a slow peer does not delay the others.
@@ -25,10 +25,10 @@ from raftq_k8s.transport.frames import CloseCode, Frame, InvalidFrame, SendQueue
 WebSocket: TypeAlias = ClientWebSocketResponse | WebSocketResponse
 
 PING_INTERVAL_S = 4.0
-"""Seconds of silence after which a ping is sent. The connection closes if no pong arrives within half this time.
+"""Seconds without incoming data after which a websocket ping is sent.
 
-Pings detect a half-open connection when there is nothing to send. When there is unacknowledged data,
-`TCP_USER_TIMEOUT_MS` closes the connection sooner.
+The connection is closed if no pong arrives within half this time. Pings detect a half-open connection that is idle. If
+sent data remains unacknowledged, `TCP_USER_TIMEOUT_MS` closes the connection sooner.
 """
 TCP_USER_TIMEOUT_MS = 4000
 CLOSE_TIMEOUT_S = 0.5
@@ -39,15 +39,15 @@ logger = logging.getLogger(__name__)
 
 
 def close_reason(rejection: Rejection) -> str:
-    """Format a rejection as a websocket close reason, which `ConnectionClosed` parses on the other side.
+    """Format a rejection as the websocket close reason `KIND: REASON`, which the peer's `ConnectionClosed` parses.
 
-    The kind comes first because a long reason is truncated.
+    The kind comes first, because a close reason is truncated to 123 bytes.
     """
     return f"{rejection.kind}: {rejection.reason}"
 
 
 class ConnectionClosed(Exception):
-    """The connection was closed or lost. `rejection` is set if the peer closed it to reject this node."""
+    """The connection was closed or lost. If the peer rejected this member, `rejection` gives the reason."""
 
     def __init__(self, code: int | None = None, reason: str = "") -> None:
         super().__init__(reason)
@@ -60,17 +60,20 @@ class PeerWebSocket:
     def __init__(self, websocket: WebSocket, writer_done: "Callable[[asyncio.Task[None]], None]") -> None:
         """Wrap an open websocket and start the task that writes to it.
 
-        `writer_done` is called with that task when it finishes. An exception in the task is a fault of this node, not
-        of the peer.
+        `writer_done` is called with that task when it finishes. An exception in the task indicates a bug in this
+        process, because errors that the peer causes are handled within the task.
         """
         self._websocket = websocket
         self.certificate: Certificate | None = websocket.get_extra_info("peercert")
         """Verified certificate of the peer; `None` without TLS."""
         peername = websocket.get_extra_info("peername")
         self.remote_host: str = peername[0] if peername else ""
-        """IP address of the peer; empty if it has closed the connection already."""
+        """IP address of the peer, or an empty string if the connection closed before the address could be read."""
         self._is_legacy: bool | None = None
-        """Whether the peer runs the first 0.1.0 release (see `earlier_frames.py`), or `None` until a frame shows it."""
+        """Whether the peer uses the frame format of the first 0.1.0 release.
+
+        It is `None` until a received frame reveals this.
+        """
         self._outgoing = SendQueue()
         self._write_requested = asyncio.Event()
         self.closed = False
@@ -104,7 +107,7 @@ class PeerWebSocket:
         except ConnectionError:  # replying to a ping failed on a closed socket, for example after a long stall
             raise ConnectionClosed from None
         except Exception as error:  # the peer may have caused it, so fail only this connection
-            logger.error("a connection to a peer failed", exc_info=error)
+            logger.error("closing the connection to a peer after an unexpected error while receiving", exc_info=error)
             raise ConnectionClosed from error
         if message.type is WSMsgType.BINARY:
             frame = frames.decode(message.data)
@@ -121,7 +124,10 @@ class PeerWebSocket:
         raise ConnectionClosed
 
     async def receive_hello(self) -> Hello:
-        """Wait for the first frame, which must be a hello. Raises `InvalidFrame` or `ConnectionClosed`."""
+        """Receive the peer's first frame, and return the `Hello` message in it.
+
+        Raises `InvalidFrame` if the frame contains anything else, or `ConnectionClosed`.
+        """
         match await self.receive():
             case [Hello() as hello]:
                 return hello
@@ -132,7 +138,10 @@ class PeerWebSocket:
         await self.close(CloseCode.REJECTED, close_reason(rejection))
 
     async def close(self, code: CloseCode, reason: str) -> None:
-        """Send a close reason, wait up to `CLOSE_TIMEOUT_S` for the answer, and close. Queued frames are dropped."""
+        """Close the websocket with `code` and `reason`, waiting up to `CLOSE_TIMEOUT_S` for the peer to confirm.
+
+        Frames that are still queued may be dropped.
+        """
         if self.closed:
             return
         self.closed = True
@@ -157,13 +166,13 @@ class PeerWebSocket:
             await self._write_requested.wait()
 
     async def _write_frame(self, frame: bytes | bytearray) -> bool:
-        """Send one frame. Return `False` if the socket is closed, which the reading task detects on its own."""
+        """Send one frame. Return `False` if the connection is closed or has failed."""
         try:
             await self._websocket.send_bytes(frame)  # type: ignore[arg-type]
         except ConnectionError:
             return False
         except Exception as error:  # fail only this connection, and close it so that the reading task notices
-            logger.error("a connection to a peer failed", exc_info=error)
+            logger.error("closing the connection to a peer after an unexpected error while sending", exc_info=error)
             with contextlib.suppress(Exception):
                 await self._websocket.close(code=CloseCode.INTERNAL_ERROR)
             return False

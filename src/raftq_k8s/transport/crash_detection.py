@@ -1,14 +1,15 @@
-"""Detects that a peer's process has exited, from the way the kernel on the peer's machine handles connections.
+"""Detects that a peer's process has exited, without waiting for an election timeout.
 
-When a process exits, the kernel closes its connections and refuses new ones (ECONNREFUSED). The two observations
-together are evidence of a crash: the last connection to a process closed, and a new connection is refused at an address
-where that same process had answered a dial from this node. The member's name is not enough, because pods reuse IP
-addresses. A node that was dialed by a peer therefore also dials that peer once, reads its hello, and closes the extra
-connection.
+When a process exits, the kernel closes its connections and refuses new ones (ECONNREFUSED). A peer therefore counts as
+crashed if two things happen: its last connection closes, and a new connection to its address is refused.
 
-Nothing else counts as evidence: not a timeout, a reset, an unreachable host, an unresolved name, or an answer from
-another process. The evidence can be false, because a firewall or a proxy may refuse connections to a running process.
-`raft.crash_evidence` explains which vote refusal periods the evidence cuts short, and why that is safe even if the
+Because pods reuse IP addresses, this must be an address at which this node has reached that same process before. A node
+that has only an incoming connection from a peer therefore also dials that peer once. It reads the peer's hello message,
+and then closes the extra connection.
+
+Nothing else counts as evidence of a crash: not a timeout, a reset, an unreachable host, an unresolved name, or an
+answer from another process. The evidence can be false, because a firewall or a proxy may refuse connections to a
+running process. `raft.crash_evidence` explains how the evidence speeds up an election, and why that is safe even if the
 evidence is false.
 """
 
@@ -22,15 +23,15 @@ from raftq_k8s.raft.membership import Identity
 from raftq_k8s.transport.dialer import HostPort
 
 CHECK_TIMEOUT_S = 1.0
-"""Seconds to wait for a connection to be refused.
+"""Seconds for which `is_refused_soon` tests whether a disconnected peer's port refuses connections.
 
-An exiting process closes its listening socket within milliseconds of its connections. Later evidence is of little use,
-because by then the followers start an election without it.
+An exiting process closes its listening socket within milliseconds of its connections. A longer test would gain little,
+because the followers start an election after their election timeout anyway.
 """
 
 
 class AnsweredDial(NamedTuple):
-    """A process that answered a dial from this node, and the address at which it answered."""
+    """A peer process that this node has connected to, and the address at which it reached that process."""
 
     address: HostPort
     process: Identity
@@ -53,10 +54,10 @@ async def is_refused_soon(address: HostPort) -> bool:
 
 
 async def _connect_until_closed(address: HostPort) -> int:
-    """Connect and wait until the peer closes or sends data. Return the errno if connecting fails, and 0 otherwise.
+    """Connect to `address`, and wait until the peer closes the connection or sends data.
 
-    This avoids `loop.sock_connect` because uvloop resolves even an IP address in a thread, which takes milliseconds the
-    first time.
+    Return the errno if connecting fails, and otherwise 0. `loop.sock_connect` is avoided because uvloop resolves even
+    an IP address in a thread, which takes milliseconds the first time.
     """
     loop, writable = asyncio.get_running_loop(), asyncio.Event()
     with socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET) as sock:

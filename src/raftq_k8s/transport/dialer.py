@@ -1,12 +1,14 @@
-"""Dials a peer: resolves its addresses, races connections to them, and computes the delay before the next attempt.
+"""Connects to a peer by trying all of its addresses concurrently, and computes the delay between attempts.
 
-Discovery provides a host, usually a DNS name that outlives the pod's IP address. The name is resolved for each dial and
-never cached, because all pods may restart with new addresses at the same time. Two known addresses are tried as well.
-The address at which the member last answered keeps a pair connected while DNS is down. The address from which the
-member is currently connected helps while DNS still returns the previous address of a restarted pod.
+Discovery provides a host, usually a DNS name that outlives the pod's IP address. The name is resolved for each attempt
+and never cached, because all pods may restart with new addresses at the same time.
 
-All addresses are dialed concurrently, and the first at which the member answers wins (like Happy Eyeballs, RFC 8305).
-The caller decides what counts as an answer: the transport requires a websocket and a hello with the expected name.
+Two known addresses are tried as well. One is the address at which the peer last answered, which helps while DNS is
+down. The other is the source address of the peer's current connection, which helps while DNS still returns the previous
+address of a restarted pod.
+
+The first address at which the peer answers wins, as in Happy Eyeballs (RFC 8305). The caller decides what counts as an
+answer. The transport requires a websocket and a hello message with the expected member name.
 """
 
 import asyncio
@@ -23,12 +25,12 @@ from raftq_k8s.control_loop import backoff
 
 RESOLVE_TIMEOUT_S = 3.0
 MAX_ADDRESSES = 4
-"""Maximum number of addresses tried for one name. A pod has one or two."""
+"""Maximum number of IP addresses that are tried for one DNS name. A pod has one or two."""
 
 MIN_DELAY_S = 0.05
 MAX_DELAY_S = 2.0
 REDIAL_INTERVAL_S = 0.25
-"""Seconds after which known addresses that did not answer are retried while the name is still being resolved."""
+"""Seconds between connection attempts to a peer's known addresses while its DNS lookup is still in progress."""
 
 T = TypeVar("T")
 
@@ -63,9 +65,10 @@ def _is_ip_address(host: str) -> bool:
 
 
 class UncachedResolver(AbstractResolver):
-    """An aiodns resolver that bypasses the DNS cache by creating a channel for each query (about a millisecond).
+    """A DNS resolver for aiohttp that never caches answers.
 
-    c-ares caches answers, including negative ones, for their TTL, and its Python binding cannot disable the cache.
+    It creates a new c-ares channel for each query, which takes about a millisecond. c-ares would otherwise cache
+    answers, including negative ones, and its Python binding cannot disable that cache.
     """
 
     async def resolve(
@@ -91,20 +94,19 @@ def dial_delay_s(dials: int) -> float:
 
 
 class Spawn(Protocol):
-    """A function that starts a task, which the function's owner tracks and awaits on shutdown."""
+    """A function that runs a coroutine as a background task. The transport waits for these tasks when it closes."""
 
     def __call__(self, work: Coroutine[Any, Any, T], /) -> asyncio.Task[T]: ...
 
 
 class AddressRace(Generic[T]):
-    """One dial of a peer, which tries all of the peer's addresses concurrently.
+    """One attempt to connect to a peer, which tries all of the peer's addresses concurrently.
 
-    Known addresses are tried immediately, and the addresses from `resolve` are added when it returns. If the peer is
-    rediscovered in the meantime, `resolve` is called again, because an attempt at an old address may hang until it
-    times out. When DNS is down, `resolve` takes seconds. Known addresses are retried during that time, because a
-    restarted peer will soon listen there again.
+    Known addresses are tried immediately, and the addresses from `resolve` are added when it returns. While `resolve`
+    is pending, the known addresses are retried, because a restarted peer may soon listen there again. If discovery
+    reports the peer again during the attempt, `resolve` is called again, in case the address has changed.
 
-    `connect` must clean up when it is cancelled. If an attempt succeeds but loses the race, its result is passed to
+    `connect` must clean up when it is cancelled. If more than one connection succeeds, the extra results are passed to
     `discard`.
     """
 
@@ -124,7 +126,7 @@ class AddressRace(Generic[T]):
     async def run(
         self, known: Callable[[], list[HostPort]], address_changed: asyncio.Event
     ) -> tuple[T, HostPort] | None:
-        """Run the race. Return the first successful result and its address, or `None` if all attempts failed."""
+        """Try all addresses, and return the first successful result with its address, or `None` if all fail."""
         self._start_attempts(known())
         resolving: asyncio.Task[list[HostPort]] | None = self._spawn(self._resolve())
         changed = self._spawn(address_changed.wait())
@@ -161,7 +163,10 @@ class AddressRace(Generic[T]):
                 self._attempts[self._spawn(self._connect(address))] = address
 
     def _take_winner(self) -> tuple[T, HostPort] | None:
-        """Remove completed attempts up to the first successful one, and return its result and address, if any."""
+        """Return the result and address of a connection attempt that has succeeded, or `None` if none has yet.
+
+        That attempt, and any failed attempts before it, are removed from `_attempts`.
+        """
         for attempt in [attempt for attempt in self._attempts if attempt.done()]:
             address = self._attempts.pop(attempt)
             if (result := attempt.result()) is not None:

@@ -1,9 +1,11 @@
-"""Translates frames for peers that run the first 0.1.0 release (volume format 1), during an upgrade from it.
+"""Translates frames to and from the legacy format of the first 0.1.0 release, so that it can be upgraded.
 
-That release, called the *legacy release* below, has the same messages as this one. However, it uses different tags for
-the results of forwarded commands (see `state/earlier_tags.py`), and cannot decode a frame with the current tags. It
-reports the same protocol version as the second 0.1.0 release, so it is recognized by its vote and append responses,
-which lack the last field. Every peer that forwards commands to this node as the leader also sends it such responses.
+The legacy format has the same messages as the current one, but different type tags for the results of forwarded
+commands (see `state/earlier_tags.py`). A legacy peer cannot decode the current tags.
+
+The protocol version does not identify a legacy peer, because the second 0.1.0 release reports the same version.
+Instead, a legacy peer is recognized by its `VoteResponse` and `AppendResponse` messages, which lack the last field.
+This is sufficient, because every peer that forwards commands to a leader also sends that leader such responses.
 """
 
 from collections.abc import Sequence
@@ -16,11 +18,11 @@ from raftq_k8s.raft.messages import AppendResponse, VoteResponse
 from raftq_k8s.state.earlier_tags import EARLIER_TAGS, TODAYS_TAGS, retagged
 
 _LENGTHS: Final = {"append!": 10, "vote!": 7}
-"""Number of array elements, including the tag, in each kind of response from the legacy release."""
+"""Length of the msgpack array of an `AppendResponse` and a `VoteResponse` in the first 0.1.0 release, by type tag."""
 
 
 class EarlierForwardResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="forward!"):
-    """A `ForwardResponse` whose outcome has the tags of the legacy release."""
+    """A `ForwardResponse` in the format of the first 0.1.0 release, which uses different type tags in `outcome`."""
 
     source: str
     destination: str
@@ -29,12 +31,18 @@ class EarlierForwardResponse(msgspec.Struct, frozen=True, array_like=True, gc=Fa
 
 
 def shows_release(frame: Sequence[object]) -> bool:
-    """Return whether a decoded frame starts with a vote or append response, which identifies the sender's release."""
+    """Return whether the frame reveals if its sender uses the legacy format of the first 0.1.0 release.
+
+    Only frames that start with a `VoteResponse` or `AppendResponse` do.
+    """
     return len(frame) > 0 and isinstance(frame[0], AppendResponse | VoteResponse)
 
 
 def is_from_legacy_release(frame: bytes) -> bool:
-    """Return whether an encoded frame comes from the legacy release. `shows_release` must be true for the frame."""
+    """Return whether an encoded frame was sent by the first 0.1.0 release.
+
+    The frame must start with a `VoteResponse` or `AppendResponse`. Check that with `shows_release`.
+    """
     first = msgspec.msgpack.decode(frame)[0]
     return len(first) == _LENGTHS[first[0]]
 
@@ -49,9 +57,10 @@ def _with_earlier_tag(response: ForwardResponse) -> EarlierForwardResponse:
 
 
 def with_todays_tags(frame: bytes) -> bytes:
-    """Re-encode a frame with the current tags in the results of forwarded commands.
+    """Convert an encoded frame from the format of the first 0.1.0 release to the current format.
 
-    Raises `ValueError`, `TypeError` or `LookupError` if the frame is malformed.
+    Only the type tags in `ForwardResponse` outcomes change. Raises `ValueError`, `TypeError` or `LookupError` if the
+    frame is malformed.
     """
     messages = msgspec.msgpack.decode(frame, type=list[list[Any]])
     for message in messages:

@@ -1,9 +1,8 @@
-"""Encodes and decodes the frames between members, and defines the size limits that both sides apply.
+"""Encodes and decodes the websocket frames between members, and defines their size limits.
 
-Each frame is a msgpack list of messages in the order in which they were sent. A connection begins with a hello in each
-direction, alone in its frame. Each side sends an empty frame once it has accepted the other side's handshake, so that
-both know that the connection is usable. When the sender's identity changes, it sends another hello, again alone in its
-frame.
+Each frame is a msgpack list of messages in the order in which they were sent. Each side begins by sending a `Hello`
+message, which identifies it. Once a side has accepted the other's `Hello`, it sends an empty frame as confirmation. If
+a member's identity changes, it sends another `Hello`. A `Hello` is always alone in its frame.
 """
 
 import struct
@@ -20,7 +19,10 @@ from raftq_k8s.transport.earlier_frames import EarlierForwardResponse, with_toda
 
 MAX_MESSAGE_BYTES = 4 << 20
 TARGET_FRAME_BYTES = 256 << 10
-"""Size at which no more messages are added to a frame. Decoding a larger frame would block the peer's event loop."""
+"""Frame size in bytes at which `SendQueue` starts a new frame.
+
+This limits how long decoding one frame blocks the peer's event loop.
+"""
 MAX_FRAME_BYTES = MAX_MESSAGE_BYTES + TARGET_FRAME_BYTES + 1024
 
 MAX_QUEUE_BYTES = 16 << 20
@@ -46,7 +48,7 @@ class CloseCode(IntEnum):
 
 
 class InvalidFrame(Exception):
-    """A frame that no correct peer sends. `kind` is a metric label."""
+    """A peer sent a frame that violates the protocol. `kind` is the category under which the metrics count it."""
 
     def __init__(self, kind: str, reason: str) -> None:
         super().__init__(reason)
@@ -60,7 +62,7 @@ def decode(frame: bytes) -> Frame:
         except msgspec.ValidationError:
             return _decoder.decode(with_todays_tags(frame))
     except (ValueError, TypeError, LookupError, RecursionError) as error:
-        raise InvalidFrame("undecodable", f"the frame is not a list of messages: {error}") from error
+        raise InvalidFrame("undecodable", f"cannot decode the peer's frame as a list of messages: {error}") from error
 
 
 def check_protocol_version(theirs: Hello, mine: Hello) -> Rejection | None:
@@ -76,9 +78,9 @@ def check_protocol_version(theirs: Hello, mine: Hello) -> Rejection | None:
 
 
 class SendQueue:
-    """Bounded queue of frames to be written. Messages that do not fit are dropped.
+    """A bounded queue of outgoing frames for one connection. Messages that do not fit are dropped.
 
-    Messages are encoded into the last frame when they are queued, so that the limit counts the memory in use.
+    Messages are encoded as soon as they are queued, so that the byte limit reflects the memory in use.
     """
 
     def __init__(self, max_bytes: int = MAX_QUEUE_BYTES, max_messages: int = MAX_QUEUE_MESSAGES) -> None:
@@ -91,11 +93,11 @@ class SendQueue:
         self._messages = 0
 
     def put(self, messages: Sequence[PeerMessage | EarlierForwardResponse]) -> int:
-        """Append the messages that fit. Returns how many were dropped."""
+        """Queue the messages, and return how many were dropped because they are too large or the queue is full."""
         return sum(not self._put(message) for message in messages)
 
     def put_hello_frame(self, messages: Sequence[Hello]) -> None:
-        """Append a frame with one hello, or an empty frame. These are few and small, so the limits do not apply."""
+        """Queue a separate frame that contains one `Hello` or no messages. It is queued even if the queue is full."""
         self._finish_frame()
         self._append_finished(_encoder.encode(messages), len(messages))
 

@@ -1,10 +1,13 @@
-"""Listens on the peer port, and limits *pending* connections, which have not finished their handshake.
+"""Listens on the Raft port, and limits *pending* connections, which have not finished their handshake.
 
-A connection must finish its TLS and Raft handshakes within a few seconds. This also closes clients that send nothing,
-send half a request, or open a websocket without sending a hello. When the number of pending connections reaches its
-limit, the oldest is closed. A member needs only milliseconds for its handshake, so even many other clients cannot lock
-it out. Reading from a pending connection pauses after `MAX_HANDSHAKE_BYTES`. Further data waits in the socket rather
-than being rejected, because a member may keep sending while its handshake is being processed.
+A connection has 5 seconds for its TLS handshake, and 5 seconds for its Raft handshake. These timeouts also disconnect
+clients that send nothing, send half a request, or open a websocket without sending a hello message.
+
+At most 64 connections can be pending. When another one arrives, the oldest is closed. A member needs only milliseconds
+for its handshake, so idle clients cannot lock it out.
+
+Reading from a pending connection pauses after `MAX_HANDSHAKE_BYTES`. Further data waits in the socket rather than being
+rejected, because a member may keep sending while its handshake is being processed.
 """
 
 import asyncio
@@ -20,15 +23,18 @@ from aiohttp import web
 HANDSHAKE_TIMEOUT_S = 5.0
 MAX_PENDING_CONNECTIONS = 64
 MAX_HANDSHAKE_BYTES = 64 << 10
-"""Maximum bytes read before the handshake is accepted. The upgrade request and the hello take a few hundred each."""
+"""Number of bytes after which reading from a new connection pauses until its handshake is accepted.
+
+A member's websocket upgrade request and its hello message take a few hundred bytes each.
+"""
 SHUTDOWN_TIMEOUT_S = 0.5
 
 _LOWER_DESCRIPTORS = 64
-"""Number of file descriptors left free below the listening socket's descriptor, for connections to members.
+"""Number of low file descriptors that are held open while the listening socket is created, and then freed.
 
-When a process is killed, Linux closes its files from the highest descriptor down. The listening socket is therefore
-closed before the connections, so a peer that loses its connection can immediately detect that the process has exited
-(see `crash_detection`).
+Connections to members reuse these descriptors, so the listening socket has a higher one. When a process is killed,
+Linux closes its descriptors from the highest down. The port therefore already refuses connections when a peer notices
+the disconnect, and the peer detects the crash immediately (see `crash_detection`).
 """
 
 logger = logging.getLogger(__name__)
@@ -45,7 +51,7 @@ class PendingConnection(Protocol):
 
 
 class IncomingConnection(web.RequestHandler):
-    """One connection in aiohttp's server."""
+    """aiohttp's handler for one incoming connection, with a timeout and a read limit during the handshake."""
 
     def __init__(self, server: web.Server, listener: "PeerListener", loop: asyncio.AbstractEventLoop) -> None:
         no_log: Any = None  # aiohttp accepts `None` here, although its type annotation does not
@@ -80,7 +86,7 @@ class IncomingConnection(web.RequestHandler):
 
 
 class TlsHandshake(asyncio.Protocol):
-    """One connection during its TLS handshake."""
+    """The asyncio protocol that performs an incoming connection's TLS handshake, and then passes it to aiohttp."""
 
     def __init__(self, tls: ssl.SSLContext, listener: "PeerListener", make: Callable[[], IncomingConnection]) -> None:
         self._tls = tls
@@ -122,9 +128,10 @@ class TlsHandshake(asyncio.Protocol):
 
 
 class _StartedCoroutine(Generic[_T]):
-    """An awaitable that starts a coroutine eagerly: the constructor runs it up to its first suspension.
+    """An awaitable that starts a coroutine immediately: the constructor runs it up to its first suspension.
 
-    A task would start the coroutine later. By then uvloop may have read the peer's first bytes, which would be lost.
+    This is needed for `start_tls`. A task would start it later, and uvloop could meanwhile read and lose the peer's
+    first bytes.
     """
 
     def __init__(self, coroutine: Coroutine[Any, Any, _T]) -> None:
@@ -197,7 +204,7 @@ class PeerListener:
         return connection in self._pending
 
     def accepted(self, connection: web.RequestHandler) -> None:
-        """Mark a connection as belonging to an accepted member, which lifts the limits on pending connections."""
+        """Lift the handshake timeout and the read limit from a connection whose peer has been accepted as a member."""
         self.remove_pending(connection)
         connection.resume_reading()
 
@@ -212,7 +219,10 @@ class PeerListener:
         return task
 
     def _handshake_done(self, task: "asyncio.Task[None]") -> None:
-        """Log the error of a failed handshake task. Any client can cause one, so it must not stop the node."""
+        """Forget a finished TLS handshake task, and log its exception if it has one.
+
+        The exception is not raised, because any client could otherwise stop the node.
+        """
         self._handshakes.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             logger.error("the handshake of an incoming peer connection failed", exc_info=error)

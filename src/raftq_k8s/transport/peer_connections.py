@@ -26,44 +26,47 @@ from raftq_k8s.transport.dialer import HostPort
 
 
 class PeerConnection:
-    """A connection whose handshake this side has accepted."""
+    """A connection to a peer whose hello message this member has accepted."""
 
     def __init__(self, websocket: PeerWebSocket, identity: Identity, dialed_by: MemberId) -> None:
         self.websocket = websocket
         self.identity = identity
         self.dialed_by = dialed_by
         self.confirmed = False
-        """Whether the peer has accepted the handshake, too."""
+        """Whether the peer has confirmed that it also accepts this connection."""
 
 
 class PeerState:
-    """Connections to one other member, and what is needed to dial it."""
+    """The open connections to one peer, and the addresses and retry state for connecting to it."""
 
     def __init__(self) -> None:
         self.address: HostPort | None = None
-        """Discovered address; `None` if the peer is not to be dialed."""
+        """The peer's address from discovery, or `None` if the peer has not been discovered or its pod is gone."""
         self.answered: AnsweredDial | None = None
-        """The most recent dial that the peer answered, or `None` if there is none."""
+        """The address and process that this node last reached when it connected to the peer, or `None` if unknown."""
         self.connections: list[PeerConnection] = []
         self.preferred: PeerConnection | None = None
         self.connected_since = 0.0
         self.dial_needed = asyncio.Event()
-        """Event that is set while the peer should be dialed.
+        """An event that is set while this node should open a connection to the peer.
 
-        It is set while the peer is disconnected. If the connected process has never answered a dial from this node, it
-        stays set for one more dial, because crash detection needs the address at which the process answers.
+        It is set while the peer is disconnected. It is also set for one attempt if only the peer has opened a
+        connection, because crash detection needs an address at which this node has reached the peer's process.
         """
         self.dial_needed.set()
         self.address_changed = asyncio.Event()
         self.dials = 0
-        """Number of dials since the last stable connection, or since the peer was discovered."""
-        self.dialer_label = DIALER
-        """The label that the peer's listener expects in this node's proof of the shared secret.
+        """Number of recent attempts to connect to the peer, which determines the back-off delay.
 
-        The first 0.1.0 release (volume format 1) expects a different label than later releases.
+        It is reset when discovery reports the peer, and when a connection that had been stable closes.
+        """
+        self.dialer_label = DIALER
+        """The prefix for the HMAC with which this node proves to the peer that it knows the shared secret.
+
+        It is `DIALER`, or `LEGACY_DIALER` if the peer may run the first 0.1.0 release.
         """
         self.last_rejection: str | None = None
-        """Reason for which the peer last rejected this node."""
+        """The reason that the peer gave when it last rejected a connection from this node."""
         self.dialer: asyncio.Task[None] | None = None
         self.crash_check: asyncio.Task[None] | None = None
 
@@ -74,16 +77,16 @@ class PeerState:
             self.dial_needed.clear()
 
     def address_of(self, process: Identity) -> HostPort | None:
-        """Return the address of the last answered dial if `process` answered it, and `None` otherwise."""
+        """Return the address at which this node last reached the peer, or `None` unless `process` answered there."""
         answered = self.answered
         return answered.address if answered is not None and answered.process.is_same_process(process) else None
 
     @property
     def answered_host(self) -> str | None:
-        """The IP address at which the peer last answered a dial, even if the peer is currently disconnected.
+        """The IP address at which this node last reached the peer, even if the peer is currently disconnected.
 
-        It is `None` if no dial was answered or the peer's pod is gone. It is also `None` if a newer process is
-        connected and did not answer at that address, which means that the peer has moved.
+        It is `None` if the peer was never reached or its pod is gone. It is also `None` if the peer has moved, that is,
+        if a newer process of the peer is connected but did not answer at that address.
         """
         if self.answered is None or self.address is None:
             return None
@@ -95,14 +98,20 @@ class PeerState:
         return None if has_moved else self.answered.address.host
 
     def known_addresses(self) -> list[HostPort]:
-        """Return the address at which the peer last answered a dial, and the one it is connected from, if known."""
+        """Return the peer's addresses that are known without a DNS lookup.
+
+        These are the address at which this node last reached the peer, and the remote host of the current connection.
+        """
         known = [self.answered.address] if self.answered else []
         if self.address is not None and self.preferred is not None and (host := self.preferred.websocket.remote_host):
             known.append(HostPort(host, self.address.port))
         return known
 
     def choose_connection(self, this_side: MemberId) -> list[PeerConnection]:
-        """Choose the connection to send on. Removes and returns the duplicates that this side has to close."""
+        """Set `preferred` to the connection to send on.
+
+        Remove and return the duplicate connections that this member must close.
+        """
         self.preferred = preferred_connection(self.connections, this_side)
         duplicates = connections_to_close(self.connections, this_side)
         for connection in duplicates:

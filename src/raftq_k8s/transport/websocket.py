@@ -1,9 +1,11 @@
-"""Transport between members: one websocket per peer, which is redialed whenever it is lost.
+"""The transport between members: one websocket per peer, which is reopened whenever it is lost.
 
-Every member listens, and dials the discovered members that it is not connected to. Each side first sends a hello and
-asks its node whether to accept the other side's hello. Messages flow after that. The decisions are made elsewhere:
-`raft` decides which peers are accepted, `peer_connections.py` which of two connections is kept, and `frames.py` what a
-frame may contain.
+Every member listens for connections, and also dials each discovered member that it is not connected to. Both sides
+first send a hello message that identifies them. Raft messages flow once each side's node has accepted the other's
+hello.
+
+Other modules make the decisions. `raft` decides which peers are accepted, `peer_connections.py` decides which of two
+connections is kept, and `frames.py` defines what a frame may contain.
 """
 
 import asyncio
@@ -47,23 +49,26 @@ from raftq_k8s.uvloop_workaround import create_client_socket
 
 PATH = "/raft"
 DIAL_TIMEOUT_S = 1.5
-"""Timeout in seconds for connecting and upgrading to a websocket, and separately for receiving the hello.
+"""Seconds allowed for opening a websocket to a peer. The same timeout applies again to receiving the peer's hello.
 
 It is long enough to survive one lost SYN, and short enough that other addresses are tried soon.
 """
 LOG_INTERVAL_S = 60.0
 """Minimum number of seconds between two log messages about the same kind of authentication failure."""
 STABLE_CONNECTION_S = 1.0
-"""Seconds after which a connection is stable. Losing it then causes an immediate redial, unless the peer crashed."""
+"""Seconds that a connection must have lasted for its loss to reset the reconnection back-off."""
 DIALS_AFTER_CRASH = 4
-"""Minimum value of a peer's dial counter after it has crashed, so that the next dial is delayed by the backoff.
+"""After a peer crashes, the reconnection back-off starts as if this many attempts had already failed.
 
-There is no hurry: the peer dials this node when it restarts, and this node may have an election to run.
+Reconnecting is not urgent, because the peer dials this node when it restarts. Meanwhile, this node may have to run a
+Raft election.
 """
 
 _PEER_PORT_MARKER = "This port is for members"
-"""Start of the response to a client that is not a member. It is part of the protocol and must not be reworded: clients,
-including released ones, use it to detect that they were given the wrong port."""
+"""Start of the HTTP response to a client that connects to the Raft port but is not a member.
+
+Do not reword it. Clients, including those of earlier versions, match it to detect that they were given the wrong port.
+"""
 
 logger = logging.getLogger(__name__)
 
@@ -71,7 +76,7 @@ T = TypeVar("T")
 
 
 class HandshakeRejected(Exception):
-    """This node rejects the peer's hello. The reason is sent to the peer when the connection is closed."""
+    """This node rejects a peer during the handshake. The reason is sent to the peer when the connection is closed."""
 
     def __init__(self, kind: str, reason: str) -> None:
         super().__init__(reason)
@@ -79,14 +84,14 @@ class HandshakeRejected(Exception):
 
 
 class DialResult(NamedTuple):
-    """A websocket to the dialed peer, which has sent its hello."""
+    """A successful connection attempt: the open websocket, and the hello message that the peer sent on it."""
 
     websocket: PeerWebSocket
     hello: Hello
 
 
 class WebsocketTransport:
-    """Implements `node.transport.Transport`."""
+    """Sends and receives Raft messages over websockets between the members. Implements `node.transport.Transport`."""
 
     def __init__(
         self,
@@ -98,11 +103,15 @@ class WebsocketTransport:
         tls: PeerTls | None = None,
         secret: SharedSecret | None = None,
     ) -> None:
-        """Create the transport. If `tls`, `secret` or both are given, peers must authenticate with each one given."""
+        """Create the transport. Peers must authenticate with `tls` and with `secret`, if these are given."""
         self.invalid_frames: dict[str, int] = defaultdict(int)
         """Number of connections closed because of invalid data or failed authentication, by kind of failure."""
         self.dropped_messages: dict[str, int] = defaultdict(int)
-        """Number of messages dropped, by reason: `unconnected` or `full`."""
+        """Number of outgoing messages that were dropped, by reason.
+
+        The reason is `unconnected` if the peer had no connection, or `full` if the message did not fit in the send
+        queue.
+        """
         self._member = member
         self._host = host
         self.port = port
@@ -125,7 +134,10 @@ class WebsocketTransport:
         return self._tls.expires_at if self._tls else None
 
     async def start(self, receiver: Receiver) -> None:
-        """Listen, and dial the known members. Raises `OSError` if the port is in use."""
+        """Start listening, and connect to the members discovered so far.
+
+        Raises `OSError` if the port cannot be bound.
+        """
         self._receiver = receiver
         tls = self._tls.server_context(self._authentication_failed) if self._tls else None
         self.port = await self._listener.open(self._host, self.port, tls)
@@ -136,7 +148,7 @@ class WebsocketTransport:
                 self._dial(member)
 
     def peer_discovered(self, member: MemberId, host: str, port: int) -> None:
-        """Dial `member` at this address now, unless it is connected and has answered a dial before."""
+        """Store the discovered address of `member`, and connect to it without delay if a connection is needed."""
         if member == self._member:
             return
         peer = self._peers[member]
@@ -157,7 +169,10 @@ class WebsocketTransport:
             peer.dialer = None
 
     def send(self, destination: MemberId, messages: Sequence[PeerMessage]) -> None:
-        """Queue messages for one peer. Without a connection, or with a full queue, they are dropped and counted."""
+        """Queue messages for one peer.
+
+        If the peer is not connected or its queue is full, drop and count the messages.
+        """
         peer = self._peers.get(destination)
         if peer is None or peer.preferred is None:
             self.dropped_messages["unconnected"] += len(messages)
@@ -168,15 +183,15 @@ class WebsocketTransport:
         return peer in self._peers and self._peers[peer].preferred is not None
 
     def remote_host(self, peer: MemberId) -> str | None:
-        """Return the IP address at which a peer answered a dial from this member, or `None` if none is known.
+        """Return the IP address at which this member last reached `peer`, or `None` if no such address is known.
 
-        The source address of an incoming connection is never used, because behind a service mesh it is the address of
+        The source address of an incoming connection is not returned, because behind a service mesh it is the address of
         this pod's own proxy.
         """
         return self._peers[peer].answered_host if peer in self._peers else None
 
     def disconnect(self, process: Identity, rejection: Rejection) -> None:
-        """Close the connections to a previously accepted process, sending `rejection` as the reason."""
+        """Close all connections to the peer process `process`, and send `rejection` as the reason."""
         for connection in self._peers[process.member].connections if process.member in self._peers else ():
             if connection.identity.is_same_process(process):
                 self._spawn(connection.websocket.reject(rejection))
@@ -208,7 +223,7 @@ class WebsocketTransport:
             peer.dialer = self._spawn(self._keep_dialing(self._session, member, peer))
 
     async def _keep_dialing(self, session: aiohttp.ClientSession, member: MemberId, peer: PeerState) -> None:
-        """Dial the peer whenever that is needed, until cancelled by `peer_away`."""
+        """Connect to the peer whenever `peer.dial_needed` is set, backing off between attempts. Run until cancelled."""
         while True:
             await peer.dial_needed.wait()
             if peer.crash_check is not None:
@@ -226,7 +241,10 @@ class WebsocketTransport:
                 lambda: self._resolve(peer),
                 lambda address: self._connect(session, member, address),
                 lambda late: self._close_soon(
-                    late.websocket, CloseCode.GOING_AWAY, "another address of the member connected first"
+                    late.websocket,
+                    CloseCode.GOING_AWAY,
+                    "closing this connection, because a connection to another address of the same member "
+                    "succeeded first",
                 ),
                 self._spawn,
             )
@@ -239,7 +257,9 @@ class WebsocketTransport:
             peer.answered = AnsweredDial(address, hello.identity)
             if peer.connections:
                 self._close_soon(
-                    websocket, CloseCode.DUPLICATE, "a connection in the other direction was established first"
+                    websocket,
+                    CloseCode.DUPLICATE,
+                    "closing a duplicate connection: the two members are already connected",
                 )
                 continue
             accepted = asyncio.Event()
@@ -254,10 +274,9 @@ class WebsocketTransport:
         return await resolve_address(peer.address, self._resolver) if peer.address else []
 
     async def _connect(self, session: aiohttp.ClientSession, member: MemberId, address: HostPort) -> DialResult | None:
-        """Open a websocket and wait for the hello of `member`. Return `None` if that fails.
+        """Open a websocket to `member` at `address`, and receive its hello message. Return `None` if that fails.
 
-        The listener sends its hello first, so that it does not count this node as a peer before the race between
-        addresses is decided.
+        This node does not send its own hello yet. The peer therefore ignores the connection if another address wins.
         """
         challenge = authentication.new_challenge() if self._secret else ""
         try:
@@ -268,7 +287,11 @@ class WebsocketTransport:
             return None
         except aiohttp.WSServerHandshakeError as error:
             if error.status == web.HTTPUnauthorized.status_code:
-                self._authentication_failed("secret", f"{member} at {address.host} requires the shared secret")
+                self._authentication_failed(
+                    "secret",
+                    f"{member} at {address.host} requires a shared secret, but this member has none; set "
+                    "peer_secret_file",
+                )
             return None
         except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:  # ValueError: an invalid redirect
             logger.debug("cannot connect to %s at %s: %r", member, address, error)
@@ -289,7 +312,11 @@ class WebsocketTransport:
             if peer.answered is not None and peer.answered.address == address:  # pods reuse addresses
                 peer.answered = None
         except SecretMismatch as mismatch:
-            self._authentication_failed("secret", f"{member} at {address.host} does not know the shared secret")
+            self._authentication_failed(
+                "secret",
+                f"{member} at {address.host} did not prove that it knows the shared secret; check peer_secret_file on "
+                "both members",
+            )
             self._spawn(websocket.reject(Rejection("secret", str(mismatch))))
             return None
         except InvalidFrame as invalid:
@@ -303,7 +330,7 @@ class WebsocketTransport:
         except Exception as error:  # the peer may have caused it, so it must not stop the node
             self._unexpected_error(f"the handshake with {member} at {address.host}", error)
         except asyncio.CancelledError:
-            self._close_soon(websocket, CloseCode.GOING_AWAY, "another address of the member connected first")
+            self._close_soon(websocket, CloseCode.GOING_AWAY, "closing this connection, because it is no longer needed")
             raise
         self._close_soon(websocket, CloseCode.GOING_AWAY, reason)
         return None
@@ -333,7 +360,9 @@ class WebsocketTransport:
             return response
         challenge = request.headers.get(authentication.CHALLENGE_HEADER, "")
         if self._secret is not None and not authentication.is_challenge(challenge):
-            self._authentication_failed("secret", f"{request.remote} does not use the shared secret")
+            self._authentication_failed(
+                "secret", f"the client at {request.remote} did not try to authenticate with the shared secret"
+            )
             response = web.Response(status=401, text=f"{_PEER_PORT_MARKER}, which share a secret.\n")
             response.force_close()
             return response
@@ -353,7 +382,9 @@ class WebsocketTransport:
         try:
             await authentication.authenticate_dialer(websocket, self._secret, challenge)
         except SecretMismatch as mismatch:
-            self._authentication_failed("secret", f"{request.remote} does not know the shared secret")
+            self._authentication_failed(
+                "secret", f"the client at {request.remote} did not prove that it knows the shared secret"
+            )
             await PeerWebSocket(websocket, self._task_done).reject(Rejection("secret", str(mismatch)))
             return False
         except ConnectionError:
@@ -366,7 +397,7 @@ class WebsocketTransport:
     async def _run_connection(
         self, websocket: PeerWebSocket, hello: Hello | None, dialed_by: MemberId | None, accepted: Callable[[], None]
     ) -> None:
-        """Perform the handshake, call `accepted`, and then handle frames until the connection closes."""
+        """Perform the handshake, call `accepted`, and then handle incoming frames until the connection closes."""
         # Do not await between the next two lines, or the peer could miss a hello sent by `hello_changed`.
         self._websockets.add(websocket)
         websocket.send_hello(self._node.hello())
@@ -395,12 +426,18 @@ class WebsocketTransport:
             await websocket.close(code, reason)
 
     async def _handshake(self, websocket: PeerWebSocket, hello: Hello) -> None:
-        """Validate `hello`, and wait until the node accepts the process that sent it. Raises `HandshakeRejected`."""
+        """Check a peer's `hello`, and ask the Raft node to accept the peer.
+
+        Raises `HandshakeRejected` if the peer is rejected or the node does not decide in time.
+        """
         peer = hello.identity.member
         if (rejection := frames.check_protocol_version(hello, self._node.hello())) is not None:
             raise HandshakeRejected(rejection.kind, rejection.reason)
         if peer == self._member:
-            raise HandshakeRejected("duplicate-name", f"another member has the name {self._member}")
+            raise HandshakeRejected(
+                "duplicate-name",
+                f"two members are configured with the name {self._member}; give each member a unique name",
+            )
         if self._tls is not None and not self._tls.is_certificate_of(websocket.certificate, peer):
             self._authentication_failed(
                 "tls-name", f"a peer that identifies itself as {peer} presented a certificate for another name"
@@ -446,7 +483,10 @@ class WebsocketTransport:
         sender = connection.identity.member
         for message in frame:
             if isinstance(message, Hello) or message.source != sender or message.destination != self._member:
-                raise InvalidFrame("misaddressed", f"a message in this frame is not from {sender} to {self._member}")
+                raise InvalidFrame(
+                    "misaddressed",
+                    f"received a frame with a message that is not addressed from {sender} to {self._member}",
+                )
         if not connection.confirmed:
             connection.confirmed = True
             self._choose_connection(self._peers[sender])
@@ -454,10 +494,12 @@ class WebsocketTransport:
             self._node.receive(connection.identity, cast("list[PeerMessage]", frame))
 
     def _choose_connection(self, peer: PeerState) -> None:
-        """Choose the connection to send on, and close the duplicates that are ours to close."""
+        """Choose the connection on which to send to `peer`, and close the duplicates that this member must close."""
         for connection in peer.choose_connection(self._member):
             self._close_soon(
-                connection.websocket, CloseCode.DUPLICATE, "the two members already have another connection"
+                connection.websocket,
+                CloseCode.DUPLICATE,
+                "closing a duplicate connection: the two members are already connected",
             )
 
     def _remove_connection(self, connection: PeerConnection) -> None:
@@ -479,7 +521,7 @@ class WebsocketTransport:
             peer.crash_check = self._spawn(self._check_crash(peer, connection.identity, address))
 
     async def _check_crash(self, peer: PeerState, process: Identity, address: HostPort) -> None:
-        """Check whether `process` has exited after its last connection closed, and notify the node if it has."""
+        """Check whether a disconnected peer's `address` refuses connections, and if so report a crash of `process`."""
         if await is_refused_soon(address) and peer.address_of(process) == address:
             peer.dials = max(peer.dials, DIALS_AFTER_CRASH)
             self._node.peer_crashed(process)
@@ -494,20 +536,26 @@ class WebsocketTransport:
         logger.debug("closed an invalid peer connection: %s", kind)
 
     def _authentication_failed(self, kind: str, reason: str) -> None:
-        """Count a failed authentication, and log one of each kind per `LOG_INTERVAL_S`."""
+        """Count a failed authentication, and log it. Each `kind` is logged at most once per `LOG_INTERVAL_S`."""
         self._count_invalid(kind)
         now = asyncio.get_running_loop().time()
         if now >= self._next_log.get(kind, 0.0):
             self._next_log[kind] = now + LOG_INTERVAL_S
-            logger.warning("rejected a connection between members (%s): %s", kind, reason)
+            logger.warning("a connection between members failed authentication (%s): %s", kind, reason)
 
     def _unexpected_error(self, action: str, error: Exception) -> None:
-        """Count and log an error without stopping the node, because any client could have caused it."""
+        """Count and log an unexpected error on a connection.
+
+        The error is not raised, because any client could otherwise stop the node.
+        """
         self._count_invalid("failed")
         logger.error("%s failed", action, exc_info=error)
 
     def _rejected_by(self, by: Identity, rejection: Rejection) -> None:
-        """Notify the node that a peer rejected it. Log the reason only when it changes, as every redial repeats it."""
+        """Tell the Raft node that the peer `by` has rejected this member.
+
+        The reason is logged only when it changes, because every reconnection attempt repeats it.
+        """
         peer = self._peers[by.member]
         if rejection.reason != peer.last_rejection:
             peer.last_rejection = rejection.reason
