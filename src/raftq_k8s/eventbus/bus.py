@@ -59,7 +59,7 @@ SENT_AS = {received: sent for sent, received in RECEIVED_AS.items()}
 
 
 class RaftNode(msgspec.Struct):
-    """A node, as the application describes it in events."""
+    """A node's name and availability, as the application reports them in events."""
 
     id: MemberId
     time: int | float = 0
@@ -78,7 +78,7 @@ class AckNode(msgspec.Struct):
     id: MemberId
     time: int | float = 0
     leave: bool = False
-    """Whether the node leaves the cluster permanently."""
+    """Whether the node is leaving the cluster permanently."""
 
 
 def event_named(name: str) -> RaftEvent:
@@ -104,7 +104,7 @@ awaited, so it may wait for I/O."""
 Unsubscribe: TypeAlias = Callable[[], None]
 
 _DELIVERY_TIMEOUTS = 5
-"""Multiple of a message's timeout after which its delivery is cancelled. By then the message is of no use."""
+"""Time limit for delivering a message to a listener, as a multiple of the message's own timeout."""
 
 _QUEUE_LIMITS = {RaftEvent.ROLE_CHANGED: 1, RaftEvent.LOG: 1000}
 _MESSAGE_QUEUE_LIMIT = 64
@@ -197,7 +197,7 @@ class EventBus:
     async def dispatch(self, event: RaftEvent, message: object) -> None:
         """Call all listeners concurrently and wait for them.
 
-        If any of them failed, raise the exception of the first.
+        If any listeners fail, raise the exception of the one that subscribed first.
         """
         subscriptions = tuple(self._subscriptions[event])
         results = await asyncio.gather(

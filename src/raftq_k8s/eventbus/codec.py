@@ -13,7 +13,7 @@ The dict also has `destination` and `timeout`, which are all that the applicatio
 identifies the sending process, and `message` is the message as msgspec encodes it: a list that starts with its tag.
 Bytes are encoded as base64. A dict whose fields contradict each other is rejected.
 
-A peer may run the first release, whose dicts have a different format: see `earlier_codec`.
+A peer may run the first 0.1.0 release, whose dicts have a different format: see `earlier_codec`.
 """
 
 from collections.abc import Mapping
@@ -31,11 +31,11 @@ from raftq_k8s.raft.messages import AppendEntries, Entry
 from raftq_k8s.raft.types import MemberId, Milliseconds, Term
 
 _MAX_INTEGER: Final = 1 << 62
-"""Largest integer accepted. JSON has no limit, but larger ones fit neither storage nor other transports' frames."""
+"""Largest integer allowed in a message. JSON has no limit, but storage and other transports use 64-bit integers."""
 
 
 class HandshakeRequest(msgspec.Struct, frozen=True, array_like=True, tag="hello?"):
-    """A hello that requires a response. It corresponds to opening a connection on other transports."""
+    """Starts a handshake over the event bus. It takes the place of opening a connection on other transports."""
 
     hello: Hello
 
@@ -44,7 +44,8 @@ class HandshakeResponse(msgspec.Struct, frozen=True, array_like=True, tag="hello
     hello: Hello
     """Hello of the responding node."""
     process: Identity
-    """The process that is accepted or rejected. A later process may have taken over its member name since."""
+    """The process that this response accepts or rejects. A restarted node uses it to ignore responses that were meant
+    for its previous process."""
     rejection: Rejection | None
 
 
@@ -58,7 +59,7 @@ class _Payload(msgspec.Struct, frozen=True):
     term: Term
     message: EventBusMessage
     data: tuple[Entry, ...] = ()
-    """Entries of an `AppendEntries`, which `message` leaves out."""
+    """Log entries of an `AppendEntries` message. They are carried here instead of inside `message`."""
 
 
 def encode(
@@ -70,10 +71,10 @@ def encode(
     *,
     earlier: bool = False,
 ) -> tuple[RaftEvent, dict[str, Any]]:
-    """Return the event and the dict that carry a message.
+    """Encode a peer message for the event bus, and return the event to emit and its JSON-compatible dict.
 
-    `term` is the sender's term, which is used for messages that have no term. With `earlier`, the dict has the format
-    of the first release.
+    `term` is the sender's current term, and is used if the message has no term of its own. With `earlier`, the dict has
+    the format of the first 0.1.0 release.
     """
     event, fields = _event_of(sender.member, message)
     data: tuple[Entry, ...] = ()
@@ -85,9 +86,9 @@ def encode(
 
 
 def decode(event: RaftEvent, payload: object) -> tuple[Identity, MemberId, EventBusMessage]:
-    """Return the sender, the destination and the message of a dict in the current or the earlier format.
+    """Decode a dict from the event bus, and return its sender, destination and peer message.
 
-    Raises `BadMessage` if no correct node could have produced the dict.
+    The format of the first 0.1.0 release is accepted too. Raises `BadMessage` if the dict is malformed or inconsistent.
     """
     try:
         if earlier_codec.is_earlier(payload):
@@ -107,14 +108,14 @@ def decode(event: RaftEvent, payload: object) -> tuple[Identity, MemberId, Event
         or any(given.get(name) != value for name, value in fields.items())
         or not _is_addressed(message, sender, destination)
     ):
-        raise BadMessage(f"invalid {event} message: its fields contradict each other")
+        raise BadMessage(f"invalid {event} message: its fields are out of range or contradict each other")
     if isinstance(message, AppendEntries):
         message = msgspec.structs.replace(message, entries=decoded.data)
     return sender, destination, message
 
 
 def _event_of(sender: MemberId, message: EventBusMessage) -> tuple[RaftEvent, dict[str, object]]:
-    """Return the event that carries a message, and the event fields that summarize the message for the application."""
+    """Return the event to emit for a peer message, and that event's own fields, such as `voter` and `granted`."""
     match message:
         case messages.VoteRequest() | HandshakeRequest():
             return RaftEvent.VOTE_REQUEST, {"candidate": sender}

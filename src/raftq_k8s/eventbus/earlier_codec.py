@@ -1,4 +1,4 @@
-"""Messages in the format of the first release, so that a cluster can be upgraded one member at a time.
+"""Messages in the format of the first 0.1.0 release, so that a cluster can be upgraded one member at a time.
 
 In the current format (`codec`), a dict has a field `message`, which is the list of values that msgspec writes. In the
 earlier format, a field named after the kind of message holds a dict of named values instead, and `sender` is a dict
@@ -27,20 +27,22 @@ _READS_MESSAGE: Final = "readsMessage"
 
 
 class _Layout(NamedTuple):
-    """Where the earlier format stores the values of a message that follow its source, destination and term."""
+    """Describes how the first 0.1.0 release lays out one type of message in a dict."""
 
     event: RaftEvent
     part: str
-    """Name of the dict's field that holds the named values."""
+    """Key of the nested dict that holds the message's values, such as `vote`."""
     values: tuple[str, ...]
-    """Names of the values, in the order of the current message. `/name` is a top-level field, outside of `part`."""
+    """Names of the values after source, destination and term, in the order of the current format. A name that starts
+    with `/` is a top-level key instead of a key of the nested dict."""
     defaults: Mapping[str, Any] = {}
     """Default values by name. A value that equals its default is left out."""
     has_term: bool = True
 
 
 _ENTRIES: Final = "/entries"
-"""Placeholder for the entries, which are always empty in `message`, because both formats carry them in `data`."""
+"""Placeholder in a layout for the `entries` field of `AppendEntries`. Both formats carry the entries in `data`
+instead."""
 
 _LAYOUTS: Final = {
     "vote?": _Layout(
@@ -69,7 +71,7 @@ _LAYOUTS: Final = {
     "forward?": _Layout(RaftEvent.DATA_RESPONSE, "forward", ("ticket", "command"), has_term=False),
     "forward!": _Layout(RaftEvent.SYNC_DATA, "forwarded", ("ticket", "outcome"), has_term=False),
 }
-"""Layout of each message, by its current tag."""
+"""Layout of each message type in the format of the first 0.1.0 release, by the type's current tag."""
 
 _HELLO_VALUES: Final = ("protocolMin", "protocolMax", "birth", "httpAddress", "term", "vote", "lastIndex", "full")
 _HELLO_DEFAULTS: Final[Mapping[str, Any]] = {"term": 0, "vote": None, "lastIndex": 0, "full": False}
@@ -78,7 +80,10 @@ _EARLIER_REJECTIONS: Final = {today: earlier for earlier, today in TODAYS_REJECT
 
 
 def _retagged(tagged: object, tags: Mapping[str, str]) -> list[Any]:
-    """Translate the tag of a list by `tags`. Raises `ValueError` unless `tagged` is a list that starts with a tag."""
+    """Return the list `tagged` with its first element, the type tag, translated through `tags`.
+
+    Raises `ValueError` unless `tagged` is a list that starts with a string.
+    """
     tag, *values = msgspec.convert(tagged, list[Any])
     return retagged([msgspec.convert(tag, str), *values], tags)
 
@@ -87,7 +92,7 @@ def _retagged(tagged: object, tags: Mapping[str, str]) -> list[Any]:
 
 
 def encode_earlier(payload: Mapping[str, Any]) -> dict[str, Any]:
-    """Convert a dict from the current format to the earlier format."""
+    """Convert an encoded message from the current format to that of the first 0.1.0 release."""
     common = {name: value for name, value in payload.items() if name not in ("sender", "message", "data")}
     common |= {"sender": _process(payload["sender"]), _READS_MESSAGE: True}
     tag, *values = payload["message"]
@@ -115,7 +120,10 @@ def _process(identity: Sequence[Any]) -> dict[str, Any]:
 
 
 def _hello(hello: Sequence[Any]) -> dict[str, Any]:
-    """Convert a hello to the earlier format, which omits the tag and the identity. The identity is in `sender`."""
+    """Convert an encoded `Hello` to the format of the first 0.1.0 release.
+
+    That format omits the type tag, and carries the identity separately in `sender`.
+    """
     values = (*hello[1:3], *hello[4:])
     return _without_defaults(dict(zip(_HELLO_VALUES, values, strict=False)), _HELLO_DEFAULTS)
 
@@ -138,7 +146,7 @@ class _Process(msgspec.Struct, frozen=True):
 
 
 class _Envelope(msgspec.Struct, frozen=True):
-    """The fields of an earlier-format dict outside of the message's own part. Each event uses only some of them."""
+    """Top-level fields of a message in the format of the first 0.1.0 release. Each event uses only some of them."""
 
     destination: RaftNode
     sender: _Process
@@ -161,14 +169,14 @@ def is_earlier(payload: object) -> TypeGuard[dict[str, Any]]:
 
 
 def reads_only_earlier(payload: object) -> bool:
-    """Return whether the sender of this dict can read only the earlier format."""
+    """Return whether the sender of this message can read only the format of the first 0.1.0 release."""
     return is_earlier(payload) and payload.get(_READS_MESSAGE) is not True
 
 
 def decode_earlier(event: RaftEvent, payload: Mapping[str, Any]) -> dict[str, Any]:
-    """Convert a dict from the earlier format to the current format. Raises `ValueError` if that is impossible.
+    """Convert an encoded message from the format of the first 0.1.0 release to the current format.
 
-    The result still needs validation, like every dict that a node receives.
+    Raises `ValueError` if that is impossible. The caller must still validate the result.
     """
     envelope = msgspec.convert(payload, _Envelope)
     tag = next((tag for tag, layout in _LAYOUTS.items() if layout.event == event and layout.part in payload), None)
@@ -198,7 +206,9 @@ def _handshake(event: RaftEvent, payload: Mapping[str, Any], envelope: _Envelope
     if event == RaftEvent.VOTE_REQUEST:
         return ["hello?", hello]
     if envelope.judged is None:
-        raise ValueError("the response to a hello message does not identify the process that it answers")
+        raise ValueError(
+            "the handshake response lacks the field 'judged', which identifies the process that it answers"
+        )
     rejection = None if envelope.refusal is None else _retagged(envelope.refusal, TODAYS_REJECTIONS)
     return ["hello!", hello, envelope.judged.identity(envelope.destination.id), rejection]
 

@@ -7,12 +7,12 @@ answers, and repeats it periodically while the peer is silent. Two nodes count a
 other and messages keep arriving. A peer that stays silent is reported as a lost connection, and the handshake starts
 again.
 
-A handshake response identifies the process that it accepts or rejects, because a late rejection of a previous process
-of this node must not fence the current one.
+A handshake response identifies the process that it accepts or rejects. Otherwise, a late rejection that was meant for
+this node's previous process could exclude the current one from the cluster.
 
-A peer that runs the first release reads only dicts of an earlier format (`earlier_codec`). Each process is addressed in
-the format that its handshake shows it can read. Until a process is accepted, hellos alternate between the two formats,
-so that it understands at least every second hello.
+A peer that runs the first 0.1.0 release reads only dicts of an earlier format (`earlier_codec`). Each process is
+addressed in the format that its handshake shows it can read. Until a process is accepted, hellos alternate between the
+two formats, so that it understands at least every second hello.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ from raftq_k8s.raft.messages import AppendEntries, SnapshotChunk
 from raftq_k8s.raft.types import Instant, MemberId, Milliseconds, Term
 
 _MAX_PEERS = 256
-"""Number of known peers at which messages from unknown names are ignored."""
+"""Limit on the number of known peers. Once it is reached, messages from unknown senders are ignored."""
 
 
 class _EventBusPeer(msgspec.Struct, eq=False):
@@ -41,13 +41,14 @@ class _EventBusPeer(msgspec.Struct, eq=False):
     present: bool = True
     last_heard_at: Instant = 0.0
     accepted: Identity | None = None
-    """The peer's process that this node accepted."""
+    """The peer's process whose handshake this node has accepted, or `None`."""
     accepts_us: bool = False
     rejection: Rejection | None = None
     reads_only_earlier: bool = False
-    """Whether the accepted process (or, without one, the last sender of a hello) reads only the earlier format."""
+    """Whether the peer can read only the message format of the first 0.1.0 release."""
     next_hello_earlier: bool = False
-    """Whether the next hello uses the earlier format. This applies only while no process is accepted."""
+    """Whether the next hello uses the format of the first 0.1.0 release. Hellos alternate between the two formats until
+    the peer is accepted."""
 
     @property
     def connected(self) -> bool:
@@ -88,7 +89,10 @@ class EventBusTransport:
             self._peer_lost(peer)
 
     def receive(self, event: RaftEvent, payload: object) -> None:
-        """Process a message that the application received. Raises `BadMessage`."""
+        """Process a peer message that the application has delivered to this node.
+
+        Raises `BadMessage` if it is invalid.
+        """
         sender, destination, message = decode(event, payload)
         earlier = reads_only_earlier(payload)
         receiver = self._receiver
@@ -118,10 +122,10 @@ class EventBusTransport:
         self._handshake_task.add_done_callback(self._handshake_task_ended)
 
     def send(self, destination: MemberId, messages: Sequence[PeerMessage]) -> None:
-        """Send messages to a connected peer, or drop them if it is not connected.
+        """Send messages to a peer, or drop them if the peer is not connected.
 
-        The application may not have announced a member that joined later. Such an unknown peer is sent a hello instead
-        of the messages.
+        If the peer is unknown, also start a handshake with it. The application may not have announced a member that
+        joined the cluster later.
         """
         peer = self._peers.get(destination)
         if peer is None:
@@ -189,9 +193,10 @@ class EventBusTransport:
             self._send(peer, HandshakeRequest(self._receiver.hello()), earlier)
 
     def _heard(self, process: Identity, earlier: bool) -> None:
-        """Record a handshake message from a peer, which counts as present even if the application reported otherwise.
+        """Mark a peer as present after a handshake message from it, even if the application reported it as unavailable.
 
-        A message from another process with the same name is not a sign of life of the accepted process.
+        The peer's last contact time and message format are not updated if a different process is accepted under that
+        name.
         """
         peer = self._peer_named(process.member)
         peer.present = True
@@ -244,10 +249,9 @@ class EventBusTransport:
 
 
 def _half(message: EventBusMessage) -> EventBusMessage | None:
-    """Return the first half of an append or snapshot chunk as a valid message, or `None` if it cannot be divided.
+    """Return a copy of an append or snapshot chunk with only the first half of its entries or data.
 
-    The core limits the size of commands and chunks, but not the encoding overhead, which grows with the number of
-    entries and members.
+    Return `None` if the message cannot be divided. This is used when an encoded message exceeds the size limit.
     """
     match message:
         case AppendEntries(entries=entries) if len(entries) > 1:

@@ -1,20 +1,20 @@
 """Bootstrap and recovery: how nodes form a cluster exactly once, and how one member continues alone.
 
-**Bootstrap.** A node without a bootstrap record takes no part in Raft. One node, the *proposer* (the lowest name),
-writes the record when every expected member is present and has no cluster either. The record contains the cluster id
-and each member with its incarnation. Every node listed in the record adopts it. A node that finds a cluster whose
-record does not list it asks to join (`joining`).
+**Bootstrap.** A node without a bootstrap record takes no part in Raft. One node, the *proposer* (the first of the
+initial members), writes the record when every expected member is present and has no cluster either. The record contains
+the cluster id and each member with its incarnation. Every node listed in the record adopts it. A node that finds a
+cluster whose record does not list it asks to join (`joining`).
 
 One set of nodes cannot form two clusters: only the proposer writes a record, and it does not do so while an expected
 member is missing or already belongs to a cluster. A quorum of blank nodes (nodes with empty volumes) would not be
 enough, because the data may be on the volume of a node that starts late.
 
 **External record.** If all volumes are lost together, no node knows that there was a cluster. In Kubernetes, a
-ConfigMap keeps the record for this case. The proposal is then only a candidate: it is written to the ConfigMap by
-compare-and-swap, and takes effect once it is read back (`record_looked_up`), for the proposer as for every other
-member. So a write that fails halfway, arrives late or has an unknown outcome needs no special treatment. If the
-ConfigMap records a cluster and all volumes are blank, nothing is bootstrapped, because only an administrator may accept
-the loss of data.
+ConfigMap keeps the record for this case. The proposer writes its record to the ConfigMap by compare-and-swap. The
+record takes effect on a node, including the proposer, only once that node has read it back (`record_looked_up`) or
+received it from a peer. So a write that fails halfway, arrives late or has an unknown outcome needs no special
+treatment. If the ConfigMap records a cluster and all volumes are blank, nothing is bootstrapped, because only an
+administrator may accept the loss of data.
 
 **Recovery.** When a majority of the voters is permanently lost, nothing can be committed, and no algorithm can tell a
 lost majority from a partition. An administrator decides, by running one command on a stopped node. The command converts
@@ -40,40 +40,46 @@ JOIN_RETRY_INTERVAL: Milliseconds = 200.0
 
 
 class BootstrapRule(msgspec.Struct, frozen=True):
-    """Which nodes may form a cluster. The rule is the same on all members, except on nodes that only join."""
+    """Settings that decide how a node without a cluster bootstraps or joins one.
+
+    All initial members must use the same settings.
+    """
 
     expected: tuple[MemberId, ...]
-    """All initial members."""
+    """Names of the initial members. All of them must be present to bootstrap the cluster."""
     proposer: MemberId | None
     """The member that writes the bootstrap record. `None` on a node that only joins an existing cluster."""
     only_cluster: ClusterId | None = None
-    """The only cluster that this node may join, if an administrator has chosen one."""
+    """Id of the only cluster that this node may join, or `None` if it may join any cluster."""
     external_record: bool = False
-    """Whether a record outside of the volumes decides the bootstrap, instead of the proposer alone."""
+    """Whether the bootstrap record must be saved outside the volumes (in a ConfigMap) before it takes effect."""
 
 
 def lowest_name_rule(expected: tuple[MemberId, ...], *, external_record: bool = False) -> BootstrapRule:
-    """Return the rule under which the first of `expected` is the proposer. Pass the members in ordinal order."""
+    """Return a bootstrap rule in which the first member of `expected` writes the bootstrap record.
+
+    Every node must pass the members in the same order.
+    """
     return BootstrapRule(expected, expected[0], external_record=external_record)
 
 
 class NoRecord(msgspec.Struct, frozen=True, tag="none"):
-    """Result of a lookup: the external record contains no cluster."""
+    """Lookup result: no bootstrap record is stored outside the volumes (in the ConfigMap)."""
 
     highest_term: Term = NO_TERM
-    """Highest term found outside of the volumes. The first term of a new cluster is higher."""
+    """Highest Raft term that the lookup found outside the volumes. A new cluster starts at a higher term."""
 
 
 class RecordFound(msgspec.Struct, frozen=True, tag="found"):
-    """Result of a lookup: the external record contains a cluster, which was bootstrapped earlier or just now."""
+    """Lookup result: a bootstrap record is stored outside the volumes (in the ConfigMap)."""
 
     record: BootstrapRecord
     advice: str
-    """Human-readable advice for the case that all expected members are blank although the record exists."""
+    """Advice to show to the administrator if the record exists but all initial members have empty volumes."""
 
 
 class RecordUnavailable(msgspec.Struct, frozen=True, tag="unavailable"):
-    """Result of a lookup: the external record cannot be read. Nothing is bootstrapped until it can."""
+    """Lookup result: the bootstrap record outside the volumes cannot be read, so the bootstrap must wait."""
 
     reason: str
 
@@ -82,9 +88,9 @@ RecordLookup: TypeAlias = NoRecord | RecordFound | RecordUnavailable
 
 
 class Bootstrap:
-    """State of a node that belongs to no cluster yet.
+    """Bootstraps or joins a cluster for a node that does not belong to one yet.
 
-    `cluster` and `first_term` are the values for the bootstrap record that this node would write as the proposer.
+    If this node writes the bootstrap record, the new cluster gets the id `cluster` and starts at `first_term` or later.
     """
 
     def __init__(self, identity: Identity, rule: BootstrapRule, cluster: ClusterId, first_term: Term) -> None:
@@ -93,11 +99,12 @@ class Bootstrap:
         self._cluster = cluster
         self._first_term = first_term
         self._blank: dict[MemberId, Identity] = {}
-        """Connected peers that belong to no cluster either."""
+        """Connected peers that do not belong to a cluster yet, by name."""
         self._lookup: RecordLookup | None = None
         self._join = JoinClient(identity, JOIN_RETRY_INTERVAL)
         self.record: BootstrapRecord | None = None
-        """Record of this node's cluster. Final once it is set. Sync it before using or announcing it."""
+        """Bootstrap record of this node's cluster, or `None` while it has no cluster. It never changes once set. The
+        caller must sync it to disk before using it or sending it to peers."""
         self._decide_without_external_record()
 
     def handshake(self, hello: Hello) -> Rejection | None:
@@ -124,7 +131,8 @@ class Bootstrap:
         if self._rule.only_cluster not in (None, record.cluster):
             return Rejection(
                 "other-cluster",
-                f"{name} belongs to cluster {record.cluster}, but cluster {self._rule.only_cluster} is required",
+                f"{name} belongs to cluster {record.cluster}, but {self._identity.member} may only join cluster "
+                f"{self._rule.only_cluster}",
             )
         self._blank.pop(name, None)
         if record.includes(self._identity.member, self._identity.incarnation):
@@ -134,12 +142,12 @@ class Bootstrap:
         return None
 
     def peer_lost(self, peer: MemberId) -> None:
-        """Mark a peer as absent because its connection broke. The cluster to which it belongs is remembered."""
+        """Mark a peer as disconnected. If the peer belongs to a cluster, this node still remembers that."""
         self._blank.pop(peer, None)
         self._join.peer_lost(peer)
 
     def join_requests(self, now: Instant) -> list[JoinRequest]:
-        """Return the requests to join an existing cluster that are due. Call this at `wake_at`."""
+        """Return the join requests that this node should send now. Call this method at the time `wake_at`."""
         return [] if self.record is not None else self._join.next_requests(now)
 
     def on_join_response(self, response: JoinResponse) -> None:
@@ -152,8 +160,10 @@ class Bootstrap:
 
     @property
     def proposal(self) -> BootstrapRecord | None:
-        """The record that this node would write now. `None` unless it is the proposer and all expected members are
-        present and blank."""
+        """The bootstrap record that this node proposes, or `None` if it must not propose one.
+
+        Only the proposer does so, and only when all initial members are connected and no existing cluster was found.
+        """
         me = self._identity
         if self.record is not None or self._join.has_found_cluster or me.member != self._rule.proposer or self._missing:
             return None
@@ -162,7 +172,10 @@ class Bootstrap:
         return BootstrapRecord(self._cluster, members, self._first_term)
 
     def record_looked_up(self, lookup: RecordLookup) -> None:
-        """Process the result of reading the external record. Adopt the record if it lists this node."""
+        """Process the result of reading the bootstrap record from outside the volumes (from the ConfigMap).
+
+        This node adopts the record if the record lists its name and incarnation.
+        """
         self._lookup = lookup
         match lookup:
             case RecordFound(record=record):
@@ -205,7 +218,7 @@ class Bootstrap:
     @property
     def _waiting_for_bootstrap(self) -> str:
         if self.proposal is not None:
-            return "waiting for the bootstrap record to be saved outside the volumes"
+            return "waiting for the new cluster's bootstrap record to be saved in its ConfigMap"
         if self._rule.proposer == self._identity.member:
             return f"waiting for {', '.join(self._missing)} to connect before bootstrapping a cluster"
         return (
@@ -214,14 +227,15 @@ class Bootstrap:
 
 
 TERM_MARGIN = 1000
-"""Number of terms by which the lost members may be ahead of the surviving member."""
+"""Number of terms that a recovered or restored cluster skips, in case the lost members had reached a later term."""
 
 TERM_SPREAD = 1 << 20
-"""Maximum difference between the first terms of two clusters recovered from the same cluster. The difference keeps
-their fencing tokens from being equal by accident."""
+"""Upper bound of the random number of terms that a recovered or restored cluster skips in addition to `TERM_MARGIN`.
+The randomness makes it unlikely that two recoveries of one cluster issue the same fencing tokens."""
 
 INDEX_MARGIN = 1 << 24
-"""Number of committed entries by which the lost members may be ahead of the surviving member."""
+"""Number of log indices that a recovered or restored cluster skips, so that it does not reuse revisions that the lost
+members may have issued."""
 
 
 class VolumeNotRecoverable(ValueError):
@@ -229,16 +243,19 @@ class VolumeNotRecoverable(ValueError):
 
 
 class NewClusterVolume(msgspec.Struct, frozen=True):
-    """Volume of a new cluster with a single member, whose state is a snapshot."""
+    """Initial volume contents of a recovered or restored cluster: a single member, with all data in one snapshot."""
 
     bootstrap_record: BootstrapRecord
     membership: Membership
     index: Index
-    """Index of the snapshot."""
+    """Log index at which the new cluster's snapshot is placed."""
     longest_refusal_period: Milliseconds
 
     def write(self, size: int, checksum: int) -> Write:
-        """Return the write that converts the volume. Storage must already have all chunks of the snapshot."""
+        """Return the storage write that switches the volume to the new cluster.
+
+        `size` and `checksum` describe the snapshot. All chunks of the snapshot must already be in storage.
+        """
         term = self.bootstrap_record.first_term
         return Write(
             bootstrap_record=self.bootstrap_record,
@@ -249,7 +266,7 @@ class NewClusterVolume(msgspec.Struct, frozen=True):
 
 
 def recover_single_member(restored: Restored, old: ClusterId, new: ClusterId) -> NewClusterVolume:
-    """Return the volume with which a member of cluster `old` continues alone as cluster `new`.
+    """Return the volume contents that turn a surviving member of cluster `old` into the single-member cluster `new`.
 
     Raises `VolumeNotRecoverable` if the volume does not belong to `old`, or if its term is too high.
     """
@@ -259,7 +276,9 @@ def recover_single_member(restored: Restored, old: ClusterId, new: ClusterId) ->
             f"the volume of {restored.member} does not belong to a cluster, so there is nothing to recover"
         )
     if record.cluster != old:
-        raise VolumeNotRecoverable(f"the volume of {restored.member} belongs to cluster {record.cluster}, not to {old}")
+        raise VolumeNotRecoverable(
+            f"cannot recover cluster {old}: the volume of {restored.member} belongs to cluster {record.cluster}"
+        )
     survivor = Member(restored.member, restored.incarnation)
     previous = restored_configurations(record, restored).latest.membership
     lost = tuple(member for member in previous.members if member != survivor)
@@ -275,9 +294,9 @@ def recover_single_member(restored: Restored, old: ClusterId, new: ClusterId) ->
 
 
 def restore_from_snapshot(member: Member, cluster: ClusterId, index: Index, term: Term) -> NewClusterVolume:
-    """Return the volume of a new cluster that has only `member` and starts from a backup taken at (`index`, `term`).
+    """Return the volume contents for a new single-member cluster that is restored from a backup.
 
-    Raises `VolumeNotRecoverable` if the term is too high.
+    `index` and `term` are the log position of the backup. Raises `VolumeNotRecoverable` if the term is too high.
     """
     return NewClusterVolume(
         bootstrap_record=_single_member_record(cluster, member, term),
@@ -292,7 +311,7 @@ def _single_member_record(cluster: ClusterId, member: Member, last_term: Term) -
     record = BootstrapRecord(cluster, (member,), Term(last_term + TERM_MARGIN + spread))
     if not record.is_valid:
         raise VolumeNotRecoverable(
-            f"the new cluster would start at term {record.first_term}, which exceeds the maximum of "
-            f"{types.MAX_TERM_JUMP}"
+            "cannot create the new cluster: the stored Raft term is implausibly high (the new term "
+            f"{record.first_term} would exceed {types.MAX_TERM_JUMP}); use another volume or backup"
         )
     return record

@@ -39,26 +39,29 @@ class RaftConfig(msgspec.Struct, frozen=True):
     """
 
     heartbeat: Milliseconds = 100.0
-    """Interval of heartbeats, unless `round_interval` is shorter."""
+    """Heartbeat interval in milliseconds. The leader sends heartbeats more often if this exceeds 25% of the minimum
+    election timeout."""
     minimum_election_timeout: Milliseconds = 200.0
     """Lower bound of the random election timeout. It is also the vote refusal period: a voter refuses votes for this
     long after it last heard from a leader."""
     maximum_election_timeout: Milliseconds = 800.0
     max_append_bytes: int = 1 << 18
-    """Maximum size of the entries in one append. A larger entry is sent alone."""
+    """Maximum size in bytes of the entries in one `AppendEntries` message. A larger entry is sent on its own."""
     max_inflight: int = 64
-    """Maximum number of unanswered appends to a peer. Use 1 for a transport that reorders messages."""
+    """Maximum number of unacknowledged `AppendEntries` messages per peer. Use 1 if the transport can reorder
+    messages."""
     max_uncommitted_bytes: int = 1 << 26
     """Maximum size of the uncommitted entries. Proposals are rejected while it is exceeded."""
     max_inflight_bytes: int = 1 << 22
-    """Maximum size of the unacknowledged entries sent to a peer. The last append may exceed it."""
+    """Size in bytes of unacknowledged entries at which the leader stops sending more entries to a peer."""
     max_chunk_bytes: int = 1 << 16
-    """Size of a snapshot chunk."""
+    """Maximum size in bytes of one chunk of a snapshot that is sent to a peer."""
     cached_log_bytes: int = 1 << 22
-    """Size of the applied entries kept in memory for slow peers. Older ones are loaded from storage."""
+    """Size in bytes of the in-memory cache of applied entries. Older entries are read from storage when a peer needs
+    them."""
     entries_kept_behind_snapshot: int = 1024
-    """Number of entries that stay in the log although a snapshot covers them, so that a slow peer needs no snapshot.
-    Fewer stay if they are large, because entries evicted from memory (`cached_log_bytes`) are deleted."""
+    """Maximum number of entries to keep in the log after a snapshot covers them. They let a slow peer catch up without
+    a snapshot. Entries that no longer fit into `cached_log_bytes` are not kept."""
     max_voters: int = 5
     """Maximum number of voters. Additional members remain learners."""
     replace_incarnation_after: Milliseconds = 10_000.0
@@ -66,10 +69,12 @@ class RaftConfig(msgspec.Struct, frozen=True):
     replace_dead_after: Milliseconds | None = None
     """How long a voter must be silent before a caught-up learner replaces it. `None` disables the replacement."""
     lease_reads: bool = False
-    """Whether this member supports reads under the leader lease. If so, it ignores crash evidence as a voter."""
+    """Whether reads may be answered under the leader lease, without contacting a quorum. If enabled, this member waits
+    for the leader lease to expire before it votes, even if it knows that the leader has crashed."""
     supported_versions: VersionRange = SUPPORTED_VERSIONS
     automatic_version: int = 1
-    """Highest version to which the leader raises the cluster version without a request."""
+    """Highest cluster version that the leader activates automatically. Higher versions need
+    `Consensus.request_version`."""
 
     def __post_init__(self) -> None:
         if self.heartbeat <= 0:
@@ -94,7 +99,10 @@ class RaftConfig(msgspec.Struct, frozen=True):
             self.max_chunk_bytes,
         )
         if min(limits) < 1:
-            raise ValueError("all limits on the number of bytes and messages must be at least 1")
+            raise ValueError(
+                "max_append_bytes, max_inflight, max_uncommitted_bytes, max_inflight_bytes and max_chunk_bytes must "
+                "each be at least 1"
+            )
         if min(self.cached_log_bytes, self.entries_kept_behind_snapshot) < 0:
             raise ValueError("cached_log_bytes and entries_kept_behind_snapshot must not be negative")
         if self.max_voters < 1:
@@ -109,20 +117,23 @@ class RaftConfig(msgspec.Struct, frozen=True):
 
     @property
     def vote_refusal_period(self) -> Milliseconds:
-        """How long a voter refuses votes after it last heard from a leader (dissertation §4.2.3)."""
+        """How long a voter refuses votes after it last heard from a leader (Raft dissertation §4.2.3)."""
         return self.minimum_election_timeout
 
     @property
     def round_interval(self) -> Milliseconds:
-        """Maximum time between heartbeat rounds: short enough that a vote refusal period survives three lost rounds."""
+        """Maximum time in milliseconds between two heartbeats of the leader.
+
+        It is `heartbeat` or 25% of the minimum election timeout, whichever is shorter.
+        """
         return min(self.heartbeat, self.minimum_election_timeout / 4)
 
 
 class SplitMix64:
-    """Seeded random number generator (Steele, Lea, Flood: "Fast splittable pseudorandom number generators", OOPSLA
-    2014).
+    """Seeded random number generator that gives the same numbers on every Python version.
 
-    A seed gives the same numbers on every Python version, so that a failure found anywhere can be replayed anywhere.
+    This makes failures reproducible from their seed. The algorithm is from Steele, Lea and Flood, "Fast splittable
+    pseudorandom number generators", OOPSLA 2014.
     """
 
     __slots__ = ("_state",)

@@ -1,8 +1,8 @@
 """Entry points of the Raft core.
 
-The core is deterministic: equal calls give equal outputs, bit for bit. After each call, `take_output` returns what the
-caller must do, and `wake_at` is the latest time at which to call `tick`. A late call is safe, because every entry point
-first checks the deadlines that have passed.
+The core is deterministic: the same sequence of calls always gives the same outputs. After each call, `take_output`
+returns what the caller must do, and `wake_at` is the latest time at which to call `tick`. A late call is safe, because
+every entry point first checks the deadlines that have passed.
 
 | module | rules |
 | --- | --- |
@@ -67,14 +67,17 @@ from raftq_k8s.raft.types import MAX_TERM_JUMP, NEVER, NO_INDEX, Index, Instant,
 from raftq_k8s.renamed import keep_earlier_names
 
 MAX_UNSYNCED_ENTRIES = 1 << 16
-"""Number of unsynced entries on the leader above which proposals are rejected. The limit is needed because a quorum can
-commit entries without the leader's disk."""
+"""Number of entries waiting for the leader's disk above which proposals are rejected. This backlog could otherwise grow
+without limit, because the followers alone can commit entries."""
 
 _FROM_NON_MEMBERS = AppendEntries | VoteRequest | TimeoutNow | SnapshotChunk | JoinRequest | JoinResponse
 
 
 class NotLeader(Exception):
-    """This node is not the leader. Nothing was done. `leader` is the leader if it is known."""
+    """The request was not carried out, because this node is not the leader.
+
+    `leader` is the name of the leader, or `None` if no leader is known.
+    """
 
     def __init__(self, leader: str | None) -> None:
         super().__init__(
@@ -84,7 +87,10 @@ class NotLeader(Exception):
 
 
 class TransferInProgress(Exception):
-    """The leader accepts no proposals during a leadership transfer, for at most the maximum election timeout."""
+    """A proposal was rejected because leadership is being transferred to `target`.
+
+    A transfer lasts at most the maximum election timeout.
+    """
 
     def __init__(self, target: MemberId) -> None:
         super().__init__(f"leadership is being transferred to {target}; try again in a moment")
@@ -92,7 +98,7 @@ class TransferInProgress(Exception):
 
 
 class InvalidTransferTarget(ValueError):
-    """Leadership cannot be transferred to that node. No transfer was started."""
+    """The requested member cannot take over leadership, so no transfer was started."""
 
 
 class Overloaded(Exception):
@@ -100,28 +106,30 @@ class Overloaded(Exception):
 
 
 class Consensus:
-    """The Raft state machine of one member of one cluster.
+    """The Raft algorithm for one member, without any I/O.
 
     `restored` is the content of the member's volume. `now` is in milliseconds, on a monotonic clock that keeps running
-    while the machine is suspended. Raises `ValueError` if the volume's bootstrap record is missing, invalid or that of
-    another cluster, or if no snapshot covers the compacted part of the log.
+    while the machine is suspended.
+
+    Raises `ValueError` if the volume's bootstrap record is missing, is invalid or belongs to another cluster. Also
+    raises it if no snapshot covers the compacted part of the log.
     """
 
     def __init__(self, identity: Identity, restored: Restored, config: RaftConfig, seed: int, now: Instant) -> None:
         record = restored.bootstrap_record
         if record is None:
-            raise ValueError(f"the volume of {identity.member} does not belong to a cluster")
+            raise ValueError(f"cannot start Raft: the volume of {identity.member} does not belong to a cluster")
         if not record.is_valid:
-            raise ValueError(f"invalid bootstrap record: {record}")
+            raise ValueError(f"cannot start Raft: the volume has an invalid bootstrap record: {record}")
         if identity.cluster != record.cluster:
             raise ValueError(
-                f"{identity.member} belongs to cluster {identity.cluster}, but its volume belongs to cluster "
-                f"{record.cluster}"
+                f"cannot start Raft: {identity.member} belongs to cluster {identity.cluster}, but its volume belongs "
+                f"to cluster {record.cluster}"
             )
         if restored.base > (restored.snapshot.index if restored.snapshot is not None else NO_INDEX):
             raise ValueError(
-                f"the log of {identity.member} starts after index {restored.base}, but no snapshot covers the earlier "
-                "entries"
+                f"cannot start Raft: the log entries of {identity.member} up to index {restored.base} were deleted, "
+                "but no snapshot covers them"
             )
         hard_state = restored.hard_state
         if hard_state.term < record.first_term - 1:
@@ -148,7 +156,7 @@ class Consensus:
     # --------------------------------------------------------------------------------------------------- messages, time
 
     def step(self, message: Message | Hello, now: Instant) -> None:
-        """Process a message. Never raises because of its content."""
+        """Process a message from a peer. An invalid message is counted and ignored, and never raises an exception."""
         self._check_deadlines(now)
         state = self.state
         if isinstance(message, Hello):
@@ -204,10 +212,10 @@ class Consensus:
             self.peer_crashed(previous, now)
 
     def _is_accepted_sender(self, message: Message) -> bool:
-        """Return whether messages of this type are processed from this sender.
+        """Return whether the sender is allowed to send this type of message.
 
-        Any accepted process may ask to join, and may be the leader or a candidate, because this node's configuration
-        may be out of date. All other messages are processed only from members.
+        Appends, snapshot chunks, vote requests, `TimeoutNow` and join messages only need a completed handshake, because
+        this node may not know yet that the sender is a member. For all other messages, the sender must be a member.
         """
         if isinstance(message, _FROM_NON_MEMBERS):
             return message.source in self.state.accepted
@@ -218,13 +226,13 @@ class Consensus:
         handshake.record_acknowledgement(self.state, peer, term)
 
     def _on_log_progress(self, now: Instant) -> None:
-        """Continue the operations that wait for acknowledgements or for the commit index."""
+        """Continue any membership change, leadership transfer or read that was waiting for replication."""
         reconfiguration.on_commit_advanced(self.state, now)
         transfer.send_timeout_now(self.state)
         reads.confirm_reads(self.state, now)
 
     def tick(self, now: Instant) -> None:
-        """Process expired timeouts."""
+        """Do the work that is due at `now`, such as sending heartbeats, starting an election or repeating requests."""
         self._check_deadlines(now)
         if self.state.fenced is not None:
             return
@@ -243,23 +251,28 @@ class Consensus:
         transfer.cancel_if_expired(self.state, now)
 
     def peer_lost(self, peer: MemberId, now: Instant) -> None:
-        """Handle a broken connection to a peer. This is a hint that the peer failed, never a proof."""
+        """Handle a broken connection to a peer. The peer may still be running."""
         self._check_deadlines(now)
         handshake.peer_lost(self.state, peer)
         election.leader_connection_lost(self.state, peer, now)
 
     def peer_crashed(self, process: Identity, now: Instant) -> None:
-        """Handle evidence that a process has exited. If it was the leader, do not wait for the election timeout.
+        """Handle evidence that a peer's process has exited.
 
-        The evidence is that its connection closed, and that its kernel refuses a new connection to the address at which
-        the process answered before.
+        If the process was the leader, this node starts an election early, unless `lease_reads` is enabled. There are
+        two kinds of evidence: the process's address refuses connections after its connection closed, or a later process
+        has opened its volume.
         """
         self._check_deadlines(now)
         if crash_evidence.accept(self.state, process, now):
             election.leader_crashed(self.state, process.member, now)
 
     def rejected_by(self, peer: Identity, rejection: Rejection, now: Instant) -> None:
-        """Handle a peer's rejection of this process. If this process is out of date, it stops taking part in Raft."""
+        """Handle a peer's rejection of this node's handshake.
+
+        This node stops taking part in Raft if its own cluster rejected it as `removed`, `stale-process` or
+        `rolled-back`.
+        """
         self._check_deadlines(now)
         handshake.rejected_by(self.state, peer, rejection, now)
 
@@ -278,10 +291,10 @@ class Consensus:
     # ------------------------------------------------------------------------------------------------- writes and reads
 
     def propose(self, commands: Sequence[bytes], now: Instant) -> tuple[Term, Index]:
-        """Append a batch of commands to the leader's log. Returns the term and the index of the first command.
+        """Append a batch of commands to the leader's log, and return the term and index of the first command.
 
-        A command took effect when the entry at its index is committed with that term. If another term is committed
-        there, it never will. Raises `NotLeader`, `TransferInProgress` or `Overloaded`; then nothing was appended.
+        A command takes effect if the entry that is committed at its index has the returned term. Otherwise it is lost.
+        Raises `NotLeader`, `TransferInProgress` or `Overloaded` without appending anything.
         """
         self._check_deadlines(now)
         state = self.state
@@ -302,18 +315,19 @@ class Consensus:
         return state.term, replication.append_commands(state, leader, commands)
 
     def read(self, context: ReadContext, now: Instant) -> None:
-        """Start a linearizable read.
+        """Start a linearizable read, identified by `context`.
 
-        A later output returns `context` either in `reads`, with the index that the state machine must have applied
-        before it answers, or in `failed_reads`.
+        The result appears in a later `Output`. `Output.reads` gives the log index that must be applied before the read
+        is answered. `Output.failed_reads` reports a failure.
         """
         self._check_deadlines(now)
         reads.start_read(self.state, context, now)
 
     def lease_read(self, now: Instant) -> Index | None:
-        """Return the read index under the leader lease, or `None` if this node has no lease.
+        """Return the log index for a read under the leader lease, or `None` if this node holds no usable lease.
 
-        A state machine that has applied this index may answer a read immediately. This relies on bounded clock drift.
+        The read may be answered as soon as that index is applied, without contacting a quorum. This relies on bounded
+        clock drift.
         """
         self._check_deadlines(now)
         return reads.lease_read_index(self.state, now)
@@ -321,8 +335,11 @@ class Consensus:
     # ------------------------------------------------------------------------------------------- members and leadership
 
     def change(self, change: ConfigurationChange, now: Instant) -> Index:
-        """Propose a membership change. Returns the index of its entry; the change is permanent once that is committed
-        with the current term. Raises `NotLeader` or `ChangeRejected`."""
+        """Propose a membership change, and return the index of its log entry.
+
+        The change is permanent once that entry is committed with the current term. Raises `NotLeader` or
+        `ChangeRejected`.
+        """
         self._check_deadlines(now)
         state = self.state
         if not isinstance(state.role, Leader):
@@ -332,7 +349,11 @@ class Consensus:
         return state.configurations.latest_index
 
     def request_removal(self, name: MemberId, now: Instant) -> None:
-        """Remove a member, possibly this one, as soon as the others have a quorum without it. Ignores unknown names."""
+        """Request the removal of a member. Unknown names are ignored.
+
+        The leader removes the member once the remaining members can form a quorum and the cluster is not paused. A
+        follower forwards only a request for its own removal.
+        """
         self._check_deadlines(now)
         joining.request_removal(self.state, name, now)
 
@@ -378,20 +399,23 @@ class Consensus:
         return transfer.best_target(self.state, role, candidates) if isinstance(role, Leader) else None
 
     def set_eligible(self, eligible: bool, now: Instant) -> None:
-        """Allow or forbid this node to start elections. A leader stays leader."""
+        """Set whether this node may start elections. A current leader does not step down when it becomes ineligible."""
         self._check_deadlines(now)
         self.state.eligible = eligible
 
     # ------------------------------------------------------------------------------------------- output and its results
 
     def take_output(self) -> Output:
-        """Return what the caller must do now. Each item is returned only once."""
+        """Return the pending work for the caller: a write, messages to send, entries to apply and results of reads.
+
+        Each item is returned only once.
+        """
         return self.state.take_output()
 
     def persisted(self, receipt: Receipt, now: Instant) -> None:
-        """Record that the write of `receipt` and all earlier writes are on stable storage.
+        """Record that the write identified by `receipt`, and all earlier writes, are on stable storage.
 
-        It is safe to call this late, or never. Raises `ValueError` for a receipt that was never issued.
+        Calling this late only delays progress. Raises `ValueError` for a receipt that was never issued.
         """
         self._check_deadlines(now)
         state = self.state
@@ -410,12 +434,15 @@ class Consensus:
         state.log.trim(state.applied, state.config.cached_log_bytes)
 
     def entries_loaded(self, request: LoadEntries, entries: tuple[Entry, ...], now: Instant) -> None:
-        """Process the result of a `LoadEntries` request. `entries` is empty if they were compacted meanwhile."""
+        """Process the entries that storage loaded for `request`. Pass an empty tuple if they have been compacted."""
         self._check_deadlines(now)
         replication.send_loaded_entries(self.state, request, self.state.entries_loaded(request, entries))
 
     def snapshot_chunk_loaded(self, request: LoadChunk, data: bytes | None, now: Instant) -> None:
-        """Process the result of a `LoadChunk` request. `data` is `None` if storage has replaced that snapshot."""
+        """Process the snapshot chunk that storage loaded for `request`.
+
+        Pass `None` if the snapshot has been replaced.
+        """
         self._check_deadlines(now)
         snapshots.send_chunk(self.state, request, data, now)
 
@@ -428,7 +455,7 @@ class Consensus:
 
     @property
     def wake_at(self) -> Instant:
-        """When to call `tick` if nothing else happens before."""
+        """Latest time at which the caller should call `tick`. Any other call can change this time."""
         state = self.state
         retry_at = min(reads.wake_at(state), joining.wake_at(state))
         if isinstance(state.role, Leader):
@@ -441,13 +468,17 @@ class Consensus:
 
     @property
     def quorum_until(self) -> Instant | None:
-        """When this leader steps down unless a quorum responds again. `None` if it does not lead."""
+        """Time at which this leader steps down unless a quorum responds again, or `None` if this node is not the
+        leader."""
         role = self.state.role
         return lease.quorum_until(self.state, role) if isinstance(role, Leader) else None
 
     @property
     def lease_until(self) -> Instant | None:
-        """When the leader lease expires, or `None` without a lease. No other leader can be elected before then."""
+        """Time at which the leader lease expires, or `None` if this node has no lease.
+
+        No other leader can be elected before that time, provided that clock drift is bounded.
+        """
         role = self.state.role
         if not isinstance(role, Leader):
             return None
@@ -461,7 +492,7 @@ class Consensus:
 
     @property
     def followers(self) -> dict[MemberId, FollowerStatus]:
-        """All other members, as this leader knows them. Empty if it does not lead."""
+        """Replication status of every other member, by name. Empty if this node is not the leader."""
         leader = self.state.role
         if not isinstance(leader, Leader):
             return {}
@@ -478,15 +509,18 @@ class Consensus:
         return accepted is not None and accepted.is_same_process(sender)
 
     def is_sending_snapshot(self, now: Instant) -> bool:
-        """Return whether a peer is making progress in receiving this volume's snapshot.
+        """Return whether this node is sending its snapshot to a peer, and the transfer is making progress.
 
-        Do not replace the snapshot while this is true.
+        Do not replace the snapshot while this is true, because the transfer would have to restart.
         """
         return snapshots.is_sending(self.state, now)
 
     @property
     def is_receiving_snapshot(self) -> bool:
-        """Whether this node is receiving a snapshot. Storage holds only one unfinished snapshot."""
+        """Whether this node is receiving a snapshot from the leader.
+
+        Do not start a local snapshot while this is true, because storage holds only one unfinished snapshot.
+        """
         return snapshots.is_receiving(self.state)
 
 

@@ -26,7 +26,10 @@ from raftq_k8s.raft.types import Instant
 
 
 def on_leader_contact(state: RaftState, process: Identity) -> None:
-    """Record that `process` is the leader. Call this before its append starts a vote refusal period."""
+    """Record that the leader `process` is alive, and discard any evidence of a leader crash.
+
+    Call this before the leader's message extends `state.refuse_votes_until`.
+    """
     evidence = state.crash_evidence
     if evidence.heard is not process:  # a cheap check for the usual case
         if evidence.heard is None or not evidence.heard.is_same_process(process):
@@ -40,7 +43,10 @@ def on_leader_contact(state: RaftState, process: Identity) -> None:
 
 
 def accept(state: RaftState, process: Identity, now: Instant) -> bool:
-    """Cancel the vote refusal period that began with an append from `process`. Return whether it was cancelled."""
+    """Stop refusing votes on behalf of the crashed leader `process`. Return `False` if the evidence is ignored.
+
+    The evidence is ignored if, for example, `process` is not the last known leader or `lease_reads` is enabled.
+    """
     evidence = state.crash_evidence
     suspected = evidence.wrongly_suspected.get(process.member)
     if (
@@ -58,8 +64,8 @@ def accept(state: RaftState, process: Identity, now: Instant) -> bool:
 
 
 def is_recent(state: RaftState, now: Instant) -> bool:
-    """Return whether this node learned of the crash within the last maximum election timeout.
+    """Return whether this node learned of a leader crash less than one maximum election timeout ago.
 
-    After that time, the node campaigns with the usual timeouts.
+    During that time, failed elections are retried sooner than usual.
     """
     return now < state.crash_evidence.known_at + state.config.maximum_election_timeout

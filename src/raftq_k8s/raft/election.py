@@ -8,9 +8,10 @@ heartbeat, it refuses pre-votes and votes, and does not adopt the candidate's te
 time, and a pre-candidate asks again when that has passed instead of after another random timeout.
 
 **Lost connection.** When the connection to the leader breaks, a follower campaigns as soon as its own vote refusal
-period expires, which is immediately if the leader's process has crashed (`crash_evidence`). Followers take turns by
-rank, so that they do not collide. After a crash, each follower soon gets another turn, because the first one may lack
-entries that another has, or may campaign before the other voters have evidence of the crash.
+period expires, which is immediately if the leader's process has crashed (`crash_evidence`). Followers start one after
+another, in the order of their names, so that they do not split the vote. After a crash, each follower retries soon. The
+first attempt can fail because the candidate lacks entries, or because the other voters have no evidence of the crash
+yet.
 
 **Slow disks.** An election needs two writes in a row, the candidate's and a voter's. If together they took longer than
 the election timeout, every candidate would be interrupted by the next one. So vote responses carry the sync time of the
@@ -29,18 +30,22 @@ from raftq_k8s.raft.state import RaftState
 from raftq_k8s.raft.types import NEVER, NO_TRANSFER, Index, Instant, MemberId, Milliseconds, Term, TransferId
 
 TURN: Milliseconds = 10.0
-"""Delay between the campaigns of two followers that lost the same leader. An election on fast disks takes less time."""
+"""Milliseconds between the election attempts of successive followers after they lose the leader. On fast disks, the
+first follower wins before the second one starts."""
 ELECTION_PATIENCE = 3
-"""After a leader crash, an election may take this multiple of the time since the crash. The time since the crash is at
-least the latency of one message, so the limit grows in a slow network."""
+"""Factor that limits how soon an election is retried after a leader crash. An early retry waits at least this factor
+times the time since the crash was detected, so elections get more time on slow networks."""
 RANDOM_STAGGER = 0.04
-"""Maximum random delay after the end of another voter's refusal period, as a fraction of that period."""
+"""Maximum random delay before a refused pre-vote is repeated, as a fraction of the minimum election timeout."""
 MAX_DISK_ALLOWANCE: Milliseconds = 10_000.0
-"""Maximum extra time that candidates and voters allow for slow disks."""
+"""Maximum number of milliseconds by which an election waits longer because of slow disks."""
 
 
 def campaign_if_due(state: RaftState, now: Instant) -> None:
-    """Start an election when the election timeout has expired."""
+    """Start a pre-vote if the election timeout has expired and this node may campaign.
+
+    The pre-vote is postponed while an earlier election may still be waiting for slow disks.
+    """
     if not isinstance(state.role, Leader) and now >= state.election_at:
         if now < (until := max(state.yield_until, _awaits_votes_until(state, now))):
             state.election_at = until
@@ -52,10 +57,10 @@ def campaign_if_due(state: RaftState, now: Instant) -> None:
 
 
 def _awaits_votes_until(state: RaftState, now: Instant) -> Instant:
-    """Return until when this candidate waits for the disk writes of its election, or `NEVER` for any other role.
+    """Return the time until which this candidate waits for votes to be written to disk, or `NEVER` if not a candidate.
 
-    The deadline is extended while the candidate's own write is in progress. The voters' disks may have been idle until
-    now, so they are assumed to be no faster than this node's disk.
+    The deadline moves later while the candidate's own write is in progress. Voters' disks are assumed to be at least as
+    slow as this node's disk, because their measurements may be out of date.
     """
     if not isinstance(state.role, Candidate):
         return NEVER
@@ -64,15 +69,18 @@ def _awaits_votes_until(state: RaftState, now: Instant) -> Instant:
 
 
 def leader_connection_lost(state: RaftState, peer: MemberId, now: Instant) -> None:
-    """Campaign as soon as the vote refusal period expires. A broken connection only hints that the leader failed."""
+    """Schedule an early election if `peer` is this follower's leader.
+
+    The election still waits until this node stops refusing votes, because the leader may be alive.
+    """
     if isinstance(state.role, Follower) and state.role.leader == peer and state.is_voter:
         _campaign_in_turn(state, peer, now)
 
 
 def leader_crashed(state: RaftState, leader: MemberId, now: Instant) -> None:
-    """Campaign as soon as it is this node's turn, because the crashed leader's vote refusal period was cancelled.
+    """Forget the crashed leader and, if this node is a voter, schedule an early election.
 
-    Only followers do so. The target of a leadership transfer is already campaigning.
+    This applies only to followers. A candidate, such as the target of a leadership transfer, continues its election.
     """
     if isinstance(state.role, Follower):
         state.become_follower(state.term, None, now)
@@ -81,13 +89,17 @@ def leader_crashed(state: RaftState, leader: MemberId, now: Instant) -> None:
 
 
 def _campaign_in_turn(state: RaftState, lost: MemberId, now: Instant) -> None:
-    """Schedule an election for this node's turn, which depends on its rank. Voters with slow disks campaign later."""
+    """Schedule an early election after the loss of the leader `lost`.
+
+    To avoid split votes, each voter adds a delay: `TURN` for each voter before it in name order, plus its own disk sync
+    time.
+    """
     turn = _rank(state, lost) * TURN + _own_sync_time(state, now)
     state.election_at = min(state.election_at, max(now, state.refuse_votes_until) + turn)
 
 
 def _rank(state: RaftState, lost: MemberId) -> int:
-    """Return the position of this node among the voters other than `lost`."""
+    """Return this node's zero-based position among the voters, sorted by name and without the former leader `lost`."""
     return [voter for voter in state.configuration.all_voters if voter != lost].index(state.me)
 
 
@@ -96,10 +108,10 @@ def _own_sync_time(state: RaftState, now: Instant) -> Milliseconds:
 
 
 def _schedule_next_attempt(state: RaftState, now: Instant, patience: int = 1) -> None:
-    """Schedule the next attempt in case this election fails.
+    """Set the election timer for another attempt, in case the current election fails.
 
-    After a leader crash, the next attempt comes soon. The current attempt still gets `patience` times the time since
-    the crash, so that elections also succeed in slow networks.
+    Shortly after a leader crash, the timeout may be shorter than usual. It is then at least `patience` times the time
+    since the crash was detected, so that elections also succeed on slow networks.
     """
     state.reset_election_timer(now)
     evidence = state.crash_evidence
@@ -117,7 +129,10 @@ def start_pre_vote(state: RaftState, now: Instant) -> None:
 
 
 def on_timeout_now(state: RaftState, message: TimeoutNow, now: Instant) -> None:
-    """Start an election immediately, without a pre-vote, as the target of a leadership transfer."""
+    """Start an election without a pre-vote, because the leader is transferring leadership to this node.
+
+    The message is ignored if this node may not campaign or the transfer was cancelled.
+    """
     if not transfer.may_campaign_now(state, message, now):
         state.count_ignored("timeout-now")
         return
@@ -128,7 +143,10 @@ def on_timeout_now(state: RaftState, message: TimeoutNow, now: Instant) -> None:
 def _start_election(
     state: RaftState, voters_sync_time: Milliseconds, now: Instant, transfer_id: TransferId = NO_TRANSFER
 ) -> None:
-    """Become a candidate in the next term. `voters_sync_time` is the disk sync time of the slowest voter needed."""
+    """Become a candidate in the next term, and request votes.
+
+    `voters_sync_time` is the longest known disk sync time of a voter, in milliseconds.
+    """
     state.role = Candidate(now, voters_sync_time)
     state.term = Term(state.term + 1)
     state.vote = state.me
@@ -166,10 +184,10 @@ def on_vote_response(state: RaftState, response: VoteResponse, now: Instant) -> 
 
 
 def _is_answer_to_pre_vote(state: RaftState, response: VoteResponse) -> bool:
-    """Return whether the response can belong to the current pre-vote.
+    """Return whether the term of the response fits this node's current pre-vote.
 
-    A granted pre-vote carries the requested term. A refusal carries the voter's term, which is not above this node's
-    term here, because the caller has handled higher terms.
+    A granted pre-vote must carry the next term. A refusal carries the voter's own term, which may be the current term
+    or any earlier one.
     """
     return response.term == state.term + 1 if response.granted else response.term <= state.term
 
@@ -198,7 +216,11 @@ def _count_vote(state: RaftState, votes: dict[MemberId, bool], voter: MemberId, 
 
 
 def _become_leader(state: RaftState, now: Instant) -> None:
-    """Start the term with an empty entry: only an entry of this term commits earlier ones (paper §5.4.2)."""
+    """Become the leader, append an empty entry, and send the first heartbeat.
+
+    The empty entry is needed because entries of earlier terms can only be committed together with an entry of the
+    current term (Raft paper §5.4.2).
+    """
     first = Index(state.log.last_index + 1)
     leader = Leader(now, first)
     state.role = leader
@@ -209,7 +231,10 @@ def _become_leader(state: RaftState, now: Instant) -> None:
 
 
 def on_vote_request(state: RaftState, request: VoteRequest, now: Instant) -> None:
-    """Grant or refuse a vote. Refuse it while this node hears from a leader."""
+    """Grant or refuse a vote or pre-vote.
+
+    A node that recently heard from a leader refuses, unless the request belongs to a leadership transfer.
+    """
     if request.incarnation != state.identity.incarnation:
         state.count_ignored("incarnation")
         return
@@ -229,15 +254,19 @@ def on_vote_request(state: RaftState, request: VoteRequest, now: Instant) -> Non
 
 
 def _repeats_granted_vote(state: RaftState, request: VoteRequest) -> bool:
-    """Return whether the request asks for a vote that this node has already granted.
+    """Return whether this node has already voted for the requesting candidate in this term.
 
-    Only a vote granted before the refusal period began may be granted again during the period.
+    Such a vote may be confirmed again even while this node refuses new votes.
     """
     return not request.pre_vote and request.term == state.term and state.vote == request.source
 
 
 def _grant_vote(state: RaftState, request: VoteRequest, now: Instant) -> bool:
-    """Grant one vote per term, and only to a candidate whose log is at least as up-to-date (paper §5.4.1)."""
+    """Vote for the candidate if that is allowed, and return whether the vote is granted.
+
+    A node votes for one candidate per term, and only if that candidate's log is at least as up-to-date as its own (Raft
+    paper §5.4.1).
+    """
     if request.term < state.term or state.vote not in (None, request.source):
         return False
     if not state.log.is_up_to_date(request.last_index, request.last_term):

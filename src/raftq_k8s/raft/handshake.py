@@ -1,9 +1,9 @@
 """The handshake: which processes a member talks to.
 
-An *accepted* process is not necessarily *counted*. Any process of this cluster may be the leader, because this node's
-configuration may be out of date, and a process without a cluster may ask to join. But votes and acknowledgements count
-only from the incarnation in the configuration (`RaftState.is_current_member`), because a member with an empty volume
-has forgotten its votes.
+A node also accepts processes that are not in its configuration. Its configuration may be out of date, so such a process
+may even be the leader. A process without a cluster is accepted so that it can ask to join. But votes and
+acknowledgements count only from the incarnation in the configuration (`RaftState.is_current_member`), because a member
+with an empty volume has forgotten its votes.
 
 These processes are rejected, with the given kind of `Rejection`:
 
@@ -36,16 +36,17 @@ from raftq_k8s.raft.state import RaftState
 from raftq_k8s.raft.types import Instant, MemberId, Term
 
 MAX_KNOWN_NON_MEMBERS = 64
-"""Maximum number of remembered processes that are not members, so that made-up names cannot fill the volume."""
+"""Maximum number of non-members whose handshakes are recorded on the volume. The limit keeps peers with arbitrary names
+from filling the volume."""
 
 _FENCING_REJECTIONS = frozenset({"removed", "stale-process", "rolled-back"})
 
 
 def on_hello(state: RaftState, hello: Hello) -> bool:
-    """Accept or reject a process, and return whether it was accepted.
+    """Accept or reject the handshake of a peer, and return whether it was accepted.
 
-    The answer to the peer is part of an output. An acceptance waits until the record of the process is synced. No other
-    message waits for that write, so a restarted peer does not delay votes and acknowledgements on a slow disk.
+    The answer appears in a later `Output`. A new process is accepted only after its identity is synced to disk. Other
+    messages do not wait for that write, so a restarted peer does not delay votes or acknowledgements.
     """
     identity = hello.identity
     rejection = _rejection_reason(state, hello)
@@ -72,7 +73,7 @@ def on_hello(state: RaftState, hello: Hello) -> bool:
 def peer_lost(state: RaftState, peer: MemberId) -> None:
     """Record that the connection to a peer broke.
 
-    A process that is not a member is forgotten and must repeat the handshake, so that made-up names cannot fill the
+    If the peer is not a member, its handshake is forgotten. This keeps peers with arbitrary names from filling the
     memory.
     """
     state.connected.discard(peer)
@@ -83,14 +84,17 @@ def peer_lost(state: RaftState, peer: MemberId) -> None:
 
 
 def rejected_by(state: RaftState, peer: Identity, rejection: Rejection, now: Instant) -> None:
-    """Fence this process if a peer of its own cluster rejected it as removed, stale or rolled back."""
+    """Stop taking part in Raft if a peer of this cluster rejected this process as removed, stale or rolled back."""
     if peer.cluster == state.identity.cluster and rejection.kind in _FENCING_REJECTIONS:
         state.fence(rejection, now)
         state.discard_messages()
 
 
 def _connected_process(state: RaftState, name: MemberId) -> Identity | None:
-    """Return the process that is connected under `name`, or that will be once its acceptance is synced."""
+    """Return the connected process of the peer `name`, or `None` if there is none.
+
+    A process also counts if its accepted handshake is still being written to disk.
+    """
     known = [process for process in state.accepted_processes if process.member == name]
     return known[-1] if known and (name in state.connected or known[-1] != state.accepted.get(name)) else None
 
@@ -113,7 +117,7 @@ def _rejection_reason(state: RaftState, hello: Hello) -> Rejection | None:
     name, member = identity.member, Member(identity.member, identity.incarnation)
     committed = state.configurations.at(state.commit).membership
     if not hello.is_valid:
-        return Rejection("malformed", f"the hello message from {name} is invalid")
+        return Rejection("malformed", f"the handshake message from {name} is invalid")
     if name == me.member:
         return Rejection(
             "duplicate-name", f"two members are configured with the name {name}; give each member a unique name"
@@ -143,15 +147,17 @@ def _no_common_version(state: RaftState, hello: Hello, version: int) -> Rejectio
     own = state.config.supported_versions
     return Rejection(
         "version",
-        f"{hello.identity.member} supports versions {hello.protocol_min} to {hello.protocol_max}, {state.me} supports "
-        f"{own.oldest} to {own.newest}, and the cluster uses {version}; upgrade one version at a time",
+        f"incompatible protocol versions: {hello.identity.member} supports {hello.protocol_min} to "
+        f"{hello.protocol_max}, {state.me} supports {own.oldest} to {own.newest}, and the cluster uses {version}; "
+        "upgrade one version at a time",
     )
 
 
 def _name_conflict(name: MemberId) -> Rejection:
     return Rejection(
         "name-conflict",
-        f"{name} is already connected with another volume; check whether two members have the same name",
+        f"another process named {name} is connected and uses a different volume; check whether two members have the "
+        "same name",
     )
 
 
@@ -163,15 +169,16 @@ def _stale_process(state: RaftState, identity: Identity) -> Rejection | None:
         return None
     return Rejection(
         "stale-process",
-        f"a later process has used the volume (generation {latest.generation} versus {identity.generation}); if two "
-        "processes share the volume, stop one; if the volume is an old copy, empty it and restart the member",
+        f"this process of {identity.member} (generation {identity.generation}) is outdated, because another process "
+        f"has opened the same volume (generation {latest.generation}); if two processes share the volume, stop one; "
+        "if the volume is an old copy, empty it and restart the member",
     )
 
 
 def _is_rolled_back(state: RaftState, hello: Hello) -> bool:
-    """Return whether the hello of a new process contradicts what earlier processes on its volume told this node.
+    """Return whether a restarted peer has lost a term, vote or entries that it confirmed to this node earlier.
 
-    A known process is not checked, because its hello may be older than its other messages.
+    Only a new process is checked. The hello of a known process may simply be older than its other messages.
     """
     history = state.peer_histories.get(hello.identity.member)
     if history is None or history.process.incarnation != hello.identity.incarnation:
@@ -198,7 +205,7 @@ def record_vote(state: RaftState, peer: MemberId, term: Term) -> None:
 
 
 def record_acknowledgement(state: RaftState, peer: MemberId, term: Term) -> None:
-    """Update a member's history after it answered an append or a snapshot chunk."""
+    """Remember how much of the log a peer has acknowledged, so that a rollback of its volume can be detected later."""
     leader = state.role
     if isinstance(leader, Leader) and term == state.term and peer in leader.progress:
         match = leader.progress[peer].match_index

@@ -29,11 +29,11 @@ from raftq_k8s.raft.state import RaftState
 from raftq_k8s.raft.types import FOREVER, NEVER, NO_TERM, ClusterId, Incarnation, Instant, MemberId, Milliseconds
 
 MAX_KNOWN_MEMBERS = 64
-"""Maximum number of cluster members that a joining process remembers. One is enough to join."""
+"""Number of known cluster members at which a joining node stops remembering more, except for initial members."""
 
 
 class JoinClient:
-    """Sends the join requests of a process without a cluster, and tracks the cluster members that it has found."""
+    """Asks an existing cluster to add this node, and tracks the members of that cluster that this node has found."""
 
     def __init__(self, identity: Identity, retry_interval: Milliseconds) -> None:
         self._identity = identity
@@ -45,7 +45,7 @@ class JoinClient:
         self._leader: MemberId | None = None
         self._answer = ""
         self.record: BootstrapRecord | None = None
-        """Record of the cluster that has added this process."""
+        """Bootstrap record of the cluster that has added this node, or `None` until the node has been added."""
 
     @property
     def has_found_cluster(self) -> bool:
@@ -56,11 +56,14 @@ class JoinClient:
         return {cluster for _, cluster in self._met.values()}
 
     def may_remember(self, cluster: ClusterId) -> bool:
-        """Return whether to remember an unexpected member of that cluster."""
+        """Return whether a peer from `cluster` may be remembered although it is not one of the initial members.
+
+        The first peer always may. Later ones must belong to a known cluster, and are limited by `MAX_KNOWN_MEMBERS`.
+        """
         return not self._met or (cluster in self._clusters and len(self._met) < MAX_KNOWN_MEMBERS)
 
     def has_met(self, member: Member) -> bool:
-        """Return whether this incarnation is known to belong to a cluster. An incarnation never switches clusters."""
+        """Return whether this peer, with this incarnation, is already known to belong to a cluster."""
         return member.name in self._met and self._met[member.name][0] == member.incarnation
 
     def add_member(self, member: Member, record: BootstrapRecord) -> None:
@@ -68,7 +71,7 @@ class JoinClient:
         self._met[member.name] = (member.incarnation, record.cluster)
 
     def peer_lost(self, member: MemberId) -> None:
-        """Mark a member as unreachable. Its cluster is remembered."""
+        """Mark a member as unreachable, but remember which cluster it belongs to."""
         self._reachable.pop(member, None)
 
     def remove_member(self, member: MemberId) -> None:
@@ -81,8 +84,10 @@ class JoinClient:
         return self._retry_at if self._may_request else FOREVER
 
     def next_requests(self, now: Instant) -> list[JoinRequest]:
-        """Return the join requests that are due: one to the leader if it is known, else one to each reachable
-        member."""
+        """Return the join requests to send now.
+
+        If the last response named the leader, only the leader is asked. Otherwise every reachable member is asked.
+        """
         if not self._may_request or now < self._retry_at:
             return []
         self._retry_at = now + self._retry_interval
@@ -111,8 +116,8 @@ class JoinClient:
         clusters = sorted(self._clusters)
         if len(clusters) > 1:
             return (
-                f"the peers belong to different clusters ({', '.join(clusters)}); check which cluster this member "
-                "should join"
+                f"cannot join a cluster, because the peers belong to different clusters ({', '.join(clusters)}); "
+                "check which cluster this member should join"
             )
         me = self._identity
         return (
@@ -135,18 +140,22 @@ def on_join_request(state: RaftState, request: JoinRequest, now: Instant) -> Non
 
 
 def _add_or_replace(state: RaftState, leader: Leader, member: Member, now: Instant) -> str:
-    """Start to add a member, replacing its previous incarnation if it has one. Return a human-readable status."""
+    """Try to add `member` as a learner, and return a status message for it.
+
+    If the cluster has an earlier incarnation of the same name, the new one replaces it.
+    """
     if not state.configuration.includes(member):
         previous = state.configuration.incarnations.get(member.name)
         if previous is not None and state.paused:
             return (
-                f"the cluster is paused, so the previous incarnation of {member.name} ({previous}) cannot be replaced"
+                f"{member.name} cannot rejoin with a new volume while the cluster is paused; run raftq resume to let "
+                f"it replace its previous incarnation ({previous})"
             )
         silence = state.config.replace_incarnation_after
         if previous is not None and now < leader.catch_up_rounds[member.name].last_heard_at + silence:
             return (
-                f"the previous incarnation of {member.name} ({previous}) cannot be replaced yet, because it was "
-                f"active within the last {silence:g} ms"
+                f"{member.name} cannot rejoin with a new volume until the leader has had no response from its "
+                f"previous incarnation ({previous}) for {silence:g} ms"
             )
         change = membership.AddLearner(member) if previous is None else membership.ReplaceIncarnation(member)
         if (rejection := _try_change(state, leader, change, now)) is not None:
@@ -155,7 +164,7 @@ def _add_or_replace(state: RaftState, leader: Leader, member: Member, now: Insta
 
 
 def _try_change(state: RaftState, leader: Leader, change: ConfigurationChange, now: Instant) -> str | None:
-    """Propose a change. Returns the reason if it was rejected."""
+    """Propose a membership change. Return `None` on success, or the reason why it was rejected."""
     try:
         reconfiguration.propose_change(state, leader, change, now)
     except membership.ChangeRejected as rejection:
@@ -174,7 +183,7 @@ def on_leave_request(state: RaftState, request: LeaveRequest) -> None:
 
 
 def manage_members(state: RaftState, now: Instant) -> None:
-    """Propose the next automatic change, if one is due and possible."""
+    """Propose the next automatic membership change, if this node is the leader and a change is due and allowed."""
     leader = state.role
     if not isinstance(leader, Leader) or reconfiguration.blocked_reason(state, leader) is not None:
         return
@@ -186,7 +195,10 @@ def manage_members(state: RaftState, now: Instant) -> None:
 
 
 def _due_changes(state: RaftState, leader: Leader, now: Instant) -> list[ConfigurationChange]:
-    """Return the changes that are due, by priority: removals, promotions, replacements, a higher cluster version."""
+    """Return the automatic membership changes that are due, most urgent first.
+
+    The order is: removals, promotions of learners, replacements of dead voters, and raising the cluster version.
+    """
     due: list[ConfigurationChange] = [
         membership.RemoveMember(member) for member in state.removal_requests if state.configuration.includes(member)
     ]
@@ -209,7 +221,7 @@ def _promotable_learners(state: RaftState, leader: Leader, now: Instant) -> list
 
 
 def _dead_voters(state: RaftState, leader: Leader, now: Instant) -> list[Member]:
-    """Return the voters that have been silent for `replace_dead_after`, starting with the longest silence."""
+    """Return the voters that have not responded for `replace_dead_after` milliseconds, longest silent first."""
     silence = state.config.replace_dead_after
     if silence is None:
         return []
@@ -232,7 +244,7 @@ def _common_version(state: RaftState) -> int:
 
 
 def request_removal(state: RaftState, name: MemberId, now: Instant) -> None:
-    """Remove a member, possibly this one, as soon as the others have a quorum without it."""
+    """Queue the removal of a member, and try to carry it out. Unknown names are ignored."""
     if name in state.configuration.incarnations:
         state.removal_requests[state.member(name)] = None
         manage_members(state, now)
@@ -240,7 +252,7 @@ def request_removal(state: RaftState, name: MemberId, now: Instant) -> None:
 
 
 def send_leave_request_if_due(state: RaftState, now: Instant) -> None:
-    """Ask the leader to remove this member."""
+    """Send a `LeaveRequest` to the leader if this member wants to leave, at most once per heartbeat interval."""
     if now < wake_at(state):
         return
     state.leave_request_at = now + state.config.heartbeat

@@ -1,15 +1,16 @@
-"""Vote refusal periods and the leader lease: until when voters refuse to elect another leader, and a leader may act.
+"""Vote refusal periods and the leader lease: how long a leader can be sure that no other leader is elected.
 
 **Voters.** A voter refuses votes for its vote refusal period after it last heard from a leader, and each
 acknowledgement contains the length of that period. Before a voter announces a longer period than ever before, it syncs
 that length. After a restart it does not know when it last heard from a leader, so it refuses votes for the longest
 period that it announced.
 
-**Leaders.** If a voter acknowledged a round sent at time t, it received the round after t, and elects no other leader
-before t plus its refusal period. Clocks are never compared; only their rates must agree, and `DRIFT_ALLOWANCE` covers a
-difference of 10 %. A rival needs a vote from at least one member of every quorum, so the leader is safe until the
-latest time up to which a whole quorum refuses votes (`quorum.refused_by_quorum_until`). The leader counts itself in
-that quorum, but never leads longer than another process on its own volume would refuse votes.
+**Leaders.** A *round* is one heartbeat to every peer. If a voter acknowledged a round sent at time t, it received the
+round after t, and elects no other leader before t plus its refusal period. Clocks are never compared; only their rates
+must agree, and `DRIFT_ALLOWANCE` covers a difference of 10 %. A rival needs a vote from at least one member of every
+quorum, so the leader is safe until the latest time up to which a whole quorum refuses votes
+(`quorum.refused_by_quorum_until`). The leader counts itself in that quorum. It never relies on a longer refusal period
+than its own, because another process on its volume would refuse votes only for that long.
 
 - `quorum_until`: the leader steps down at this time (check quorum, dissertation §6.2).
 - `lease_until`: reads may be answered without a round until this time (§6.4.1). There is no lease until a quorum
@@ -25,11 +26,15 @@ from raftq_k8s.raft.state import RaftState
 from raftq_k8s.raft.types import FOREVER, NEVER, Index, Instant, MemberId, Milliseconds
 
 DRIFT_ALLOWANCE = 0.9
-"""Fraction of a peer's vote refusal period that a leader relies on."""
+"""Safety factor for clock drift. When a peer promises to refuse votes for some time, the leader relies on only this
+fraction of that time."""
 
 
 def on_leader_contact(state: RaftState, leader: MemberId, now: Instant) -> None:
-    """Start the vote refusal period. If it is longer than ever before, sync its length before announcing it."""
+    """Handle a message from the leader: restart the election timer, and refuse votes for `vote_refusal_period`.
+
+    If that period is longer than any that this volume has used before, it is saved to disk before the leader is told.
+    """
     crash_evidence.on_leader_contact(state, state.accepted[leader])
     state.refuse_votes_until = max(state.refuse_votes_until, now + state.config.vote_refusal_period)
     state.reset_election_timer(now)
@@ -39,14 +44,21 @@ def on_leader_contact(state: RaftState, leader: MemberId, now: Instant) -> None:
 
 
 def refuse_votes_after_restart(state: RaftState, now: Instant) -> None:
-    """Refuse all votes for the longest period that a previous process of this member may have announced."""
+    """Make a node that has just started refuse all votes for a while.
+
+    The previous process may have promised that to a leader. The node waits for the longest refusal period that is
+    stored on its volume, or for the configured one if that is longer.
+    """
     period = max(state.longest_refusal_period, state.config.vote_refusal_period)
     state.refuse_forced_votes_until = state.refuse_votes_until = now + period
     state.reset_election_timer(now)
 
 
 def vote_refusal_remaining(state: RaftState, now: Instant) -> Milliseconds:
-    """Return for how many more milliseconds this node refuses votes, or 0. A leader refuses them while it leads."""
+    """Return for how many more milliseconds this node refuses votes, or 0 if it does not.
+
+    A leader refuses votes until the time at which it would have to step down.
+    """
     until = quorum_until(state, state.role) if isinstance(state.role, Leader) else state.refuse_votes_until
     return max(0.0, until - now)
 
@@ -69,10 +81,11 @@ def start_round(state: RaftState, leader: Leader, now: Instant) -> None:
 def accept_response(
     state: RaftState, response: AppendResponse | SnapshotResponse, claimed: Index, late_reason: str, now: Instant
 ) -> Leader | None:
-    """Process the term, round and refusal period of a response, and return this node's `Leader` state.
+    """Validate a peer's response to an append or snapshot chunk, and count it as a heartbeat acknowledgement.
 
-    `claimed` is the index up to which the peer reports that its log matches. Return `None` if the response is late
-    (counted as `late_reason`), has a higher term, or is invalid.
+    `claimed` is the index up to which the peer reports a matching log. Return this node's `Leader` state, or `None` if
+    the caller must ignore the response. An outdated response is counted under `late_reason`. A response with a higher
+    term makes this node a follower.
     """
     if response.term > state.term:
         state.become_follower(response.term, None, now)
@@ -91,7 +104,10 @@ def accept_response(
 def _record_acknowledgement(
     state: RaftState, leader: Leader, response: AppendResponse | SnapshotResponse, now: Instant
 ) -> None:
-    """Record that the peer received the round, and refuses votes for the announced period from when it was sent."""
+    """Record which heartbeat the peer has acknowledged, and until when the peer refuses to elect another leader.
+
+    That time is measured from when the leader sent the heartbeat.
+    """
     peer, round_ = response.source, response.round
     period = min(response.vote_refusal_period, state.config.vote_refusal_period)
     previous_round = leader.acknowledged_rounds.get(peer, 0)
@@ -110,7 +126,7 @@ def _record_acknowledgement(
 
 
 def reset_lease(leader: Leader) -> None:
-    """Restart the leader lease after a leadership transfer. Only rounds sent from now on extend it."""
+    """Discard the leader lease after a cancelled leadership transfer. Only heartbeats sent from now on can renew it."""
     leader.lease_refusals.clear()
     leader.lease_after_round = leader.round
 
@@ -123,9 +139,9 @@ def lease_until(state: RaftState, leader: Leader) -> Instant:
 
 
 def quorum_until(state: RaftState, leader: Leader) -> Instant:
-    """Return when the leader steps down unless a quorum acknowledges another round.
+    """Return the time at which the leader must step down unless a quorum acknowledges another heartbeat.
 
-    Every entry point needs the result, so it is cached until a refusal or the configuration changes.
+    The result is cached, because it is needed for every message.
     """
     if leader.quorum_until_configuration is not state.configuration:
         leader.quorum_until_configuration = state.configuration
@@ -135,6 +151,6 @@ def quorum_until(state: RaftState, leader: Leader) -> Instant:
 
 
 def step_down_without_quorum(state: RaftState, now: Instant) -> None:
-    """Step down if no quorum has acknowledged a round in time (check quorum)."""
+    """Make a leader step down if no quorum has acknowledged its heartbeats in time (Raft's check quorum)."""
     if isinstance(state.role, Leader) and now >= quorum_until(state, state.role):
         state.become_follower(state.term, None, now)

@@ -4,15 +4,15 @@
 term is still known. Everything up to the base is committed, so by leader completeness it matches every later leader.
 Installing another member's snapshot replaces the whole log.
 
-**Cache.** Only the tail is in memory: entries that are not applied or not yet stable, and some more for slow peers.
-Older entries are loaded from storage. The terms of all entries are kept as runs (the index at which each term starts),
-so a term is found by bisection. No operation takes time in proportion to the length of the log: eviction and compaction
-proceed in bounded steps.
+**Cache.** Only the most recent entries are in memory: those that are not yet applied or synced, and up to
+`RaftConfig.cached_log_bytes` of earlier ones for slow peers. Older entries are loaded from storage. The index at which
+each term starts is always in memory, so the term of any entry is found by binary search. No operation takes time in
+proportion to the length of the log: eviction and compaction proceed in bounded steps.
 
-**Stable storage.** Writes complete later, in order. A truncation can overtake a write in progress: entries that were
-written, truncated and written again have the same index and perhaps the same term (ABA), so neither tells whether
-storage holds the current entry. So each write in progress remembers the last index for which it is still valid, and a
-truncation lowers that. Installing a snapshot truncates down to what was committed.
+**Stable storage.** Writes complete later, in order. The log can be truncated while a write is in progress. An entry
+that is written, truncated and written again has the same index and perhaps the same term (the ABA problem). Index and
+term therefore do not show whether storage holds the current entry. So each write in progress remembers the last index
+for which it is still valid, and a truncation lowers that. Installing a snapshot truncates down to what was committed.
 """
 
 from bisect import bisect_right
@@ -24,17 +24,18 @@ from raftq_k8s.raft.persistence import Compaction, Receipt, TermStart
 from raftq_k8s.raft.types import NO_INDEX, NO_TERM, Index, Term
 
 ENTRY_OVERHEAD_BYTES = 24
-"""Maximum encoded size of an entry without its command."""
+"""Maximum number of bytes that an encoded entry needs in addition to its command."""
 
 TRIM_STEP = 1024
-"""Maximum number of entries whose size one call of `Log.trim` measures. The call can evict twice as many."""
+"""Maximum number of applied entries that one call of `Log.trim` marks as evictable. One call evicts at most twice this
+number."""
 
 COMPACTION_STEP = 1 << 14
-"""Maximum number of entries deleted by one write, so that other writes do not wait long."""
+"""Maximum number of entries that one write deletes during log compaction, so that other writes do not wait long."""
 
 TRIM_SHARE = 16
-"""Evicted entries are deleted from the list in batches, because deleting moves all remaining entries. A batch is due
-when it exceeds 1/`TRIM_SHARE` of the list, or has `TRIM_STEP` entries."""
+"""Evicted entries are deleted from memory in batches, once they make up more than 1/`TRIM_SHARE` of the cached entries
+or their number reaches `TRIM_STEP`."""
 
 
 def encoded_size(entries: Sequence[Entry]) -> int:
@@ -43,7 +44,11 @@ def encoded_size(entries: Sequence[Entry]) -> int:
 
 
 class Log:
-    """The log of one member. `entries` is its tail, and `term_starts` gives the terms between the base and the tail."""
+    """The Raft log of one member, with only the most recent entries in memory.
+
+    `entries` are those recent entries. `base` and `base_term` identify the last entry that compaction deleted.
+    `term_starts` gives the terms of the entries that are only in storage.
+    """
 
     __slots__ = (
         "_entries", "_evictable", "_evictable_bytes", "_evicted", "_starts", "_terms", "_writes_in_progress",
@@ -58,29 +63,31 @@ class Log:
         term_starts: Sequence[TermStart] = (),
     ) -> None:
         self.base = base
-        """Index after which the log starts."""
+        """Index of the last entry that was replaced by a snapshot, or 0. The log starts at the next index."""
         self._starts = [base]
-        """First index of each run of one term. The first run starts at the base."""
+        """Index at which each term in `_terms` begins. The first element is always `base`."""
         self._terms = [base_term]
         for start in term_starts:
             self._record_term(start.index, start.term)
         self._entries = entries
         self.first_cached = entries[0].index if entries else Index(base + 1)
-        """Index of the first entry in memory. That entry may already be compacted."""
+        """Index of the first entry in memory. It can be at or below `base`, because compaction does not evict
+        entries."""
         for entry in entries:
             self._record_term(entry.index, entry.term)
         self.last_index = Index(self.first_cached + len(entries) - 1)
         self.stable = self.last_index
-        """Last index on stable storage."""
+        """Index of the last entry that is on stable storage."""
         self._written = self.last_index
-        """Last index that was passed to storage."""
+        """Index of the last entry that was passed to storage, whether or not it is synced yet."""
         self._writes_in_progress: deque[tuple[Receipt, Index]] = deque()
         self._evictable = Index(self.first_cached - 1)
-        """Last index up to which entries are applied, stable and measured, so that they may be evicted."""
+        """Index of the last entry that may be evicted from memory. Entries up to it are applied and on stable
+        storage."""
         self._evicted = self._evictable
-        """Last index up to which entries are no longer needed in memory."""
+        """Index of the last evicted entry. Evicted entries stay in `_entries` until they are deleted in a batch."""
         self._evictable_bytes = 0
-        """Size of the entries after `_evicted` up to `_evictable`."""
+        """Size in bytes of the entries that may be evicted from memory but have not been yet."""
 
     def _record_term(self, index: Index, term: Term) -> None:
         if term != self._terms[-1]:
@@ -96,7 +103,8 @@ class Log:
         return self._terms[-1]
 
     def term_at(self, index: Index) -> Term | None:
-        """Return the term of the entry at `index`, or `None` if `index` is before the base or after the last entry."""
+        """Return the term of the entry at `index`, or `None` unless `index` is between `base` and `last_index`
+        inclusive."""
         if not self.base <= index <= self.last_index:
             return None
         if index >= self._starts[-1]:
@@ -104,19 +112,23 @@ class Log:
         return self._terms[bisect_right(self._starts, index) - 1]
 
     def matches(self, index: Index, term: Term) -> bool:
-        """Return whether this log equals the leader's up to `index`, where the leader's entry has `term` (log matching
-        property, paper §5.3)."""
+        """Return whether this log matches the leader's log up to `index`, given the `term` of the leader's entry there.
+
+        By the log matching property, comparing that one entry is enough (Raft paper §5.3). Compacted entries always
+        match.
+        """
         return index < self.base or self.term_at(index) == term
 
     def is_up_to_date(self, last_index: Index, last_term: Term) -> bool:
-        """Return whether a log with this last entry is at least as up-to-date as this log (paper §5.4.1)."""
+        """Return whether a log with this last entry is at least as up-to-date as this log (Raft paper §5.4.1)."""
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def last_possible_match(self, index: Index, term: Term) -> tuple[Index, Term]:
-        """Return the index and term of the last entry at or before `index` whose term is at most `term`.
+        """Return the index and term of the last entry that could match another member's log.
 
-        Later entries cannot match. Terms never decrease along a log, so whole terms are skipped. The result is never
-        below the base, because earlier terms are unknown.
+        The other log has `term` at `index`. Terms never decrease along a log, so the result is the last entry at or
+        before `index` whose term is at most `term`. The result is never below `base`, because earlier terms are
+        unknown.
         """
         runs = bisect_right(self._terms, term)
         end = self.last_index if runs == len(self._terms) else self._starts[runs] - 1
@@ -132,7 +144,10 @@ class Log:
         return next(count for count, entry in enumerate(entries) if not self.matches(entry.index, entry.term))
 
     def entries_from(self, first: Index, max_bytes: int) -> tuple[Entry, ...]:
-        """Return the cached entries from `first` on that fit into `max_bytes`, but at least one if there is one."""
+        """Return cached entries, starting at index `first`, up to a total of `max_bytes`.
+
+        The first entry is returned even if it is larger than `max_bytes`.
+        """
         entries, size = self._entries, 0
         begin = end = first - self.first_cached
         while end < len(entries):
@@ -147,7 +162,7 @@ class Log:
         return tuple(self._entries[first - self.first_cached : last + 1 - self.first_cached])
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Append entries that continue the log."""
+        """Append entries to the end of the log. The first one must have the index `last_index + 1`."""
         self._entries.extend(entries)
         self.last_index = Index(self.last_index + len(entries))
         if entries and entries[-1].term != self._terms[-1]:
@@ -155,7 +170,7 @@ class Log:
                 self._record_term(entry.index, entry.term)
 
     def overwrite(self, entries: Sequence[Entry]) -> None:
-        """Truncate the log before the first of `entries`, and append them."""
+        """Append `entries`, after deleting all existing entries from the index of the first one onwards."""
         keep = Index(entries[0].index - 1)
         if keep < self.last_index:
             self._invalidate_writes_after(keep)
@@ -168,19 +183,22 @@ class Log:
         self.append(entries)
 
     def _invalidate_writes_after(self, keep: Index) -> None:
-        """Stop counting the entries after `keep` as written, both for completed writes and for writes in progress."""
+        """Mark the entries after index `keep` as not stored, even if a write that contains them completes later."""
         self.stable = min(self.stable, keep)
         self._written = min(self._written, keep)
         self._writes_in_progress = deque((receipt, min(last, keep)) for receipt, last in self._writes_in_progress)
 
     def _reset_cache(self, index: Index) -> None:
-        """Reset the bookkeeping of an empty cache, so that it continues after `index`."""
+        """Reset the counters of the emptied entry cache, so that the next cached entry is `index + 1`."""
         self._evictable = self._evicted = index
         self._evictable_bytes = 0
         self.first_cached = Index(index + 1)
 
     def next_compaction(self, compactable: Index) -> Compaction | None:
-        """Return the next step of compacting the log up to `compactable`, or `None` if there is nothing to delete."""
+        """Return the next batch of old entries for storage to delete, or `None` if there is nothing to delete.
+
+        A batch has at most `COMPACTION_STEP` entries, and never extends beyond the index `compactable`.
+        """
         index = min(compactable, Index(self.base + COMPACTION_STEP))
         term = self.term_at(index)
         if index <= self.base or term is None:
@@ -188,7 +206,7 @@ class Log:
         return Compaction(index, term, keep_rest=True)
 
     def compact(self, index: Index) -> None:
-        """Move the base to `index`, after storage has deleted the entries up to there."""
+        """Record that storage has deleted the entries up to `index`, so that the log starts after it."""
         if index <= self.base:
             return
         runs = bisect_right(self._starts, index) - 1
@@ -196,9 +214,10 @@ class Log:
         self._starts[0] = self.base = index
 
     def reset_to_snapshot(self, index: Index, term: Term, committed: Index) -> None:
-        """Replace the whole log by a snapshot whose last entry (`index`, `term`) is not in this log.
+        """Discard all entries and continue the log after a snapshot that ends at `index` and `term`.
 
-        The old log in storage stays valid up to `committed`. The new base becomes stable with the next write.
+        Until the next write is synced, only the old entries up to the index `committed` count as being on stable
+        storage.
         """
         self._invalidate_writes_after(committed)
         self.base = self.last_index = self._written = index
@@ -206,7 +225,10 @@ class Log:
         self._reset_cache(index)
 
     def trim(self, applied: Index, max_bytes: int) -> None:
-        """Evict the oldest applied and stable entries beyond `max_bytes` from memory, in bounded steps."""
+        """Evict the oldest applied entries from memory while the applied entries take more than `max_bytes`.
+
+        Only entries on stable storage are evicted. One call evicts at most `2 * TRIM_STEP` entries.
+        """
         measured = min(applied, self.stable, self._evictable + TRIM_STEP)
         if measured > self._evictable:
             first = self.first_cached
@@ -234,13 +256,14 @@ class Log:
         return self._written < self.last_index
 
     def take_unwritten(self, receipt: Receipt) -> tuple[Entry, ...]:
-        """Return the entries that were not yet passed to storage, and assign them to the write of `receipt`."""
+        """Return the entries that have not been passed to storage yet, and record that the write `receipt` contains
+        them."""
         entries = tuple(self._entries[self._written + 1 - self.first_cached :])
         self._written = self.last_index
         self._writes_in_progress.append((receipt, self._written))
         return entries
 
     def persisted(self, receipt: Receipt) -> None:
-        """Record that the write of `receipt` and all earlier writes are on stable storage."""
+        """Record that the write identified by `receipt`, and all earlier writes, are on stable storage."""
         while self._writes_in_progress and self._writes_in_progress[0][0] <= receipt:
             self.stable = max(self.stable, self._writes_in_progress.popleft()[1])

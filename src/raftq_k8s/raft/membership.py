@@ -1,8 +1,8 @@
 """Members of a cluster, the processes behind them, and what a configuration change does to the membership.
 
-A member is a name plus an incarnation (the identity of its volume). Each start of its process increments a synced
-generation and draws a boot id: of two processes on one volume the higher generation is the current one, and a
-reconnecting process can be told from a restarted one.
+A member is a name plus an incarnation (the identity of its volume). Each time its process starts, it increments a
+counter on the volume (the generation) and chooses a random boot id. Of two processes on one volume, the one with the
+higher generation is current. These values also distinguish a reconnecting process from a restarted one.
 
 `apply_change` computes the membership that follows a change. When a change may be proposed is decided in
 `reconfiguration`.
@@ -21,7 +21,7 @@ MAX_NAME_LENGTH = 253
 """Maximum number of characters in a member's name or incarnation. This is the limit of a DNS name."""
 
 MAX_MEMBERS = 256
-"""Maximum number of voters and learners. It bounds the configuration entry, however many processes ask to join."""
+"""Maximum number of members in a cluster, counting both voters and learners."""
 
 MAX_TOMBSTONES = 256
 
@@ -34,7 +34,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class BootstrapRecord(msgspec.Struct, frozen=True, array_like=True):
-    """First configuration of a cluster. It is written once, and every member listed in it adopts it."""
+    """Id, initial members and first term of a cluster. It is written once, and every member stores a copy."""
 
     cluster: ClusterId
     members: tuple[Member, ...]
@@ -42,7 +42,8 @@ class BootstrapRecord(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_valid(self) -> bool:
-        """Whether a correct node could have written the record: it lists at least one member, and each only once."""
+        """Whether the record has at least one member, unique and non-empty member names, and a first term within
+        range."""
         names = {member.name for member in self.members}
         each_once = len(names) == len(self.members) > 0 and "" not in names
         return each_once and 0 < self.first_term <= MAX_TERM_JUMP
@@ -52,22 +53,25 @@ class BootstrapRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Membership(msgspec.Struct, frozen=True, array_like=True):
-    """Members of a cluster, as stored in `CONFIGURATION` entries and snapshots.
+    """The voters, learners and removed members of a cluster, as stored in `CONFIGURATION` entries and snapshots.
 
-    Each group is sorted by name. A name appears with one incarnation only. A voter that stays during a joint
-    configuration is in both `voters` and `outgoing`.
+    Voters and learners are sorted by name, and each name has only one incarnation. During a joint configuration, a
+    voter that stays is in both `voters` and `outgoing`.
     """
 
     voters: tuple[Member, ...]
     outgoing: tuple[Member, ...] = ()
-    """Previous voters while a joint configuration is in force (dissertation §4.3). Both groups need a majority."""
+    """The old set of voters during a joint configuration, otherwise empty. Decisions then need a majority of both the
+    old and the new set (Raft dissertation §4.3)."""
     learners: tuple[Member, ...] = ()
-    """Non-voting members: they receive the log and count for no quorum."""
+    """Non-voting members. They receive the log, but do not count towards a quorum."""
     tombstones: tuple[Member, ...] = ()
-    """Removed members, oldest first. They can never rejoin. Only the last `MAX_TOMBSTONES` are kept, because every
-    snapshot chunk carries them. Forgetting an older one is safe, because its log is too short to win votes."""
+    """Removed members, oldest first. They cannot rejoin with the same volume. Only the last `MAX_TOMBSTONES` are kept,
+    because every snapshot chunk carries this list. Forgetting an older member is safe, because its log is too short to
+    win an election."""
     cluster_version: int = 1
-    """Version of commands and formats that every member supports. Never decreases."""
+    """Protocol version that the cluster uses. It decides which commands and formats are allowed, and never
+    decreases."""
 
     @property
     def members(self) -> tuple[Member, ...]:
@@ -75,7 +79,7 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_valid(self) -> bool:
-        """Whether a correct leader could have written this membership."""
+        """Whether the membership is well formed: it has a voter, its lists are sorted, and no member has two roles."""
         groups = (self.voters, self.outgoing, self.learners)
         in_order = all(_sorted_members(set(group)) == group for group in groups)
         names = [member.name for member in self.members]
@@ -89,12 +93,12 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
 
 
 def encode_membership(membership: Membership) -> bytes:
-    """Encode the command of a `CONFIGURATION` entry."""
+    """Encode a membership as the payload of a `CONFIGURATION` log entry."""
     return msgspec.msgpack.encode(membership)
 
 
 def decode_membership(command: bytes) -> Membership | None:
-    """Decode the command of a `CONFIGURATION` entry. Returns `None` if no correct leader can have written it."""
+    """Decode the payload of a `CONFIGURATION` log entry. Return `None` if it is not a valid membership."""
     try:
         membership = msgspec.msgpack.decode(command, type=Membership)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
@@ -134,14 +138,16 @@ class ReplaceIncarnation(msgspec.Struct, frozen=True, gc=False, tag="replace"):
 
 
 class ReplaceVoters(msgspec.Struct, frozen=True, tag="replace-voters"):
-    """Replace the whole set of voters through a joint configuration (dissertation §4.3). Voters that are not in the new
-    set are removed."""
+    """Replace the whole set of voters through a joint configuration (Raft dissertation §4.3).
+
+    Voters that are not in the new set are removed.
+    """
 
     voters: tuple[Member, ...]
 
 
 class RaiseClusterVersion(msgspec.Struct, frozen=True, gc=False, tag="raise-version"):
-    """Allow commands and formats of a version that every member supports."""
+    """Raise the cluster version, which enables newer commands and formats. Every member must support that version."""
 
     version: int
 
@@ -155,20 +161,21 @@ def apply_change(membership: Membership, change: ConfigurationChange) -> Members
     """Return the membership after a change. Raises `ChangeRejected` if the change is invalid.
 
     Except for `ReplaceVoters`, at most one voter is added or removed. So every majority before the change shares a
-    voter with every majority after it (dissertation §4.1).
+    voter with every majority after it (Raft dissertation §4.1).
     """
     match change:
         case AddLearner(member):
             _check_new_member(membership, member)
             if (other := membership.incarnation_of(member.name)) is not None:
-                raise ChangeRejected(f"{member.name} is already a member, with incarnation {other}")
+                raise ChangeRejected(f"cannot add {member.name}: it is already a member (incarnation {other})")
             return _check_member_limit(
                 msgspec.structs.replace(membership, learners=_added(membership.learners, member))
             )
         case PromoteLearner(member):
             if member not in membership.learners:
                 raise ChangeRejected(
-                    f"{member.name} (incarnation {member.incarnation}) is not a learner of this cluster"
+                    f"cannot promote {member.name} (incarnation {member.incarnation}): it is not a learner of this "
+                    "cluster"
                 )
             return msgspec.structs.replace(
                 membership,
@@ -178,41 +185,48 @@ def apply_change(membership: Membership, change: ConfigurationChange) -> Members
         case RemoveMember(member):
             if member not in membership.members:
                 raise ChangeRejected(
-                    f"{member.name} (incarnation {member.incarnation}) is not a member of this cluster"
+                    f"cannot remove {member.name} (incarnation {member.incarnation}): it is not a member of this "
+                    "cluster"
                 )
             return _without_member(membership, member)
         case ReplaceIncarnation(member):
             _check_new_member(membership, member)
             previous = membership.incarnation_of(member.name)
             if previous in (None, member.incarnation):
-                raise ChangeRejected(f"there is no other incarnation of {member.name} to replace")
+                raise ChangeRejected(
+                    f"cannot replace {member.name}: the cluster has no member with that name and a different volume"
+                )
             rest = _without_member(membership, Member(member.name, previous))
             return msgspec.structs.replace(rest, learners=_added(rest.learners, member))
         case ReplaceVoters(voters):
             return _joint_configuration(membership, voters)
         case RaiseClusterVersion(version):  # pragma: no branch
             if version <= membership.cluster_version:
-                raise ChangeRejected(f"the cluster version is already {membership.cluster_version}")
+                raise ChangeRejected(
+                    f"cannot raise the cluster version to {version}: it is already {membership.cluster_version}"
+                )
             return msgspec.structs.replace(membership, cluster_version=version)
 
 
 def leave_joint_configuration(membership: Membership) -> Membership:
-    """Return the membership that follows a joint configuration.
+    """Return the membership that ends a joint configuration.
 
-    Voters that are not in the new set become tombstones.
+    Old voters that are not in the new set are recorded as removed.
     """
     removed = tuple(member for member in membership.outgoing if member not in membership.voters)
     return msgspec.structs.replace(membership, outgoing=(), tombstones=add_tombstones(membership.tombstones, removed))
 
 
 def add_tombstones(tombstones: tuple[Member, ...], removed: tuple[Member, ...]) -> tuple[Member, ...]:
-    """Append removed members, and drop the oldest beyond `MAX_TOMBSTONES`."""
+    """Return `tombstones` with the `removed` members appended, keeping only the last `MAX_TOMBSTONES`."""
     return (*tombstones, *removed)[-MAX_TOMBSTONES:]
 
 
 def _check_new_member(membership: Membership, member: Member) -> None:
     if not (0 < len(member.name) <= MAX_NAME_LENGTH and 0 < len(member.incarnation) <= MAX_NAME_LENGTH):
-        raise ChangeRejected(f"a member needs a name and an incarnation of 1 to {MAX_NAME_LENGTH} characters")
+        raise ChangeRejected(
+            f"cannot add the member: its name and its incarnation must each have 1 to {MAX_NAME_LENGTH} characters"
+        )
     if member in membership.tombstones:
         raise ChangeRejected(
             f"{member.name} (incarnation {member.incarnation}) was removed and cannot rejoin with the same volume"
@@ -237,12 +251,13 @@ def _joint_configuration(membership: Membership, voters: tuple[Member, ...]) -> 
         _check_new_member(membership, voter)
         if membership.incarnation_of(voter.name) not in (None, voter.incarnation):
             raise ChangeRejected(
-                f"{voter.name} is already a member with another incarnation; replace that incarnation first"
+                f"cannot make {voter.name} a voter: the cluster has a member with that name and a different "
+                "incarnation; replace that member first"
             )
     if len({voter.name for voter in incoming}) != len(incoming) or not incoming:
         raise ChangeRejected("the list of voters must not be empty or contain duplicates")
     if incoming == membership.voters:
-        raise ChangeRejected("the requested members are already the voters")
+        raise ChangeRejected("cannot replace the voters: the new list is the same as the current one")
     learners = _sorted_members(set(membership.learners) - set(incoming))
     return _check_member_limit(
         msgspec.structs.replace(membership, voters=incoming, outgoing=membership.voters, learners=learners)
@@ -251,7 +266,9 @@ def _joint_configuration(membership: Membership, voters: tuple[Member, ...]) -> 
 
 def _check_member_limit(membership: Membership) -> Membership:
     if len(membership.members) > MAX_MEMBERS:
-        raise ChangeRejected(f"a cluster can have at most {MAX_MEMBERS} members; remove members that will not return")
+        raise ChangeRejected(
+            f"cannot add a member: the limit is {MAX_MEMBERS} members; remove members that will not return"
+        )
     return membership
 
 
@@ -271,7 +288,7 @@ def _sorted_members(members: set[Member]) -> tuple[Member, ...]:
 
 
 class Identity(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One process of one member. `cluster` is `None` while its volume has no bootstrap record."""
+    """Identifies one process of a member. `cluster` is `None` until the member belongs to a cluster."""
 
     cluster: ClusterId | None
     member: MemberId
@@ -288,16 +305,19 @@ class Identity(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self.incarnation == other.incarnation and self.generation < other.generation
 
     def is_same_process(self, other: "Identity") -> bool:
-        """Return whether `other` is the same process.
+        """Return whether `other` identifies the same process, ignoring the `cluster` field.
 
-        The cluster is not compared, because a process learns its cluster while it runs, and two connections may deliver
-        an older hello after a newer one.
+        That field changes when a running process joins a cluster, and hellos with the old value can still arrive
+        afterwards.
         """
         return msgspec.structs.replace(other, cluster=self.cluster) == self
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
-    """First message on a connection. Sent again when the sender joins a cluster or its disk fills up."""
+    """Handshake message, the first one on a connection.
+
+    It is sent again when the sender joins a cluster or `disk_full` changes.
+    """
 
     protocol_min: int
     protocol_max: int
@@ -306,20 +326,24 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
     http_address: str
     """Advertised `host:port` of the HTTP API. Empty if there is none."""
     term: Term = NO_TERM
-    """Current term of the sender. With `vote` and `last_index` it shows a peer whether the volume was rolled back."""
+    """Current term of the sender. Peers use it, with `vote` and `last_index`, to detect a volume that was restored from
+    an old copy."""
     vote: MemberId | None = None
     last_index: Index = NO_INDEX
     disk_full: bool = False
 
     @property
     def is_valid(self) -> bool:
-        """Whether a correct process could have sent this hello."""
+        """Whether the member name is not empty and all numbers are within range."""
         versions = 0 <= self.protocol_min <= self.protocol_max <= MAX_TERM_JUMP
         return versions and self.identity.is_valid and min(self.term, self.last_index) >= 0
 
 
 class Rejection(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Reason for rejecting a handshake. `kind` is a metric label, `reason` a sentence for the log."""
+    """Reason for rejecting a handshake.
+
+    `kind` is a fixed code, such as `removed`, and `reason` is the text for the log.
+    """
 
     kind: str
     reason: str

@@ -17,11 +17,11 @@ from raftq_k8s.raft.types import NO_TRANSFER, Incarnation, Index, MemberId, Mill
 
 class EntryKind(IntEnum):
     NOOP = 0
-    """Empty entry that every new leader appends, because only an entry of its own term commits earlier entries (paper
+    """Empty entry that a new leader appends. Committing it also commits the entries of earlier terms (Raft paper
     §5.4.2)."""
     COMMAND = 1
     CONFIGURATION = 2
-    """Entry whose command is an encoded `Membership`. It takes effect as soon as it is in the log (dissertation
+    """Entry whose command is an encoded `Membership`. It takes effect as soon as it is in the log (Raft dissertation
     §4.1)."""
 
 
@@ -33,38 +33,40 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class SnapshotMetadata(msgspec.Struct, frozen=True, array_like=True):
-    """Identifies a snapshot. Replicas at the same index produce the same bytes."""
+    """Describes a snapshot. Snapshots that different members take at the same index are identical."""
 
     index: Index
-    """Last entry that the snapshot covers."""
+    """Index of the last log entry that the snapshot covers."""
     term: Term
     membership: Membership
-    """Configuration in force at that index."""
+    """Members of the cluster as of the snapshot's last entry."""
     size: int
     """Size of the snapshot in bytes."""
     checksum: int
-    """CRC-32 of all bytes."""
+    """CRC-32 of the whole snapshot."""
 
 
 class VoteRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="vote?"):
-    """Request a vote in `term`. With `pre_vote`, ask whether a vote would be granted (dissertation §9.6)."""
+    """Request a vote in `term`. With `pre_vote`, ask whether a vote would be granted (Raft dissertation §9.6)."""
 
     source: MemberId
     destination: MemberId
     term: Term
     incarnation: Incarnation
-    """Expected incarnation of the voter. A member that lost its volume has forgotten its votes and must not answer."""
+    """Incarnation of the voter that the request is meant for. A voter with another incarnation ignores the request,
+    because it has lost the volume that recorded its votes."""
     last_index: Index
     last_term: Term
     pre_vote: bool
     transfer_id: TransferId = NO_TRANSFER
-    """Leadership transfer that started this election. Such a request overrides the vote refusal period."""
+    """Id of the leadership transfer that started this election, or `NO_TRANSFER`. During a transfer, voters may grant
+    their vote even though they recently heard from the leader."""
 
 
 class VoteResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="vote!"):
     """Answer to a `VoteRequest`.
 
-    A granted pre-vote carries the requested term, and any other answer the voter's term.
+    `term` is the voter's current term, except that a granted pre-vote repeats the term of the request.
     """
 
     source: MemberId
@@ -73,9 +75,10 @@ class VoteResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="
     granted: bool
     pre_vote: bool
     refusal_remaining: Milliseconds
-    """Remaining time of the voter's vote refusal period. 0 unless that period is the reason for a refusal."""
+    """Milliseconds until the voter stops refusing votes, if it refused because it recently heard from a leader or
+    restarted. Otherwise 0."""
     sync_time: Milliseconds = 0.0
-    """How long the voter's disk takes to write a vote."""
+    """Estimated time in milliseconds for the voter to sync a write to disk."""
 
 
 class AppendEntries(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="append?"):
@@ -83,41 +86,42 @@ class AppendEntries(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=
     destination: MemberId
     term: Term
     round: int
-    """Heartbeat round of the leader. The response echoes it, which tells the leader which round the peer received."""
+    """Sequence number of the leader's latest heartbeat. The response repeats it."""
     previous_index: Index
     previous_term: Term
     commit: Index
     entries: tuple[Entry, ...]
     cancelled_transfer: TransferId = NO_TRANSFER
-    """Highest cancelled leadership transfer of this term. Votes that it caused must be refused."""
+    """Id of the last leadership transfer that the leader cancelled in this term. Voters must not give special treatment
+    to vote requests of that transfer or earlier ones."""
 
 
 class AppendResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="append!"):
     """Answer to `AppendEntries`.
 
-    If `success` is true, the log matches the leader's up to `index`, and is on stable storage up to there. Otherwise
-    `index` is the rejected `previous_index`, and the hint is the last position that may match, which lets the leader
-    skip a whole term at a time.
+    If `success` is true, the sender's log matches the leader's and is on stable storage up to `index`. Otherwise
+    `index` is the rejected `previous_index`. `hint_index` and `hint_term` then identify the last entry that may match,
+    so that the leader can skip a whole term at a time.
     """
 
     source: MemberId
     destination: MemberId
     term: Term
     round: int
-    """Round of the request. 0 if the request was of an earlier term: then nothing is acknowledged."""
+    """Heartbeat number copied from the request, or 0 if the request came from an earlier term."""
     success: bool
     index: Index
     hint_index: Index
     hint_term: Term
     vote_refusal_period: Milliseconds
-    """How long the voter refuses votes after it received the request."""
+    """Milliseconds for which the sender promises to refuse votes, counted from when it received the request."""
     firm: bool = False
-    """Whether the voter refuses votes even if it learns that the leader crashed. The leader lease counts only such
-    refusals."""
+    """Whether the sender keeps refusing votes even if it learns that the leader has crashed. Only responses with this
+    flag extend the leader lease."""
 
 
 class TimeoutNow(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="timeout-now"):
-    """Tells the target of a leadership transfer to start an election immediately (dissertation §3.10)."""
+    """Tells the target of a leadership transfer to start an election immediately (Raft dissertation §3.10)."""
 
     source: MemberId
     destination: MemberId
@@ -126,7 +130,7 @@ class TimeoutNow(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="ti
 
 
 class ReadIndexRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="read?"):
-    """A follower asks the leader for a read index (dissertation §6.4)."""
+    """A follower asks the leader for a read index (Raft dissertation §6.4)."""
 
     source: MemberId
     destination: MemberId
@@ -151,8 +155,10 @@ class ReadIndexResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, 
 
 
 class SnapshotChunk(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="snapshot?"):
-    """Part of the leader's snapshot, for a peer whose next entries were compacted (paper §7, `InstallSnapshot`). Like
-    an append it is a heartbeat: it starts the peer's vote refusal period and belongs to a round."""
+    """One part of the leader's snapshot (`InstallSnapshot` in the Raft paper, §7).
+
+    It is sent to a peer that needs entries which the leader has already compacted. A chunk also counts as a heartbeat.
+    """
 
     source: MemberId
     destination: MemberId
@@ -167,8 +173,8 @@ class SnapshotChunk(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=
 class SnapshotResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="snapshot!"):
     """Answer to a `SnapshotChunk`.
 
-    `offset` is the number of bytes of the snapshot at `index` that are on stable storage. If `installed` is true, the
-    peer has everything that the snapshot covers, and its log matches up to `index`.
+    `index` identifies the snapshot, and `offset` is the number of its bytes that the sender has on stable storage. If
+    `installed` is true, the sender needs no more chunks, and its log matches the leader's up to `index`.
     """
 
     source: MemberId
@@ -183,7 +189,7 @@ class SnapshotResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, t
 
 
 class JoinRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="join?"):
-    """A process asks to become a member. Its term is 0 while it belongs to no cluster."""
+    """Request to be added to the cluster. `term` is 0 while the sender belongs to no cluster."""
 
     source: MemberId
     destination: MemberId
@@ -194,8 +200,8 @@ class JoinRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="j
 class JoinResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="join!"):
     """Answer to a `JoinRequest`.
 
-    If `granted` is true, a committed configuration includes that incarnation. Otherwise `reason` is a human-readable
-    explanation, and `leader` is the member to ask instead, if known.
+    If `granted` is true, the requester has been added and the change is committed. Otherwise `reason` is a
+    human-readable explanation, and `leader` is the member to ask, if known.
     """
 
     source: MemberId
@@ -208,7 +214,7 @@ class JoinResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="
 
 
 class LeaveRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="leave?"):
-    """A member asks to be removed. It repeats the request until a configuration without it is committed."""
+    """Request from a member to be removed from the cluster. It is repeated until the removal is committed."""
 
     source: MemberId
     destination: MemberId
@@ -233,15 +239,14 @@ Message: TypeAlias = (
 
 MAX_DURATION: Milliseconds = 3_600_000.0
 MAX_TERM = Term(1 << 62)
-"""Upper bound of terms. No correct member reaches it, because terms grow by 1, or by at most `MAX_TERM_JUMP` when a
-term is observed outside of Raft."""
+"""Exclusive upper limit of the term in a valid message. It is far above any term that a cluster reaches in practice."""
 MAX_INDEX = Index(1 << 62)
 _MAX_COUNT = 1 << 62
-"""Upper bound of all other integers in a message. Larger values would not fit into storage."""
+"""Exclusive upper limit of other integers in a message, such as offsets and ids. It keeps them within 64 bits."""
 
 
 def is_valid(message: Message) -> bool:
-    """Return whether a correct member could have sent this message."""
+    """Return whether the fields of the message are within range and consistent with each other."""
     if not 0 <= message.term < MAX_TERM:
         return False
     match message:
@@ -291,12 +296,18 @@ def _is_duration(duration: Milliseconds) -> bool:
 
 
 def _is_valid_transfer_vote(request: VoteRequest) -> bool:
-    """Check that a vote request of a leadership transfer is not a pre-vote, and is for a term above 1."""
+    """Return `False` if the request claims to belong to a leadership transfer but cannot.
+
+    A transfer never uses a pre-vote, and always requests a term above 1.
+    """
     return request.transfer_id == 0 or (request.transfer_id > 0 and not request.pre_vote and request.term > 1)
 
 
 def _is_valid_append(append: AppendEntries) -> bool:
-    """Check that the entries are contiguous, and that their terms never decrease or exceed the leader's term."""
+    """Return whether an `AppendEntries` message is well formed.
+
+    Its entries must have consecutive indices. Their terms must not decrease or exceed the leader's term.
+    """
     counts = (append.round, append.previous_index, append.previous_term, append.commit, append.cancelled_transfer)
     if not _are_counts(*counts):
         return False
@@ -313,7 +324,10 @@ def _is_valid_append(append: AppendEntries) -> bool:
 
 
 def _is_valid_chunk(chunk: SnapshotChunk) -> bool:
-    """Check that the chunk lies within a valid snapshot. Only an empty snapshot may have an empty chunk."""
+    """Return whether the snapshot metadata is valid and the chunk lies within the snapshot.
+
+    A chunk may be empty only if the whole snapshot is empty.
+    """
     metadata, end = chunk.metadata, chunk.offset + len(chunk.data)
     if not (0 < metadata.index < MAX_INDEX and 0 < metadata.term <= chunk.term and 0 <= metadata.checksum < 1 << 32):
         return False

@@ -21,26 +21,28 @@ from raftq_k8s.raft.state import RaftState
 from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds, Term
 
 MAX_OTHERS = 64
-"""Maximum number of remembered members of other clusters, so that made-up names cannot fill the memory."""
+"""Maximum number of peers from other clusters that a node remembers. The limit keeps peers with arbitrary names from
+filling the memory."""
 
 REMEMBERED: Milliseconds = 60_000.0
-"""How long a member of another cluster counts as present after its last hello. It sends one every few seconds."""
+"""Milliseconds after its last handshake attempt for which a member of another cluster still counts as present."""
 
 MEETING_ELECTION_TIMEOUTS = 3
-"""How long a new cluster waits for running peers to connect, as a multiple of the maximum election timeout."""
+"""Time for which a recovered or restored cluster waits for peers before its first election, as a multiple of the
+maximum election timeout."""
 
 
 def is_new_cluster(record: BootstrapRecord, member: Member, term: Term, vote: MemberId | None) -> bool:
-    """Return whether the volume of `member` was restored or recovered, and its cluster has never had an election.
+    """Return whether `member` belongs to a recovered or restored cluster that has not held an election yet.
 
-    `term` and `vote` are the values on the volume. A bootstrapped cluster differs in that it starts below its first
-    term.
+    `term` and `vote` are the values on the member's volume. A bootstrapped cluster never matches, because its term
+    stays below `record.first_term` until its first election.
     """
     return record.members == (member,) and (term, vote) == (record.first_term, None)
 
 
 def begin_new_cluster(state: RaftState) -> None:
-    """Delay the first election, so that this node has time to connect to its peers."""
+    """Delay the first election of a recovered or restored cluster, so that this node has time to find its peers."""
     state.meets_peers_until = state.now + MEETING_ELECTION_TIMEOUTS * state.config.maximum_election_timeout
 
 
@@ -52,12 +54,15 @@ def met(state: RaftState, hello: Hello) -> None:
 
 
 def present(state: RaftState) -> dict[MemberId, ClusterId]:
-    """Return the members of other clusters that sent a hello recently, each with its cluster."""
+    """Return the cluster id of each member of another cluster that tried to connect in the last 60 seconds."""
     return {name: hello.identity.cluster for name, hello in _present(state).items() if hello.identity.cluster}
 
 
 def open_question(state: RaftState) -> str | None:
-    """Return a human-readable reason why this node must not start an election, or `None` if it may start one."""
+    """Return why a conflict with another cluster keeps this node from starting an election, or `None` if none does.
+
+    The reason is a message for the administrator. A new cluster that is still looking for peers also gets one.
+    """
     if state.leader_changes:
         return None
     mine, meets_until = state.identity.cluster, state.meets_peers_until
@@ -88,7 +93,11 @@ def _present(state: RaftState) -> dict[MemberId, Hello]:
 
 
 def _is_obstacle(state: RaftState, hello: Hello) -> bool:
-    """Return whether this member of another cluster delays the first election of this node's new cluster."""
+    """Return whether the sender of `hello` blocks the first election of this recovered or restored cluster.
+
+    The sender belongs to another cluster. It blocks the election unless the recovery removed it, or it has a higher
+    name and is also waiting for its first election.
+    """
     peer, record = hello.identity, hello.bootstrap_record
     if record is None:
         return True
@@ -99,7 +108,11 @@ def _is_obstacle(state: RaftState, hello: Hello) -> bool:
 
 
 def _continues_this_cluster(state: RaftState, hello: Hello) -> bool:
-    """Return whether the peer is in this node's configuration, and has led a later cluster that it started alone."""
+    """Return whether the sender of `hello` has replaced this node's cluster through a recovery or a restored backup.
+
+    That is the case if the sender is listed as a member here, but has since started a newer single-member cluster and
+    held an election in it.
+    """
     peer, record = hello.identity, hello.bootstrap_record
     return (
         record is not None

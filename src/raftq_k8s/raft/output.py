@@ -1,8 +1,8 @@
-"""What the consensus core asks its driver to do, and the queue of messages that wait for storage.
+"""What the consensus core asks its caller to do, and the queue of messages that wait for storage.
 
-The driver carries out an `Output` in this order: write, send, apply. It can never send too early: a message that
-depends on bytes that are not synced yet (a vote, an acknowledgement) stays in the `Outbox` until `persisted` is called
-with the receipt of their write, and leaves with a later output.
+The caller carries out an `Output` in this order: write, send, apply. It does not have to wait for the write before it
+sends. A message that depends on unsynced data, such as a vote or an acknowledgement, stays in the `Outbox`. It appears
+in a later output, after the caller has confirmed the write with `Consensus.persisted`.
 """
 
 from bisect import bisect_right
@@ -21,7 +21,7 @@ from raftq_k8s.raft.types import Index, Instant, MemberId, Milliseconds, Term
 
 
 class PeerAccepted(msgspec.Struct, frozen=True, gc=False):
-    """The handshake of this process was accepted, and the record of the process is synced."""
+    """Tells the caller that a peer's handshake was accepted, and that the peer's identity is synced to disk."""
 
     identity: Identity
 
@@ -32,8 +32,10 @@ class PeerRejected(msgspec.Struct, frozen=True, gc=False):
 
 
 class LoadEntries(msgspec.Struct, frozen=True, gc=False, tag="entries"):
-    """Load entries from storage and pass them to `entries_loaded`: from `first` up to `last` at most, as many as fit
-    into `max_bytes`, but at least one."""
+    """Request to load the log entries `first` to `last` from storage and pass them to `Consensus.entries_loaded`.
+
+    Storage may stop at `max_bytes`, but must load at least one entry.
+    """
 
     first: Index
     last: Index
@@ -41,7 +43,10 @@ class LoadEntries(msgspec.Struct, frozen=True, gc=False, tag="entries"):
 
 
 class LoadChunk(msgspec.Struct, frozen=True, gc=False, tag="chunk"):
-    """Load part of this volume's snapshot at `index` and pass it to `snapshot_chunk_loaded`. It is sent to `peer`."""
+    """Request to load one chunk of the stored snapshot and pass it to `Consensus.snapshot_chunk_loaded`.
+
+    `index` identifies the snapshot, and `peer` is the member that will receive the chunk.
+    """
 
     peer: MemberId
     index: Index
@@ -52,7 +57,7 @@ class LoadChunk(msgspec.Struct, frozen=True, gc=False, tag="chunk"):
 LoadRequest: TypeAlias = LoadEntries | LoadChunk
 
 ReadContext = NewType("ReadContext", int)
-"""Id of a read, which the caller of `Consensus.read` chooses and the answer echoes."""
+"""Id of a read. The caller of `Consensus.read` chooses it, and gets it back with the result."""
 
 
 class ReadFailure(StrEnum):
@@ -86,13 +91,14 @@ class FailedRead(msgspec.Struct, frozen=True, gc=False):
 
 class Output(msgspec.Struct, frozen=True):
     receipt: Receipt | None = None
-    """Receipt of `write`, if there is a write. Pass it to `persisted` once the write is on stable storage."""
+    """Id of `write`, or `None` without a write. Pass it to `Consensus.persisted` once the write is on stable
+    storage."""
     write: Write | None = None
     messages: tuple[Message, ...] = ()
     committed: tuple[Entry, ...] = ()
     """Entries to apply, in order, each exactly once. A quorum has them on stable storage; this node may not yet."""
     install_snapshot: SnapshotMetadata | None = None
-    """This volume's finalized snapshot, if it must replace the state before `committed` is applied."""
+    """Stored snapshot that the state machine must load before it applies `committed`, or `None`."""
     loads: tuple[LoadRequest, ...] = ()
     handshakes: tuple[PeerAccepted | PeerRejected, ...] = ()
     reads: tuple[ConfirmedRead, ...] = ()
@@ -104,39 +110,41 @@ NO_OUTPUT = Output()
 
 
 class LeadershipState(msgspec.Struct, frozen=True):
-    """Who leads, as seen by this node."""
+    """This node's role, its current term, and the leader that it knows of."""
 
     role: str
     """`follower`, `pre-candidate`, `candidate` or `leader`."""
     term: Term
     leader: MemberId | None
     established: bool
-    """Whether this node leads and has committed an entry of its own term. Only then may its pod be labelled."""
+    """Whether this node is the leader and has committed an entry in its term. Only then may its pod get the leader
+    label."""
 
 
 class FollowerStatus(msgspec.Struct, frozen=True, gc=False):
-    """What the leader knows of another member."""
+    """Replication status of another member, as seen by the leader."""
 
     match_index: Index
     """Last index up to which the member has the leader's log on stable storage."""
     last_heard_at: Instant
     """Time of the last response or, before the first response, the time when the leader started to track the member."""
     round_trip: Milliseconds | None
-    """Time until the first response to the last acknowledged round."""
+    """Round-trip time in milliseconds of the last heartbeat that the member acknowledged, or `None` before the
+    first."""
 
 
 Outgoing: TypeAlias = Message | PeerAccepted | PeerRejected
 
 MAX_HELD_MESSAGES = 4096
-"""Maximum number of messages that wait for a slow disk. Further messages, except accepted handshakes, are dropped. This
-is safe, because the protocol repeats lost messages."""
+"""Maximum number of outgoing messages that wait for a disk write. Further messages are dropped, which Raft tolerates.
+Acceptances of handshakes are never dropped."""
 
 
 class Outbox:
-    """Messages that wait for a write.
+    """Queue of outgoing messages that must wait until a write is synced to disk.
 
-    Every message depends on the hard state (term and vote) of its sender; an acknowledgement also depends on the
-    entries that it acknowledges. Writes are synced in order, so a receipt covers all earlier ones.
+    Every message waits for the sender's term and vote (the hard state). An acknowledgement also waits for the entries
+    that it acknowledges. Writes are synced in order, so confirming one write confirms all earlier ones.
     """
 
     __slots__ = (
@@ -146,23 +154,26 @@ class Outbox:
 
     def __init__(self) -> None:
         self.hard_state_changed = False
-        """Whether the hard state differs from the one in the last write."""
+        """Whether the hard state (such as the term or vote) has changes that were not passed to storage yet."""
         self.hard_state_receipt = Receipt(0)
-        """Receipt of the last write with a hard state."""
+        """Id of the last write that contained the hard state."""
         self.persisted = Receipt(0)
-        """Last write that is on stable storage."""
+        """Id of the last write that is on stable storage."""
         self._last_receipt = Receipt(0)
         self._under_way: deque[tuple[Receipt, Instant]] = deque()
-        """Writes that are not synced yet, and when they were issued."""
+        """Id and start time of each write that is not synced yet."""
         self.last_sync_time: Milliseconds = 0.0
-        """How long the last synced write took. 0 before the first write."""
+        """Duration in milliseconds of the last synced write, or 0 before the first one."""
         self._without_receipt: list[Outgoing] = []
-        """Messages that wait for the next write, or for the last one if there is nothing to write."""
+        """Waiting messages that have not been assigned to a write yet. See `assign_receipts`."""
         self._held: deque[tuple[Receipt, Outgoing]] = deque()
-        """Waiting messages, each with the receipt of the write that it waits for, ordered by receipt."""
+        """Waiting messages, each with the id of the write that it waits for, sorted by that id."""
 
     def may_send_now(self, outgoing: Outgoing, dropped: Callable[[], None]) -> bool:
-        """Return whether the current hard state is synced. If it is not, hold the message until it is."""
+        """Return `True` if the message can be sent now, because the current term and vote are synced.
+
+        Otherwise queue the message and return `False`. `dropped` is called if the queue is full.
+        """
         if self.hard_state_changed:
             self._without_receipt.append(outgoing)
             return False
@@ -172,7 +183,7 @@ class Outbox:
         return True
 
     def add_after_writes(self, outgoing: Outgoing) -> None:
-        """Keep a message until everything changed so far is synced."""
+        """Queue a message until all changes made so far are synced to disk."""
         self._without_receipt.append(outgoing)
 
     def _hold(self, receipt: Receipt, outgoing: Outgoing, dropped: Callable[[], None]) -> None:
@@ -182,7 +193,7 @@ class Outbox:
             dropped()
 
     def next_receipt(self, now: Instant) -> Receipt:
-        """Issue the receipt of a new write, which must contain the hard state if that has changed."""
+        """Return the id for a new write. If the hard state has changed, the caller must include it in that write."""
         self._last_receipt = Receipt(self._last_receipt + 1)
         self._under_way.append((self._last_receipt, now))
         if self.hard_state_changed:
@@ -191,9 +202,9 @@ class Outbox:
         return self._last_receipt
 
     def assign_receipts(self, dropped: Callable[[], None]) -> list[Outgoing]:
-        """Assign the latest receipt to the messages that have none. Call this once all changes are part of a write.
+        """Make all newly queued messages wait for the latest write, or return them if that write is already synced.
 
-        Return the messages that can be sent immediately because that write is already synced.
+        Call this only after every pending change has been included in a write.
         """
         messages, self._without_receipt = self._without_receipt, []
         if self._last_receipt <= self.persisted:
@@ -205,7 +216,9 @@ class Outbox:
     def record_persisted(self, receipt: Receipt, now: Instant) -> None:
         """Record that all writes up to `receipt` are synced. Raises `ValueError` if the receipt was never issued."""
         if receipt > self._last_receipt:
-            raise ValueError(f"receipt {receipt} was never issued; the last one is {self._last_receipt}")
+            raise ValueError(
+                f"cannot mark write {receipt} as synced: the last write that was issued is {self._last_receipt}"
+            )
         self.persisted = max(self.persisted, receipt)
         if self._under_way and self._under_way[0][0] <= receipt:
             self.last_sync_time = now - self._under_way[0][1]
@@ -213,7 +226,8 @@ class Outbox:
                 self._under_way.popleft()
 
     def sync_time(self, now: Instant) -> Milliseconds:
-        """Return the sync time of this node's disk in milliseconds, or 0 before the first write.
+        """Return an estimate of how many milliseconds this node's disk takes to sync a write, or 0 before the first
+        write.
 
         This is the duration of the last synced write, or the age of the oldest unsynced write if that is longer.
         """

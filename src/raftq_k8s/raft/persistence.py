@@ -13,11 +13,11 @@ from raftq_k8s.raft.messages import Entry, SnapshotMetadata
 from raftq_k8s.raft.types import NO_INDEX, NO_TERM, BootId, Generation, Incarnation, Index, MemberId, Milliseconds, Term
 
 Receipt = NewType("Receipt", int)
-"""Identifies one write of one `Consensus` object. Never reused."""
+"""Id of a write to storage. The ids that one `Consensus` object issues increase and are never reused."""
 
 
 class KnownProcess(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The latest process of a peer whose handshake was accepted."""
+    """The most recent process of a peer that this node has accepted in a handshake."""
 
     member: MemberId
     incarnation: Incarnation
@@ -29,24 +29,27 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
     term: Term = NO_TERM
     vote: MemberId | None = None
     longest_refusal_period: Milliseconds = 0.0
-    """Longest vote refusal period that this voter ever announced. A restarted voter does not know when it last heard
-    from a leader, and refuses votes for this long."""
+    """Longest time in milliseconds for which this member has ever promised a leader to refuse votes. After a restart,
+    the member refuses votes for at least this long, because it does not know when it last made that promise."""
 
 
 class ReceivedChunk(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Part of an incoming snapshot. Offset 0 starts it and drops any other unfinished one. Storage ignores a chunk that
-    does not continue the unfinished snapshot."""
+    """One chunk of a snapshot from the leader, to be written to storage.
+
+    A chunk at offset 0 starts a new snapshot and discards any unfinished one. Storage ignores any other chunk that does
+    not continue the unfinished snapshot.
+    """
 
     index: Index
-    """Last entry that the snapshot covers."""
+    """Index of the last log entry that the snapshot covers."""
     offset: int
     data: bytes
 
 
 class Compaction(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Delete the log up to `index`, so that it starts after (`index`, `term`).
+    """Instruction to delete the log entries up to and including the one with this `index` and `term`.
 
-    With `keep_rest=False`, also delete the later entries, which conflict with the snapshot.
+    With `keep_rest=False`, all later entries are deleted too, because they conflict with a snapshot.
     """
 
     index: Index
@@ -55,33 +58,38 @@ class Compaction(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Write(msgspec.Struct, frozen=True):
-    """One transaction, carried out in the order of the fields. `None` and an empty tuple write nothing.
+    """Changes that storage must write in one transaction, in the order of the fields.
 
-    `entries` are contiguous, and replace everything in the log from the first one's index on.
+    A field that is `None` or empty changes nothing. `entries` have consecutive indices, and replace all stored entries
+    from the first of those indices onwards.
     """
 
     bootstrap_record: BootstrapRecord | None = None
     hard_state: HardState | None = None
     known_processes: tuple[KnownProcess, ...] = ()
-    """Known processes, which replace those on the volume. They are separate from the hard state because every message
-    waits for the hard state, while only the acceptance of a handshake waits for these."""
+    """New list of accepted peer processes, which replaces the stored list. It is separate from the hard state so that
+    only the acceptance of a handshake has to wait for it."""
     received_chunk: ReceivedChunk | None = None
     finalized_snapshot: SnapshotMetadata | None = None
-    """Metadata of the unfinished snapshot once all of its chunks have arrived. It replaces this volume's snapshot."""
+    """Metadata of a snapshot whose chunks have all been written. That snapshot then replaces the volume's current
+    one."""
     compaction: Compaction | None = None
     entries: tuple[Entry, ...] = ()
 
 
 class TermStart(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Entries from `index` up to the next `TermStart` have this term."""
+    """The log index at which a term begins. All entries up to the next `TermStart` have this term."""
 
     index: Index
     term: Term
 
 
 class Restored(msgspec.Struct, frozen=True):
-    """Contents of a volume when it is opened. The log starts after (`base`, `base_term`). `entries` is its contiguous
-    tail; earlier entries are loaded when they are needed."""
+    """Contents of a volume at the time when it is opened.
+
+    `base` and `base_term` identify the last entry that compaction deleted. `entries` holds only the most recent entries
+    of the log. Older ones are loaded from storage when needed.
+    """
 
     member: MemberId
     incarnation: Incarnation
@@ -92,9 +100,9 @@ class Restored(msgspec.Struct, frozen=True):
     base: Index = NO_INDEX
     base_term: Term = NO_TERM
     term_starts: tuple[TermStart, ...] = ()
-    """Terms of the entries between `base` and `entries`."""
+    """Terms of the older log entries that are not included in `entries`."""
     configurations: tuple[Entry, ...] = ()
-    """`CONFIGURATION` entries between `base` and `entries`."""
+    """The `CONFIGURATION` entries among the older log entries that are not included in `entries`."""
     snapshot: SnapshotMetadata | None = None
-    """Snapshot on the volume. It covers the log at least up to `base`."""
+    """Metadata of the volume's snapshot, if it has one. The snapshot covers at least all entries up to `base`."""
     known_processes: tuple[KnownProcess, ...] = ()

@@ -1,6 +1,6 @@
 """State of each role, and what a leader tracks per peer.
 
-This module holds only data. The rules are in the modules that the list names.
+This module holds only data. The modules in parentheses contain the rules that use it.
 
 - `Follower`, `PreCandidate`, `Candidate`, `Leader`: state that is dropped when the role changes (`election`, `lease`);
 - `Progress`: replication to one peer (`replication`), with an `OutgoingSnapshot` while the peer needs one
@@ -30,38 +30,37 @@ from raftq_k8s.raft.types import FOREVER, NEVER, NO_INDEX, Index, Instant, Membe
 
 
 class ReplicationMode(Enum):
-    """The states of etcd's `tracker.Progress`."""
+    """How the leader currently replicates to a peer. The modes are those of etcd's `tracker.Progress`."""
 
     PROBE = "probe"
-    """The matching position is unknown: one append at a time, until a response reveals it."""
+    """The leader does not know where the peer's log matches its own, and sends one append at a time to find out."""
     REPLICATE = "replicate"
     """Appends are pipelined, up to the in-flight limits. A rejection switches back to `PROBE`."""
     SNAPSHOT = "snapshot"
-    """The peer needs compacted entries. It gets a snapshot in chunks, and no entries until it has caught up to
-    there."""
+    """The peer needs entries that were compacted, so the leader sends it a snapshot instead of entries."""
 
 
 class OutgoingSnapshot:
-    """Snapshot that the leader sends to a peer."""
+    """Progress of sending a snapshot to one peer."""
 
     __slots__ = ("advanced_at", "load", "metadata", "offset", "resend_at", "sent_in_round")
 
     def __init__(self, metadata: SnapshotMetadata) -> None:
         self.metadata = metadata
         self.offset = 0
-        """Bytes that the peer has on stable storage, as far as known. The chunk that starts there is in flight."""
+        """Number of snapshot bytes that the peer has confirmed as stored. The current chunk starts at this offset."""
         self.load: LoadChunk | None = None
         """Pending request for the chunk at `offset`, while storage loads it."""
         self.sent_in_round = 0
-        """Round in which the chunk was last sent."""
+        """Number of the heartbeat round in which the current chunk was last sent."""
         self.resend_at: Instant = NEVER
-        """When the chunk counts as lost."""
+        """Earliest time at which the current chunk is sent again if the peer has not acknowledged it."""
         self.advanced_at: Instant = NEVER
-        """When `offset` last grew or, until it does, when the first chunk was sent."""
+        """Time of the last progress: when `offset` last grew or, before that, when the first chunk was sent."""
 
 
 class Progress:
-    """Replication to one peer."""
+    """The leader's replication state for one peer."""
 
     __slots__ = (
         "_in_flight", "_in_flight_bytes", "_max_inflight", "_max_inflight_bytes", "_probe_sent", "load", "match_index",
@@ -72,7 +71,7 @@ class Progress:
         self.match_index = NO_INDEX
         """Last index up to which the peer has this leader's log on stable storage."""
         self.next_index = next_index
-        """Next entry to send."""
+        """Index of the next entry to send to the peer."""
         self.mode = ReplicationMode.PROBE
         self.snapshot: OutgoingSnapshot | None = None
         """Snapshot that is being sent. Set only in mode `SNAPSHOT`."""
@@ -82,7 +81,7 @@ class Progress:
         self._max_inflight = max_inflight
         self._max_inflight_bytes = max_inflight_bytes
         self._in_flight: deque[tuple[Index, int]] = deque()
-        """Last index and size of each unanswered append."""
+        """Last entry index and size in bytes of each append that the peer has not acknowledged yet."""
         self._in_flight_bytes = 0
 
     @property
@@ -118,10 +117,11 @@ class Progress:
         self._probe_sent = False
 
     def record_rejected(self, previous: Index, possible_match: Index) -> bool:
-        """Record that the peer's log does not match at `previous`. Return `False` if the rejection is outdated.
+        """Handle the peer's rejection of an append, by probing its log again after the index `possible_match`.
 
-        A peer that lost synced entries rejects a position below `match_index`. It is probed again with the next round,
-        not immediately, or both would exchange messages as fast as the network allows.
+        `previous` is the index at which the logs did not match. Return `False` and change nothing if the rejection is
+        outdated. That includes a rejection at or below `match_index`, from a peer that lost synced entries. Such a peer
+        is retried only with the next heartbeat, to avoid a busy loop of appends and rejections.
         """
         if previous <= self.match_index or (self.mode is ReplicationMode.PROBE and previous != self.next_index - 1):
             return False
@@ -135,7 +135,7 @@ class Progress:
         self._clear_in_flight()
 
     def start_snapshot(self, metadata: SnapshotMetadata) -> OutgoingSnapshot:
-        """Switch to sending this snapshot. Replication continues with the first entry after it."""
+        """Start sending this snapshot to the peer instead of entries. Replication then resumes after the snapshot."""
         self.mode = ReplicationMode.SNAPSHOT
         self.snapshot = OutgoingSnapshot(metadata)
         self.next_index = Index(metadata.index + 1)
@@ -148,11 +148,11 @@ class Progress:
 
 
 class CatchUpRounds:
-    """Decides whether a peer has caught up (dissertation §4.2.1): a new voter that lacks most of the log would delay
-    every commit.
+    """Tracks whether a peer has caught up with the leader's log (Raft dissertation §4.2.1).
 
-    Replication is divided into rounds. A round ends when the peer has everything that the log held at its start. The
-    peer has caught up while each round is shorter than `max_duration`, the minimum election timeout.
+    Replication is divided into rounds. A round ends when the peer has all entries that existed when the round began.
+    The peer counts as caught up while its rounds take no longer than the minimum election timeout. Promoting a learner
+    before that could delay commits.
     """
 
     __slots__ = ("_goal", "_started_at", "caught_up_since", "last_heard_at")
@@ -180,7 +180,7 @@ class CatchUpRounds:
 
 
 class FollowerRead(msgspec.Struct, frozen=True, gc=False):
-    """A follower asked the leader for a read index."""
+    """Identifies a follower's `ReadIndexRequest` while the leader processes it."""
 
     peer: MemberId
     request_id: int
@@ -190,7 +190,11 @@ ReadOrigin: TypeAlias = ReadContext | FollowerRead
 
 
 class PendingRead(msgspec.Struct, frozen=True, gc=False):
-    """A read at the leader. Confirmed when a quorum has acknowledged `round`, the first one sent after it arrived."""
+    """A read that waits at the leader until a quorum has confirmed the leadership.
+
+    `round` is the first heartbeat round sent after the read arrived. A quorum must acknowledge that round or a later
+    one.
+    """
 
     origin: ReadOrigin
     index: Index
@@ -198,8 +202,11 @@ class PendingRead(msgspec.Struct, frozen=True, gc=False):
 
 
 class ForwardedRead(msgspec.Struct, frozen=True, gc=False):
-    """A read at a follower. Answered by the response to `request_id`, the first request sent after it arrived, or to a
-    later one."""
+    """A read that waits at a follower for a read index from the leader.
+
+    `request_id` is the first `ReadIndexRequest` sent after the read arrived. The response to that request or to a later
+    one completes the read.
+    """
 
     context: ReadContext
     request_id: int
@@ -207,14 +214,14 @@ class ForwardedRead(msgspec.Struct, frozen=True, gc=False):
 
 
 class ReadState:
-    """Reads that a follower forwarded, and the answers for the next output."""
+    """Reads that wait for the leader's answer, and finished reads that the next `Output` will report."""
 
     __slots__ = ("confirmed", "failed", "forwarded", "last_request_id", "retry_at")
 
     def __init__(self, generation: types.Generation) -> None:
         self.last_request_id = generation << 32
-        """Id of the last read index request. Ids are unique across restarts, so that a late response to the previous
-        process cannot answer a read of this one."""
+        """Id of the last `ReadIndexRequest` sent. Ids are unique across restarts, so a late response to the previous
+        process is never mistaken for a current one."""
         self.forwarded: list[ForwardedRead] = []
         """Reads that wait for the leader's answer, ordered by request id."""
         self.retry_at: Instant = FOREVER
@@ -244,7 +251,8 @@ class Follower:
 
 
 class PreCandidate:
-    """Asks whether it could win an election before it increments the term (dissertation §9.6)."""
+    """Role of a node that asks whether it could win an election before it increments its term (Raft dissertation
+    §9.6)."""
 
     __slots__ = ("voters_sync_time", "votes")
 
@@ -265,7 +273,7 @@ class Candidate:
 
 
 class LeadershipTransfer:
-    """Transfer of leadership to another voter (dissertation §3.10)."""
+    """Transfer of leadership to another voter (Raft dissertation §3.10)."""
 
     __slots__ = ("deadline", "id", "target", "timeout_now_round")
 
@@ -274,38 +282,40 @@ class LeadershipTransfer:
         self.target = target
         self.deadline = deadline
         self.timeout_now_round = 0
-        """Round in which `TimeoutNow` was last sent."""
+        """Number of the heartbeat round in which `TimeoutNow` was last sent to the target."""
 
 
 class Leader:
     def __init__(self, elected_at: Instant, first_index: Index) -> None:
         self.elected_at = elected_at
         self.first_index = first_index
-        """First entry of this term. The leader is established once it is committed."""
+        """Index of the first entry of this term. The leader counts as established once that entry is committed."""
         self.progress: dict[MemberId, Progress] = {}
         self.catch_up_rounds: dict[MemberId, CatchUpRounds] = {}
         self.round = 0
         """Number of the last heartbeat round."""
         self.rounds: deque[tuple[int, Instant]] = deque()
-        """Recent rounds and when they were sent."""
+        """Number and send time of each recent heartbeat round."""
         self.next_round_at = elected_at
         self.commit_broadcast_at = FOREVER
-        """When to send a round because followers do not know the latest commit index."""
+        """Time at which to send an extra heartbeat that tells the followers the new commit index."""
         self.refusals: dict[MemberId, Instant] = {}
-        """Until when each peer refuses to vote for others, except in a leadership transfer."""
+        """For each peer, the time until which it has promised not to vote for another leader. A leadership transfer
+        overrides the promise."""
         self.quorum_until_configuration: Configuration | None = None
         """Configuration for which `quorum_until` was computed. `None` if `refusals` has changed since."""
         self.quorum_until: Instant = NEVER
         """Cached result of `lease.quorum_until`. Call that function instead of reading this attribute."""
         self.lease_refusals: dict[MemberId, Instant] = {}
-        """Like `refusals`, but only the firm refusals for rounds sent after the last leadership transfer."""
+        """The promises to refuse votes that count towards the leader lease, as an end time for each peer. Only `firm`
+        responses to heartbeats after `lease_after_round` are included."""
         self.lease_after_round = 0
-        """Last round sent before the last leadership transfer was cancelled."""
+        """Number of the last heartbeat round before a leadership transfer was cancelled. Only later rounds extend the
+        leader lease."""
         self.acknowledged_rounds: dict[MemberId, int] = {}
-        """Last round that each peer acknowledged."""
+        """Number of the last heartbeat round that each peer has acknowledged."""
         self.round_trips: dict[MemberId, Milliseconds] = {}
-        """Time until each peer's first response to its last acknowledged round. It is only reported; no rule uses
-        it."""
+        """Latest heartbeat round-trip time of each peer, in milliseconds. It is used only for reporting."""
         self.pending_reads: deque[PendingRead] = deque()
         """Unconfirmed reads in order of arrival."""
         self.transfer: LeadershipTransfer | None = None
@@ -321,16 +331,16 @@ ROLE_NAMES = {Follower: "follower", PreCandidate: "pre-candidate", Candidate: "c
 
 
 class IncomingSnapshot:
-    """Snapshot that this member receives. All chunks so far were passed to storage, in order."""
+    """Progress of receiving a snapshot from the leader."""
 
     __slots__ = ("_checksum", "metadata", "size", "term")
 
     def __init__(self, metadata: SnapshotMetadata, term: Term) -> None:
         self.metadata = metadata
         self.term = term
-        """Term of the leader that sends it."""
+        """Term of the leader that is sending the snapshot."""
         self.size = 0
-        """Bytes received."""
+        """Number of snapshot bytes received so far."""
         self._checksum = 0
 
     def add(self, data: bytes) -> None:
@@ -356,30 +366,34 @@ class CrashEvidence:
         self.heard: Identity | None = None
         """Leader process that this node last heard from."""
         self.earlier_refusals_until: Instant = NEVER
-        """When the vote refusal periods expire that were not started by an append from `heard`."""
+        """Time until which this node must still refuse votes if the leader in `heard` crashes, because of an earlier
+        leader or its own restart."""
         self.crashed: Identity | None = None
-        """The process in `heard`, if it is known to have crashed. Reset to `None` by a message from any leader."""
+        """The leader process that is believed to have crashed, or `None`. A message from any leader resets it."""
         self.known_at: Instant = NEVER
         self.wrongly_suspected: dict[MemberId, Identity] = {}
-        """For each member, the process that this node heard from again after evidence of its crash."""
+        """Processes that were reported as crashed but turned out to be alive, by member name. Further reports about
+        them are ignored."""
 
 
 class OtherMember(msgspec.Struct, frozen=True):
-    """A member of another cluster that was rejected."""
+    """The last rejected hello from a member of another cluster, and when it arrived."""
 
     hello: Hello
     met_at: Instant
 
 
 class PeerHistory:
-    """What one incarnation of a peer granted and acknowledged to this node. A hello that contradicts it comes from a
-    volume that was rolled back."""
+    """The term, vote and log position that a peer has confirmed to this node.
+
+    If the peer later reports less than this with the same incarnation, its volume was restored from an old copy.
+    """
 
     __slots__ = ("acknowledged_index", "committed_index", "process", "term", "voted")
 
     def __init__(self, process: Identity) -> None:
         self.process = process
-        """Last process of this incarnation that granted a vote or acknowledged entries."""
+        """The peer's most recent process that granted a vote or acknowledged entries."""
         self.term: Term = types.NO_TERM
         """Highest term in which the peer granted a vote or acknowledged entries."""
         self.voted = False

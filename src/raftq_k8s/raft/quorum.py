@@ -1,7 +1,7 @@
-"""Quorums: every decision that Raft makes by counting, and the configurations that are counted.
+"""Quorum calculations for votes, commits and heartbeats, and the membership configurations that they use.
 
-A joint configuration (dissertation §4.3) needs a majority of both halves. Each function checks both, so that callers
-cannot forget one.
+A joint configuration (dissertation §4.3) needs a majority of both the old and the new voters. Each function checks
+both, so that callers cannot forget one.
 """
 
 from bisect import bisect_right
@@ -17,7 +17,7 @@ from raftq_k8s.raft.types import NEVER, NO_INDEX, Incarnation, Index, Instant, M
 
 
 class Configuration(msgspec.Struct, frozen=True):
-    """A membership, prepared for counting. Names are sorted, so that nothing depends on the order of a set."""
+    """A `Membership` in the form that quorum calculations use. Names are sorted, so that results are deterministic."""
 
     membership: Membership
     voters: tuple[MemberId, ...]
@@ -25,7 +25,7 @@ class Configuration(msgspec.Struct, frozen=True):
     halves: tuple[tuple[MemberId, ...], ...]
     """Groups of voters that each need a majority: two in a joint configuration, otherwise one."""
     all_voters: tuple[MemberId, ...]
-    """Voters of either half."""
+    """Names of all voters. In a joint configuration, this includes both the old and the new voters."""
     incarnations: dict[MemberId, Incarnation]
     """Incarnation of every member, learners included."""
 
@@ -61,10 +61,11 @@ def bootstrap_configuration(record: BootstrapRecord) -> Configuration:
 
 
 class ConfigurationHistory:
-    """Configurations in one log, each with the index of its entry.
+    """The membership configurations in a member's log, each with the index of its entry.
 
-    A configuration is in force from the moment it is in the log, committed or not (dissertation §4.1). Truncating the
-    log restores the previous one. The first one comes from the bootstrap record or a snapshot, and is committed.
+    A configuration takes effect as soon as it is in the log, even before it is committed (Raft dissertation §4.1). If
+    its entry is truncated, the previous configuration applies again. The oldest configuration in the history is always
+    committed.
     """
 
     __slots__ = ("_configurations", "_indices", "_last_committed")
@@ -73,7 +74,7 @@ class ConfigurationHistory:
         self._indices = [index]
         self._configurations = [first]
         self._last_committed = -1
-        """Position of the configuration that `take_committed` returned last."""
+        """Position in `_configurations` of the last result of `take_committed`, or -1 if there is none."""
 
     @property
     def latest(self) -> Configuration:
@@ -92,7 +93,7 @@ class ConfigurationHistory:
         return self._configurations[bisect_right(self._indices, commit) - 1 :]
 
     def append(self, entries: Iterable[Entry]) -> bool:
-        """Record the configurations among entries that were appended to the log. Returns whether there were any."""
+        """Record any configurations in newly appended log entries, and return whether there were any."""
         count = len(self._indices)
         for entry in entries:
             if entry.kind is EntryKind.CONFIGURATION and (membership := decode_membership(entry.command)) is not None:
@@ -101,7 +102,7 @@ class ConfigurationHistory:
         return len(self._indices) > count
 
     def truncate(self, first: Index) -> bool:
-        """Drop configurations at `first` and later. Returns whether there were any."""
+        """Drop the configurations at log index `first` and later, and return whether there were any."""
         if self._indices[-1] < first:
             return False
         keep = bisect_right(self._indices, first - 1)
@@ -109,7 +110,7 @@ class ConfigurationHistory:
         return True
 
     def take_committed(self, commit: Index) -> Configuration | None:
-        """Return the latest committed configuration, or `None` if it was returned before."""
+        """Return the latest committed configuration, or `None` if an earlier call has already returned it."""
         following = self._last_committed + 1
         if following == len(self._indices) or self._indices[following] > commit:
             return None
@@ -117,7 +118,7 @@ class ConfigurationHistory:
         return self._configurations[self._last_committed]
 
     def compact(self, base: Index) -> None:
-        """Drop configurations that are needed only for indices below `base`."""
+        """Drop the configurations that had already been superseded at log index `base`."""
         dropped = bisect_right(self._indices, base) - 1
         if dropped > 0:
             del self._indices[:dropped], self._configurations[:dropped]
@@ -200,10 +201,10 @@ def acknowledged_round(rounds: Mapping[MemberId, int], configuration: Configurat
 
 
 def refused_by_quorum_until(refusals: Mapping[MemberId, Instant], configuration: Configuration) -> Instant:
-    """Return the time before which no other leader can be elected, given until when each voter refuses votes.
+    """Return the time until which a quorum of voters refuses votes, or `NEVER` if no quorum does.
 
-    Every quorum that could elect a rival shares a voter with the quorum that refuses longest. Return `NEVER` if fewer
-    than a quorum refuse.
+    `refusals` gives that time for each voter. No other leader can be elected before the result, because any two quorums
+    share a voter.
     """
     return min(
         sorted((refusals.get(voter, NEVER) for voter in half), reverse=True)[majority(len(half)) - 1]

@@ -1,10 +1,10 @@
 """Linearizable reads that write nothing to the log (dissertation §6.4).
 
 **Read index.** A leader may have been replaced without knowing it, so its state alone proves nothing. When a read
-arrives it notes its commit index, the *read index*. Once a quorum has acknowledged, in the same term, a round that was
-*sent after* the read arrived, no other leader had been elected when it arrived: any election shares a voter with that
-quorum. Any state that has applied the log up to the read index may then answer. A round sent earlier proves nothing,
-because a rival may have been elected and acknowledged writes in between.
+arrives it notes its commit index, the *read index*. Once a quorum has acknowledged, in the same term, a heartbeat round
+that was *sent after* the read arrived, no other leader had been elected when it arrived: any election shares a voter
+with that quorum. Any state that has applied the log up to the read index may then answer. A round sent earlier proves
+nothing, because a rival may have been elected and acknowledged writes in between.
 
 **New leaders.** A new leader does not know which earlier entries are committed, but all of them precede its own first
 entry. So a read index is at least the index of that entry, and no read is confirmed before it is committed.
@@ -13,9 +13,9 @@ entry. So a read index is at least the index of that entry, and no read is confi
 otherwise as soon as the earlier reads are confirmed or a heartbeat is due. So at most one round for reads is in flight,
 whatever the load.
 
-**Follower reads.** A follower asks the leader for the read index and answers from its own state. Reads share requests
-as they share rounds: any response to a request sent after the read arrived answers it. Requests are repeated every
-heartbeat, to the current leader, until the maximum election timeout.
+**Follower reads.** A follower asks the leader for the read index and answers from its own state. Several reads can
+share one request: a read is answered by the response to any request that was sent after the read arrived. Requests are
+repeated every heartbeat, to the current leader, until the maximum election timeout.
 
 **Lease reads** (§6.4.1) need no round: until `lease.lease_until` no other leader can be elected, provided that clock
 rates differ by less than `lease.DRIFT_ALLOWANCE` allows.
@@ -34,7 +34,10 @@ MAX_PENDING_READS = 1 << 16
 
 
 def start_read(state: RaftState, context: ReadContext, now: Instant) -> None:
-    """Determine the read index of a new read."""
+    """Start a linearizable read. The leader confirms it with a quorum, and a follower asks the leader.
+
+    The read fails if no leader is known.
+    """
     match state.role:
         case Leader() as leader:
             _add_pending_read(state, leader, context, now)
@@ -45,7 +48,10 @@ def start_read(state: RaftState, context: ReadContext, now: Instant) -> None:
 
 
 def lease_read_index(state: RaftState, now: Instant) -> Index | None:
-    """Return the read index under the leader lease, or `None` if this node has no lease or is not yet established."""
+    """Return the commit index if this node may answer a read under the leader lease, otherwise `None`.
+
+    The node must hold an unexpired lease, and must have committed an entry in its term.
+    """
     leader = state.role
     if not isinstance(leader, Leader) or state.commit < leader.first_index or now >= lease.lease_until(state, leader):
         return None
@@ -64,7 +70,7 @@ def _add_pending_read(state: RaftState, leader: Leader, origin: ReadOrigin, now:
 
 
 def confirm_reads(state: RaftState, now: Instant) -> None:
-    """Answer the reads that a quorum has confirmed, and send a round if others wait for one."""
+    """Complete the reads that a quorum has confirmed. Send a heartbeat if the oldest remaining read needs a new one."""
     leader = state.role
     if not isinstance(leader, Leader):
         return
@@ -140,7 +146,7 @@ def on_read_index_response(state: RaftState, response: ReadIndexResponse, now: I
 
 
 def retry_if_due(state: RaftState, now: Instant) -> None:
-    """Repeat an unanswered request, and fail reads whose deadline has passed."""
+    """Repeat an unanswered `ReadIndexRequest` when a retry is due, and fail the reads that are past their deadline."""
     if now < wake_at(state):
         return
     reads = state.reads

@@ -30,35 +30,37 @@ from raftq_k8s.raft.types import NEVER, Index, Instant, MemberId, Term
 
 
 def propose_change(state: RaftState, leader: Leader, change: membership.ConfigurationChange, now: Instant) -> None:
-    """Append the configuration that follows a change. Raises `ChangeRejected`."""
+    """Append a membership change to the leader's log. Raises `ChangeRejected` if it is invalid or not safe now."""
     if reason := blocked_reason(state, leader):
         raise ChangeRejected(reason)
     after = configuration_of(membership.apply_change(state.configuration.membership, change))
     for member in after.membership.members:
         if not (state.configuration.includes(member) or _supports_cluster_version(state, member)):
             version = after.membership.cluster_version
-            raise ChangeRejected(f"{member.name} has not confirmed that it supports cluster version {version}")
+            raise ChangeRejected(
+                f"cannot add {member.name}: it has not confirmed that it supports cluster version {version}"
+            )
     if isinstance(change, membership.PromoteLearner) and not has_caught_up(state, leader, change.member.name, now):
-        raise ChangeRejected(f"{member.name} has not caught up with the leader's log yet")
+        raise ChangeRejected(f"cannot promote {change.member.name}: it has not caught up with the leader's log yet")
     if after.halves != state.configuration.halves and not is_quorum(_available_members(state, leader, now), after):
         voters = ", ".join(after.all_voters)
         raise ChangeRejected(
-            f"the change would make the cluster unavailable: too few of the voters {voters} are connected and caught "
-            "up to form a quorum"
+            f"cannot change the membership, because the cluster would lose its quorum: too few of the resulting voters "
+            f"({voters}) are connected and caught up"
         )
     _append_configuration(state, leader, after.membership, now)
 
 
 def blocked_reason(state: RaftState, leader: Leader) -> str | None:
-    """Return the reason why no change can be proposed at the moment, or `None` if one can."""
+    """Return why the leader cannot propose a membership change at the moment, or `None` if it can."""
     if state.commit < leader.first_index:
-        return "the leader has not committed an entry in its term yet"
+        return "cannot change the membership yet: the new leader has not committed its first log entry"
     if state.configurations.latest_index > state.commit:
-        return "the previous membership change is not committed yet"
+        return "cannot change the membership yet: the previous change is not committed"
     if state.configuration.is_joint:
-        return "the previous membership change is still in progress (joint configuration)"
+        return "cannot change the membership yet: a replacement of voters is still in progress"
     if leader.transfer is not None:
-        return f"leadership is being transferred to {leader.transfer.target}"
+        return f"cannot change the membership while leadership is being transferred to {leader.transfer.target}"
     return None
 
 
@@ -76,7 +78,7 @@ def has_caught_up(state: RaftState, leader: Leader, peer: MemberId, now: Instant
 
 
 def _available_members(state: RaftState, leader: Leader, now: Instant) -> set[MemberId]:
-    """Return the members that could be part of a quorum now: this one, and connected, responding, caught-up peers."""
+    """Return the leader's own name and the names of all peers that are connected, responding and caught up."""
     responding = {peer for peer in state.peers if peer in state.connected and leader.refusals.get(peer, NEVER) > now}
     return {state.me} | {peer for peer in responding if has_caught_up(state, leader, peer, now)}
 
@@ -130,7 +132,10 @@ def record_acknowledgement(state: RaftState, peer: MemberId, term: Term, now: In
 
 
 def on_commit_advanced(state: RaftState, now: Instant) -> None:
-    """Carry out the consequences of a committed configuration, if there is a new one."""
+    """Act on a newly committed membership change, if there is one.
+
+    This rejects removed members, and lets the leader end a committed joint configuration.
+    """
     configuration = state.configurations.take_committed(state.commit)
     if configuration is not None:
         _on_configuration_committed(state, configuration, now)
@@ -145,7 +150,11 @@ def _may_leave_joint(state: RaftState, leader: Leader) -> bool:
 
 
 def _on_configuration_committed(state: RaftState, configuration: Configuration, now: Instant) -> None:
-    """Disconnect and fence removed members and those that do not support the cluster version."""
+    """Reject the peers that the committed configuration has removed, or that do not support its cluster version.
+
+    If either applies to this node, it stops taking part in Raft. A leader that is no longer a voter transfers its
+    leadership.
+    """
     tombstones, version = configuration.membership.tombstones, configuration.membership.cluster_version
     state.removal_requests = {member: None for member in state.removal_requests if configuration.includes(member)}
     for process in state.accepted_processes:
@@ -163,9 +172,13 @@ def _on_configuration_committed(state: RaftState, configuration: Configuration, 
 
 def unsupported_version(state: RaftState, member: MemberId, version: int) -> Rejection:
     return Rejection(
-        "version", f"cluster {state.identity.cluster} uses cluster version {version}, which {member} does not support"
+        "version",
+        f"{member} runs a raftq version that is too old for cluster {state.identity.cluster} (cluster version "
+        f"{version}); upgrade {member}",
     )
 
 
 def removed_member(state: RaftState, member: MemberId) -> Rejection:
-    return Rejection("removed", f"this incarnation of {member} was removed from cluster {state.identity.cluster}")
+    return Rejection(
+        "removed", f"{member} was removed from cluster {state.identity.cluster} and cannot rejoin with the same volume"
+    )

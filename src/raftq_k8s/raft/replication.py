@@ -23,12 +23,12 @@ from raftq_k8s.raft.state import RaftState
 from raftq_k8s.raft.types import FOREVER, NO_INDEX, NO_TERM, Index, Instant, MemberId, Milliseconds, Term
 
 COMMIT_BROADCAST_DELAY: Milliseconds = 5.0
-"""Delay before the leader sends a new commit index to the followers. It is short, because clients read from followers.
-Under load, the next append carries the commit index, and no extra message is sent."""
+"""Milliseconds that the leader waits before it sends a new commit index in an extra heartbeat. If a new proposal
+arrives first, its append carries the commit index instead."""
 
 
 def send_round(state: RaftState, leader: Leader, now: Instant) -> None:
-    """Send a heartbeat to every peer, with the entries that it lacks."""
+    """Start a new heartbeat round: send every peer an append, with missing entries where flow control allows."""
     lease.start_round(state, leader, now)
     for peer in state.peers:
         sent = replicate(state, leader, peer)
@@ -43,7 +43,10 @@ def send_round_if_due(state: RaftState, now: Instant) -> None:
 
 
 def replicate(state: RaftState, leader: Leader, peer: MemberId) -> bool:
-    """Send a peer the entries that it lacks, within its in-flight limits. Returns whether anything was sent."""
+    """Send a peer the entries that it lacks, within its in-flight limits. Return whether any entries were sent.
+
+    If the entries are no longer in memory, request them from storage or start sending a snapshot.
+    """
     progress = leader.progress[peer]
     if progress.next_index <= state.log.base:
         snapshots.start_sending(state, leader, peer)
@@ -66,9 +69,9 @@ def _load_missing_entries(state: RaftState, progress: Progress) -> None:
 
 
 def send_loaded_entries(state: RaftState, request: LoadEntries, entries: tuple[Entry, ...]) -> None:
-    """Send loaded entries to every peer that waits for them.
+    """Send the entries that storage has loaded to every peer that is waiting for them.
 
-    If `entries` is empty because they were compacted meanwhile, the next round decides what the peer gets instead.
+    `entries` is empty if they were compacted in the meantime. The peer is then retried with the next heartbeat.
     """
     leader = state.role
     if not isinstance(leader, Leader):
@@ -141,17 +144,17 @@ def on_append_response(state: RaftState, response: AppendResponse, now: Instant)
 
 
 def continue_replication(state: RaftState, peer: MemberId, now: Instant) -> None:
-    """Advance the commit index and resume replication, after a peer may have made progress through a snapshot."""
+    """Advance the commit index and send a peer further entries, after the peer has answered a snapshot chunk."""
     if isinstance(state.role, Leader):
         advance_commit(state, now)
         replicate(state, state.role, peer)
 
 
 def advance_commit(state: RaftState, now: Instant) -> None:
-    """Advance the commit index to what a quorum has on stable storage.
+    """Advance the leader's commit index to the last entry that a quorum has on stable storage.
 
-    Entries of earlier terms are never committed by counting, only together with an entry of the current term: otherwise
-    a later leader could overwrite them (paper §5.4.2, figure 8).
+    That entry must belong to the current term. An entry of an earlier term could still be overwritten by a later
+    leader, even if a quorum has it (Raft paper §5.4.2, figure 8).
     """
     leader = state.role
     if not isinstance(leader, Leader) or state.commit == state.log.last_index:
@@ -193,7 +196,10 @@ def on_append_entries(state: RaftState, append: AppendEntries, now: Instant) -> 
 
 
 def _acknowledge(state: RaftState, append: AppendEntries, match: Index) -> None:
-    """Acknowledge what is synced: immediately if there is nothing new, otherwise after the write."""
+    """Send a successful `AppendResponse` that covers only entries which are synced to disk.
+
+    If the append carried entries that are not synced yet, the response waits for their write.
+    """
     if append.entries and match > state.log.stable:
         state.send_after_writes(_success(state, append, match))
     else:

@@ -101,7 +101,7 @@ def on_snapshot_response(state: RaftState, response: SnapshotResponse, now: Inst
 
 
 def is_sending(state: RaftState, now: Instant) -> bool:
-    """Return whether a peer is making progress with this volume's snapshot. Replacing it would restart the transfer."""
+    """Return whether a snapshot transfer from this leader made progress within the last maximum election timeout."""
     if not isinstance(state.role, Leader):
         return False
     return any(
@@ -141,7 +141,10 @@ def on_snapshot_chunk(state: RaftState, chunk: SnapshotChunk, now: Instant) -> N
 
 
 def _incoming_snapshot(state: RaftState, chunk: SnapshotChunk) -> IncomingSnapshot | None:
-    """Return the incoming snapshot to which the chunk belongs, or `None` if the leader has since sent a later one."""
+    """Return the progress of the snapshot that the chunk belongs to, starting a new snapshot if necessary.
+
+    Return `None` if the chunk belongs to an outdated snapshot.
+    """
     known = state.incoming_snapshot
     if (
         known is None
@@ -171,7 +174,7 @@ def _accept_chunk(state: RaftState, chunk: SnapshotChunk, incoming: IncomingSnap
 
 
 def _answer(state: RaftState, chunk: SnapshotChunk, size: int, *, installed: bool) -> None:
-    """Respond once the received bytes are synced."""
+    """Send a `SnapshotResponse` as soon as the received bytes are synced to disk."""
     state.send_after_writes(
         SnapshotResponse(
             state.me,
@@ -188,8 +191,5 @@ def _answer(state: RaftState, chunk: SnapshotChunk, size: int, *, installed: boo
 
 
 def is_receiving(state: RaftState) -> bool:
-    """Return whether this node is receiving a snapshot that it still needs.
-
-    Storage holds only one unfinished snapshot.
-    """
+    """Return whether this node is receiving a snapshot that is ahead of its commit index."""
     return state.incoming_snapshot is not None and state.incoming_snapshot.metadata.index > state.commit

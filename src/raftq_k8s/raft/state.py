@@ -21,11 +21,11 @@ from raftq_k8s.raft.quorum import Configuration, ConfigurationHistory, configura
 from raftq_k8s.raft.types import NEVER, NO_INDEX, NO_TERM, Index, Instant, MemberId, Milliseconds, Term, TransferId
 
 MAX_LOADED_BYTES = 1 << 17
-"""Maximum size of the entries loaded for one apply batch. Not limited by the message size: they are not sent."""
+"""Maximum size in bytes of one batch of entries that is loaded from storage for the state machine."""
 
 MAX_APPLY_BATCH = TRIM_STEP
-"""Maximum number of entries to apply per output, so that the driver can process messages in between and applied entries
-are evicted as fast as they are applied."""
+"""Maximum number of cached entries that one `Output` passes to the state machine. The limit lets the node process
+messages between batches, and lets cache eviction keep up."""
 
 
 class RaftState:
@@ -60,9 +60,9 @@ class RaftState:
         self.configuration: Configuration
         """Latest configuration in the log, committed or not."""
         self.peers: tuple[MemberId, ...]
-        """All other members."""
+        """Names of all other members, both voters and learners."""
         self.is_voter: bool
-        """Whether this incarnation is a voter in `configuration`."""
+        """Whether this member, with its current incarnation, is a voter in `configuration`."""
         self.adopt_configuration()
         self.config = config
         self.rng = rng
@@ -72,7 +72,7 @@ class RaftState:
         self.vote = hard_state.vote
         self.longest_refusal_period = hard_state.longest_refusal_period
         self.known_processes = {Member(peer.member, peer.incarnation): peer for peer in known_processes}
-        """Latest accepted process of each incarnation."""
+        """The most recent process that this node has accepted for each peer incarnation. It is stored on the volume."""
         self.known_processes_changed = False
         """Whether `known_processes` has changed since the last write."""
 
@@ -80,57 +80,60 @@ class RaftState:
         self.eligible = True
         """Whether this node may start elections."""
         self.paused = False
-        """Whether the leader changes the membership only on request."""
+        """Whether automatic membership changes, such as promotions and removals, are paused."""
         self.fenced: Rejection | None = None
-        """The rejection that permanently excluded this process from Raft, or `None` if it is not fenced."""
+        """The rejection that made this process stop taking part in Raft permanently, or `None` while it takes part."""
         self.refuse_votes_until: Instant = NEVER
-        """End of the vote refusal period."""
+        """Time until which this node refuses votes, because it recently heard from a leader or has just started."""
         self.crash_evidence = progress.CrashEvidence()
         self.refuse_forced_votes_until: Instant = NEVER
-        """End of the refusal period after a restart. It covers votes for a leadership transfer too."""
+        """Time until which this node refuses all votes after it has started, even those for a leadership transfer."""
         self.last_cancelled_transfer: tuple[Term, TransferId] = (NO_TERM, types.NO_TRANSFER)
-        """Latest leadership transfer known to be cancelled. All earlier ones are cancelled too."""
+        """Term and id of the latest leadership transfer known to be cancelled. All earlier transfers count as
+        cancelled."""
         self.election_at: Instant = NEVER
         """When the election timeout expires."""
         self.yield_until: Instant = NEVER
-        """Time before which this node starts no election, because it has granted a vote or pre-vote."""
+        """Time until which this node starts no election, so that a candidate that it voted for has time to win."""
         self.now: Instant = NEVER
-        """Time of the last call to `Consensus`. It also serves as the time at which writes are issued."""
+        """The current time, as last passed to a method of `Consensus`."""
         self.snapshot = snapshot
-        """Snapshot of this volume. A received snapshot counts as soon as its last chunk was passed to storage."""
+        """Metadata of the volume's snapshot, or `None`. A snapshot from the leader is recorded here as soon as its last
+        chunk arrives, before it is synced."""
         self.incoming_snapshot: progress.IncomingSnapshot | None = None
         self.received_chunk: ReceivedChunk | None = None
-        """Chunk of the incoming snapshot for the next write."""
+        """Snapshot chunk from the leader that the next write will store."""
         self._finalized_snapshot: SnapshotMetadata | None = None
         """Metadata of the incoming snapshot, if `received_chunk` is its last chunk."""
         self._installing: tuple[Receipt, SnapshotMetadata] | None = None
-        """Finalized snapshot whose write is in progress."""
+        """Write id and metadata of a fully received snapshot, while its last chunk is being synced to disk."""
         self._compacting: tuple[Receipt, Compaction] | None = None
         self._keep_after: Index = NO_INDEX
-        """Last index up to which entries are neither needed by this node nor kept for slow peers."""
+        """Index up to which the log may be compacted. Later entries are kept."""
         if snapshot is not None:
             self.snapshot_saved(snapshot)
         self._snapshot_to_install = snapshot
         """Snapshot that the next output asks the state machine to install."""
         self._apply_after = snapshot.index if snapshot is not None else NO_INDEX
-        """Index of the snapshot that the state machine must install before any entry is applied."""
+        """Index of the last snapshot given to the state machine. No entries are applied until that snapshot is
+        loaded."""
         self.commit = self._apply_after
         self.applying = self._apply_after
-        """Last index that was passed to the state machine."""
+        """Index of the last entry that was passed to the state machine. It may not have been applied yet."""
         self.applied = NO_INDEX
         self._load_requests: list[output.LoadRequest] = []
         self._loads_in_progress: set[LoadEntries] = set()
         self._loaded_entries: tuple[Entry, ...] = ()
-        """Loaded entries, ready to be applied."""
+        """Committed entries that were loaded from storage and are waiting to be applied."""
         self.accepted: dict[MemberId, Identity] = {}
-        """Process of each peer whose handshake was accepted."""
+        """The process that this node has accepted in a handshake, for each peer name."""
         self.connected: set[MemberId] = set()
         self.protocol_versions: dict[MemberId, VersionRange] = {}
         self.peer_histories: dict[MemberId, progress.PeerHistory] = {}
         self.other_members: dict[MemberId, progress.OtherMember] = {}
-        """Members of other clusters that have sent a hello (`other_clusters`)."""
+        """Members of other clusters that have tried to connect to this node, by name."""
         self.meets_peers_until: Instant | None = None
-        """Earliest time for the first election of a cluster that was restored or recovered. `None` for any other."""
+        """Earliest time for the first election of a recovered or restored cluster. `None` in all other clusters."""
         self.wanted_version = config.automatic_version
         """Version to which the leader raises the cluster version once every member supports it."""
         self.removal_requests: dict[Member, None] = {}
@@ -147,14 +150,14 @@ class RaftState:
 
         self.outbox = output.Outbox()
         self.own_votes: list[VoteResponse] = []
-        """A candidate's synced votes for itself that are not counted yet."""
+        """This candidate's votes for itself that are synced to disk and waiting to be counted."""
         self._messages: list[Message] = []
         self._handshakes: list[output.PeerAccepted | output.PeerRejected] = []
 
     # ------------------------------------------------------------------------------------------------------- membership
 
     def adopt_configuration(self) -> None:
-        """Use the latest configuration in the log."""
+        """Update `configuration`, `peers` and `is_voter` from the latest configuration in the log."""
         configuration = self.configurations.latest
         self.configuration = configuration
         self.peers = configuration.peers_of(self.me)
@@ -166,10 +169,10 @@ class RaftState:
 
     @property
     def may_campaign(self) -> bool:
-        """Whether this node is a voter in any configuration that may still be in force.
+        """Whether this node is a voter in the last committed configuration or in a later one.
 
-        A removed voter may campaign until the removal is known to be committed: its log may be the only one that is up
-        to date enough to win (dissertation §4.2.2).
+        A removed voter may therefore campaign until it knows that its removal is committed. Its log may be the only one
+        that is up-to-date enough to win (Raft dissertation §4.2.2).
         """
         return self.is_voter or any(
             self.me in earlier.all_voters and earlier.includes(self._own_member)
@@ -177,32 +180,34 @@ class RaftState:
         )
 
     def replace_entries(self, entries: Sequence[Entry]) -> None:
-        """Truncate the log before the first of `entries`, and append them."""
+        """Write `entries` to the log in place of all entries from their first index onwards, and update the
+        configuration."""
         self.log.overwrite(entries)
         truncated = self.configurations.truncate(entries[0].index)
         if self.configurations.append(entries) or truncated:
             self.adopt_configuration()
 
     def is_current_member(self, peer: MemberId) -> bool:
-        """Return whether the peer's accepted process has the incarnation that is in the configuration.
+        """Return whether the peer has completed the handshake with the incarnation that the configuration lists for it.
 
-        Only the votes and acknowledgements of such a process count.
+        Votes and acknowledgements count only from such peers.
         """
         accepted = self.accepted.get(peer)
         return accepted is not None and accepted.incarnation == self.configuration.incarnations.get(peer)
 
     @property
     def change_in_progress(self) -> bool:
-        """Whether the latest configuration is joint, or not known to be committed."""
+        """Whether a membership change is unfinished: the latest configuration is joint, or not known to be
+        committed."""
         return self.configurations.latest_index > self.commit or self.configuration.is_joint
 
     @property
     def cluster_version(self) -> int:
-        """Committed cluster version: the version of commands and formats that every member supports."""
+        """The committed cluster version, which decides which commands and formats may be used."""
         return self.configurations.at(self.commit).membership.cluster_version
 
     def membership_at(self, index: Index) -> Membership:
-        """Return the membership for a snapshot at `index`, which must be applied and not compacted."""
+        """Return the membership at log index `index`. That entry must be applied and not yet compacted."""
         return self.configurations.at(index).membership
 
     def member(self, name: MemberId) -> Member:
@@ -231,12 +236,13 @@ class RaftState:
 
     @property
     def accepted_processes(self) -> list[Identity]:
-        """Accepted processes, followed by those whose acceptance waits for a write."""
+        """Peer processes whose handshake was accepted, including those whose acceptance is still being written to
+        disk."""
         waiting = [each.identity for each in self.outbox.waiting if isinstance(each, output.PeerAccepted)]
         return [*self.accepted.values(), *waiting]
 
     def reject_process(self, process: Identity, rejection: Rejection) -> None:
-        """Reject a handshake, or revoke its acceptance."""
+        """Reject a peer process, and revoke any earlier or pending acceptance of its handshake."""
         known = self.accepted.get(process.member)
         if known is not None and known.is_same_process(process):
             del self.accepted[process.member]
@@ -299,7 +305,7 @@ class RaftState:
 
     @property
     def cancelled_transfer(self) -> TransferId:
-        """Latest cancelled leadership transfer of the current term."""
+        """Id of the latest leadership transfer that was cancelled in the current term, or `NO_TRANSFER`."""
         term, transfer = self.last_cancelled_transfer
         return transfer if term == self.term else types.NO_TRANSFER
 
@@ -314,15 +320,18 @@ class RaftState:
     def snapshot_saved(self, metadata: SnapshotMetadata) -> None:
         """Record that the volume has this snapshot, and decide how much of the log may be compacted.
 
-        Of the entries that the snapshot covers, only the last ones are kept for slow peers. Entries evicted from memory
-        are not kept, because a thousand large entries would fill the volume.
+        Up to `entries_kept_behind_snapshot` of the covered entries stay in the log for slow peers. Only entries that
+        are still in memory stay, so that large entries cannot fill the volume.
         """
         self.snapshot = metadata
         evicted = min(metadata.index, Index(self.log.first_cached - 1))
         self._keep_after = max(Index(metadata.index - self.config.entries_kept_behind_snapshot), evicted)
 
     def install_snapshot(self, last_chunk: ReceivedChunk, metadata: SnapshotMetadata) -> None:
-        """Replace the log by a received snapshot. The state machine gets it once the last chunk is synced."""
+        """Replace the log with a snapshot received from the leader.
+
+        The state machine is told to load the snapshot only after its last chunk is synced.
+        """
         self.received_chunk, self._finalized_snapshot = last_chunk, metadata
         self.log.reset_to_snapshot(metadata.index, metadata.term, self.commit)
         self.configurations = ConfigurationHistory(configuration_of(metadata.membership), metadata.index)
@@ -334,15 +343,15 @@ class RaftState:
         self._load_requests.append(request)
 
     def load_entries(self, request: LoadEntries) -> None:
-        """Request entries from storage. Equal requests share one answer."""
+        """Ask storage to load entries, unless an identical request is already in progress."""
         if request not in self._loads_in_progress:
             self._loads_in_progress.add(request)
             self._load_requests.append(request)
 
     def entries_loaded(self, request: LoadEntries, entries: tuple[Entry, ...]) -> tuple[Entry, ...]:
-        """Return the loaded entries, or an empty tuple if they are no longer in the log.
+        """Complete a load request. Return the loaded entries, or an empty tuple if they are no longer in the log.
 
-        Uncommitted entries may have been overwritten meanwhile, and committed ones compacted.
+        While they were loading, uncommitted entries may have been overwritten and committed ones compacted.
         """
         self._loads_in_progress.discard(request)
         if (
@@ -359,11 +368,11 @@ class RaftState:
     # ----------------------------------------------------------------------------------------------------------- output
 
     def save_hard_state(self) -> None:
-        """Write the hard state with the next output."""
+        """Mark the hard state (such as the term or vote) as changed, so that the next `Output` writes it."""
         self.outbox.hard_state_changed = True
 
     def send(self, outgoing: Outgoing) -> None:
-        """Send a message as soon as the current hard state is synced, which is usually immediately."""
+        """Send a message as soon as the current term and vote are synced to disk. Usually they already are."""
         if self.outbox.may_send_now(outgoing, self._count_dropped):
             self._release(outgoing)
 
@@ -371,11 +380,14 @@ class RaftState:
         self.count_ignored("outbox-full")
 
     def send_after_writes(self, outgoing: Outgoing) -> None:
-        """Send a message as soon as everything changed so far is synced."""
+        """Send a message as soon as all changes made so far are synced to disk."""
         self.outbox.add_after_writes(outgoing)
 
     def persisted(self, receipt: Receipt) -> None:
-        """Record that all writes up to `receipt` are on stable storage, and release what waited for them."""
+        """Record that all writes up to `receipt` are on stable storage, and send the messages that waited for them.
+
+        This also completes any log compaction or snapshot installation in those writes.
+        """
         self.outbox.record_persisted(receipt, self.now)
         persisted = self.outbox.persisted
         self.log.persisted(receipt)
@@ -428,7 +440,7 @@ class RaftState:
 
     @property
     def _has_output(self) -> bool:
-        """Whether there may be any output. This is a cheap check for the common case that there is none."""
+        """Whether `take_output` may have anything to return. This cheap check avoids building an empty `Output`."""
         return bool(
             self._messages
             or self.outbox.has_without_receipt
@@ -446,7 +458,10 @@ class RaftState:
         )
 
     def _take_entries_to_apply(self) -> tuple[Entry, ...]:
-        """Return the next committed entries, or none while waiting for a snapshot or for loaded entries."""
+        """Return the next batch of committed entries to apply.
+
+        The batch is empty while the state machine loads a snapshot, or while the entries are being loaded from storage.
+        """
         first = Index(self.applying + 1)
         if first > self.commit or self.applied < self._apply_after:
             return ()

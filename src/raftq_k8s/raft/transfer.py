@@ -33,15 +33,18 @@ def invalid_target_reason(state: RaftState, target: MemberId) -> str | None:
     if target == state.me:
         return f"{target} is already the leader"
     if target not in state.configuration.voters:
-        return f"{target} is not a voter of this cluster; the voters are {', '.join(state.configuration.voters)}"
+        return (
+            f"cannot transfer leadership to {target}, because it is not a voter; the voters are "
+            f"{', '.join(state.configuration.voters)}"
+        )
     return None
 
 
 def best_target(state: RaftState, leader: Leader, candidates: Collection[MemberId]) -> MemberId | None:
-    """Return the other voter among `candidates` with the longest matching log, or `None` if there is no such voter.
+    """Return the voter among `candidates` that has replicated the most of the log, or `None` if there is no voter.
 
-    A tie goes to the voter that acknowledged the latest round, because a member that has just failed may have an
-    equally long log.
+    The leader itself is excluded. A tie goes to the voter that acknowledged the most recent heartbeat, because the
+    other one may have just failed.
     """
     voters = [peer for peer in state.peers if peer in candidates and peer in state.configuration.voters]
     return max(
@@ -65,7 +68,10 @@ def begin(state: RaftState, leader: Leader, target: MemberId, now: Instant) -> N
 
 
 def send_timeout_now(state: RaftState) -> None:
-    """Tell the target to start an election once it has the whole log. Repeat that every round, as messages get lost."""
+    """Send `TimeoutNow` to the target of the leadership transfer, if the target has the whole log.
+
+    The message is sent once per heartbeat round, in case it gets lost.
+    """
     leader = state.role
     if not isinstance(leader, Leader) or leader.transfer is None:
         return
@@ -77,7 +83,7 @@ def send_timeout_now(state: RaftState) -> None:
 
 
 def transfer_after_removal(state: RaftState, leader: Leader, now: Instant) -> None:
-    """Step down and tell the best voter to campaign, after a committed configuration removed this leader as a voter."""
+    """Make a leader that was removed as a voter step down, and tell the most up-to-date voter to start an election."""
     target = best_target(state, leader, state.configuration.voters)
     assert target is not None  # a configuration has at least one voter, and this node is not a voter
     state.send(TimeoutNow(state.me, target, state.term, TransferId(leader.last_transfer + 1)))
@@ -85,7 +91,10 @@ def transfer_after_removal(state: RaftState, leader: Leader, now: Instant) -> No
 
 
 def cancel(state: RaftState, leader: Leader, now: Instant) -> None:
-    """Cancel the transfer, if there is one. Its votes are refused from now on, and the lease starts again."""
+    """Cancel the leadership transfer, if there is one, and tell the followers.
+
+    The leader lease is valid again only after a quorum has acknowledged a new heartbeat.
+    """
     if leader.transfer is None:
         return
     state.record_cancelled_transfer(state.term, leader.transfer.id)
@@ -104,10 +113,10 @@ def wake_at(leader: Leader) -> Instant:
 
 
 def vote_refusal_remaining(state: RaftState, request: VoteRequest, now: Instant) -> Milliseconds:
-    """Return for how many more milliseconds this node refuses the request, regardless of its log and its vote.
+    """Return for how many more milliseconds this node refuses this vote request, or 0 if it may consider it.
 
-    The request of a leadership transfer that was not cancelled overrides the vote refusal period, except after a
-    restart.
+    A node normally refuses votes for a while after it hears from a leader. A request that belongs to an active
+    leadership transfer is refused only if this node has just restarted.
     """
     if request.transfer_id != NO_TRANSFER and not _is_cancelled(state, Term(request.term - 1), request.transfer_id):
         return lease.restart_refusal_remaining(state, now)
@@ -115,10 +124,10 @@ def vote_refusal_remaining(state: RaftState, request: VoteRequest, now: Instant)
 
 
 def may_campaign_now(state: RaftState, message: TimeoutNow, now: Instant) -> bool:
-    """Return whether this node may act on a `TimeoutNow`.
+    """Return whether this node may start an election in response to a `TimeoutNow`.
 
-    Its vote for itself also overrides the vote refusal period, so after a restart it must wait until that period
-    expires.
+    It must be an eligible voter, and the transfer must be neither outdated nor cancelled. A node that refuses all votes
+    because it has just restarted must not vote for itself either.
     """
     return (
         message.term >= state.term
@@ -131,5 +140,8 @@ def may_campaign_now(state: RaftState, message: TimeoutNow, now: Instant) -> boo
 
 
 def _is_cancelled(state: RaftState, term: Term, transfer: TransferId) -> bool:
-    """Return whether a transfer is cancelled. Hearing from a later leader cancels all transfers of earlier terms."""
+    """Return whether a leadership transfer is known to be cancelled.
+
+    A message from the leader of a later term cancels all transfers of earlier terms.
+    """
     return (term, transfer) <= state.last_cancelled_transfer

@@ -1,4 +1,4 @@
-"""Types that give a meaning to an `int`, `str` or `float`."""
+"""Basic types of the Raft core, such as terms, log indices, member names and times."""
 
 from typing import NewType, TypeAlias
 
@@ -13,7 +13,7 @@ TransferId = NewType("TransferId", int)
 """Sequence number of a leadership transfer within one leader's term."""
 
 MemberId = NewType("MemberId", str)
-"""Name of a member. Stable across restarts and address changes: `NAME-0` in a StatefulSet."""
+"""Name of a member, such as the pod name `raftq-0`. It stays the same across restarts and address changes."""
 
 ClusterId = NewType("ClusterId", str)
 Incarnation = NewType("Incarnation", str)
@@ -24,13 +24,13 @@ BootId = NewType("BootId", str)
 
 Milliseconds: TypeAlias = float
 Instant: TypeAlias = float
-"""Milliseconds on the caller's monotonic clock. The origin is arbitrary."""
+"""A point in time, in milliseconds on the caller's monotonic clock."""
 
 NEVER: Instant = float("-inf")
 FOREVER: Instant = float("inf")
 
 NO_INDEX = Index(0)
-"""The position before the first entry."""
+"""The log index before the first entry. It stands for "no entry"."""
 
 NO_TERM = Term(0)
 
@@ -38,5 +38,5 @@ NO_TRANSFER = TransferId(0)
 """Stands for no leadership transfer. It is lower than every transfer id."""
 
 MAX_TERM_JUMP = 1 << 32
-"""Maximum step from the current term to a term observed outside of Raft, for example in a pod annotation. Without it,
-anyone who can edit a pod could exhaust the range of terms."""
+"""Maximum amount by which a term seen outside of Raft, for example in a pod annotation, may exceed the current term.
+The limit keeps anyone who can edit a pod from jumping to the highest possible term."""

@@ -20,13 +20,15 @@ from raftq_k8s.state import json_text
 Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 
 MAX_TRANSACTION_SIZE: Final = 64
-"""Maximum number of conditions, of revisions in a condition, and of operations in a transaction."""
+"""Maximum number of conditions in a transaction. The same limit applies to its operations, and to the revisions listed
+in one condition."""
 
 MAX_REASON_LENGTH: Final = 1024
-"""Maximum number of characters in a reason or a name."""
+"""Maximum number of characters in a pause reason, or in the name of a holder, election, container or pod."""
 
 MAX_ADVANCE_MS: Final = 1 << 32
-"""Maximum step of one `AdvanceTime`. It keeps the sum of all steps far below the largest integer in an entry."""
+"""Maximum number of milliseconds by which one `AdvanceTime` command may advance the clock. The limit keeps the clock
+far from overflowing."""
 
 
 class ReplaceDocument(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="replace"):
@@ -43,7 +45,7 @@ class PutKey(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="put"):
 
 
 class PutKeyIf(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="put-if"):
-    """Set a key if its revision is `expected` when the command is applied. With 0, the key must not exist."""
+    """Set a key only if its current revision is `expected`. An `expected` of 0 means that the key must not exist."""
 
     key: str
     value: bytes
@@ -69,7 +71,7 @@ class RevisionCondition(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Condition on the revision of a key or of the whole document, in a transaction or at the end of an upload."""
 
     key: str | None
-    """Key to check, or `None` for the whole document, which always exists and has the revision of its last change."""
+    """Key whose revision is checked, or `None` to check the revision of the whole document."""
     revisions: Annotated[tuple[Count, ...], msgspec.Meta(max_length=MAX_TRANSACTION_SIZE)] | None
     """Accepted revisions, where 0 means that the key does not exist. `None` accepts any revision of an existing key."""
 
@@ -81,15 +83,17 @@ class RevisionCondition(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Transaction(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="transaction"):
-    """Check all conditions, then carry out all operations in order, or none. The size limit applies to the resulting
-    document, not to intermediate ones."""
+    """Apply several operations atomically and in order, provided that all conditions hold.
+
+    The document size limit applies only to the final result.
+    """
 
     conditions: Annotated[tuple[RevisionCondition, ...], msgspec.Meta(max_length=MAX_TRANSACTION_SIZE)]
     operations: Annotated[tuple[Operation, ...], msgspec.Meta(max_length=MAX_TRANSACTION_SIZE)]
 
 
 class UploadKeys(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="upload"):
-    """Add the members of this JSON object to the document that the session is uploading.
+    """Add the keys of the JSON object `members` to the document that the session is uploading.
 
     Readers do not see them before `FinishUpload`. The command is valid only in a session, and requires cluster version
     `UPLOAD_VERSION` or later.
@@ -110,15 +114,13 @@ class FinishUpload(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="
 
 
 class OpenSession(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="open-session"):
-    """Open a session. Its id is the index of this command."""
+    """Open a client session. The log index of this command becomes the session's id."""
 
 
 class SessionCommand(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="in-session"):
-    """A `DocumentCommand` or `UploadCommand` that takes effect once, however often it is repeated with the same
-    sequence number.
+    """Wraps a `DocumentCommand` or `UploadCommand` so that retries with the same `sequence` take effect only once.
 
-    Clients use increasing sequence numbers, and never have more unanswered commands than the number of replies that a
-    session keeps.
+    A client must use increasing sequence numbers. It may have at most 32 unanswered commands (`KEPT_REPLIES`).
     """
 
     session: Count
@@ -133,13 +135,13 @@ class CloseSession(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="
 
 
 class AdvanceTime(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="elapse"):
-    """Advance the clock of the state machine, which expires idle sessions. Only the leader proposes this command."""
+    """Advance the replicated clock and expire idle sessions. Only the leader proposes this command."""
 
     milliseconds: Annotated[int, msgspec.Meta(ge=0, le=MAX_ADVANCE_MS)]
 
 
 class PauseCluster(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="pause"):
-    """Stop automatic changes: no member is promoted or removed, and no leadership is transferred."""
+    """Pause automatic promotions, member removals and leadership transfers. A failed leader is still replaced."""
 
     reason: Annotated[str, msgspec.Meta(max_length=MAX_REASON_LENGTH)]
 
@@ -154,7 +156,7 @@ class ApplicationStarting(msgspec.Struct, frozen=True, array_like=True, gc=False
     term: Count
     holder: Annotated[str, msgspec.Meta(max_length=MAX_REASON_LENGTH)]
     stops_within_ms: Count
-    """Time within which the application stops after another leader is elected, whatever happens to the holder."""
+    """Milliseconds that the next leader must wait for this application to stop, unless it is reported as stopped."""
 
 
 class ApplicationStopped(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="stopped"):
@@ -164,31 +166,31 @@ class ApplicationStopped(msgspec.Struct, frozen=True, array_like=True, gc=False,
 
 
 class ElectionStarting(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="election-starting"):
-    """The leader of `term` is about to allow a candidate to start its singleton.
+    """Records that the leader of `term` is about to allow a candidate to start a singleton.
 
     The command may be proposed only in that term, and requires cluster version `ELECTION_VERSION` or later.
     """
 
     election: Annotated[str, msgspec.Meta(max_length=MAX_REASON_LENGTH)]
     token: Count
-    """Fencing token, which identifies this start. It is higher than the token of every earlier start in any
-    election."""
+    """Fencing token of this run of the singleton. It must be higher than all earlier tokens of all singletons."""
     term: Count
     container: Annotated[str, msgspec.Meta(max_length=MAX_REASON_LENGTH)]
-    """Container in which the singleton runs, if a restart of that container proves that the singleton has exited.
-    Otherwise empty."""
+    """Identifies the singleton's container, so that a container restart can prove that the singleton has exited. Empty
+    if a restart would not prove that."""
     pod: Annotated[str, msgspec.Meta(max_length=MAX_REASON_LENGTH)]
     """Name of the singleton's pod, for display."""
     stops_within_ms: Count
-    """Time within which the singleton stops if its lease is not renewed."""
+    """Milliseconds within which the singleton stops if its lease is not renewed. A value above `LONGEST_LEASE` means
+    that it keeps running (`--on-outage keep`)."""
     key_digest: Annotated[bytes, msgspec.Meta(max_length=64)]
-    """SHA-256 of the random key with which the candidate later proves that this start is its own."""
+    """SHA-256 of the candidate's random key. The candidate later presents the key to prove that it is the holder."""
     started_at: Count
     """Start time in seconds since the epoch, for display."""
 
 
 class ElectionStopped(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="election-stopped"):
-    """The singleton that was started with this fencing token has exited, and never starts with this token again."""
+    """Records that the singleton with this fencing token has exited, and will never start with this token again."""
 
     election: Annotated[str, msgspec.Meta(max_length=MAX_REASON_LENGTH)]
     token: Count
@@ -210,12 +212,15 @@ _nested_decoder: msgspec.msgpack.Decoder[DocumentCommand | UploadCommand] = msgs
 
 
 def encode(command: Command | UploadCommand) -> bytes:
-    """Encode a command for the log, or for a `SessionCommand`."""
+    """Encode a command as the payload of a log entry or of a `SessionCommand`."""
     return _encoder.encode(command)
 
 
 def decode(command: bytes) -> Command:
-    """Decode a command, but not the command nested in a `SessionCommand`. Raises `msgspec.DecodeError`."""
+    """Decode a command from the log. Raises `msgspec.DecodeError`.
+
+    The command inside a `SessionCommand` stays encoded; use `decode_nested` for it.
+    """
     try:
         return _decoder.decode(command)
     except (UnicodeDecodeError, RecursionError) as error:
@@ -231,9 +236,10 @@ def decode_nested(command: SessionCommand) -> DocumentCommand | UploadCommand:
 
 
 def may_enter_log(command: bytes) -> bool:
-    """Return whether a caller's command may be proposed: every member must be able to read it, with the same result.
+    """Return whether a client's encoded command is safe to append to the log.
 
-    The answer depends only on the bytes of the command.
+    It must be in the canonical encoding and contain only valid JSON, so that every member reads it in the same way.
+    `AdvanceTime` is refused, because only the leader may propose it.
     """
     try:
         decoded = decode(command)
@@ -268,15 +274,18 @@ def _has_valid_json(command: DocumentCommand | UploadCommand) -> bool:
 
 
 class Applied(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="applied"):
-    """The command took effect. `revision` is its index in the log; `existed` tells whether the key existed before. The
-    document as a whole always exists."""
+    """Result of a document command that succeeded.
+
+    `revision` is the log index of the command. `existed` tells whether the key existed before, and is always true for a
+    command on the whole document.
+    """
 
     revision: int
     existed: bool
 
 
 class TransactionApplied(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="transacted"):
-    """All operations took effect. `existed` has one value per operation."""
+    """Result of a transaction that succeeded. `existed` tells for each operation whether its key existed before."""
 
     revision: int
     existed: tuple[bool, ...]
@@ -296,28 +305,31 @@ class DocumentTooLarge(msgspec.Struct, frozen=True, array_like=True, gc=False, t
 
 
 class PatchTooExpensive(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="patch-too-expensive"):
-    """Merging the patch would process more than `limit_bytes`. Nothing changed."""
+    """The merge patch was rejected, because applying it would process more than `limit_bytes` bytes.
+
+    Nothing changed.
+    """
 
     revision: int
     limit_bytes: int
 
 
 class RevisionMismatch(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="revision-mismatch"):
-    """The revision was `found` instead of an expected one, where 0 means that the key does not exist.
+    """A conditional write was rejected, because the current revision is not the expected one. Nothing changed.
 
-    Nothing changed.
+    `found` is the current revision, or 0 if the key does not exist.
     """
 
     revision: int
     found: int
     condition: int = 0
-    """Position of the failed condition in its transaction."""
+    """Zero-based position of the failed condition in the transaction."""
 
 
 class Recorded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="recorded"):
-    """A `FlagCommand` or `ElectionCommand` was processed.
+    """Result of a `FlagCommand` or `ElectionCommand`.
 
-    Read the flags or elections to see whether it had an effect.
+    An outdated command is ignored but gets the same result, so read the state to see whether it had an effect.
     """
 
     revision: int
@@ -342,29 +354,35 @@ class SessionLimitReached(msgspec.Struct, frozen=True, array_like=True, gc=False
 
 
 class UnknownSession(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="unknown-session"):
-    """The session was never opened, is closed, or has expired. Nothing was done now; an earlier attempt of the command
-    may have taken effect."""
+    """The command was rejected, because its session was never opened, is closed or has expired.
+
+    An earlier attempt of the same command may have taken effect.
+    """
 
     session: int
 
 
 class ReplyExpired(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="reply-expired"):
-    """The session no longer has the reply: it keeps replies only from sequence number `oldest` on.
+    """The command was rejected, because its sequence number is older than the replies that the session keeps.
 
-    Nothing was done now, but an earlier attempt of the command may have taken effect.
+    `oldest` is the lowest sequence number that is still accepted. An earlier attempt of the same command may have taken
+    effect.
     """
 
     oldest: int
 
 
 class SequenceConflict(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="sequence-conflict"):
-    """A different command used this sequence number. Nothing was done."""
+    """The command was rejected, because the session has already used its sequence number for a different command."""
 
     sequence: int
 
 
 class TimeAdvanced(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="time-advanced"):
-    """The clock of the state machine was advanced to `log_time` milliseconds, and `expired` sessions expired."""
+    """Result of `AdvanceTime`.
+
+    `log_time` is the new time in milliseconds, and `expired` counts the expired sessions.
+    """
 
     log_time: int
     expired: int

@@ -12,11 +12,11 @@ VersionedValue: TypeAlias = tuple[bytes, int]
 """An encoded value and the revision of its last change."""
 
 SEGMENT_KEYS: Final = 512
-"""Maximum number of keys per segment. Copying a segment of this size takes a few microseconds."""
+"""Maximum number of keys in one segment of a `CowMap`. A segment is the dict that is copied as a unit on a write."""
 
 INDEX_BUCKETS: Final = 256
-"""Number of dicts into which the index from key to segment is split, by the hash of the key. Hashes differ between
-processes, but no result depends on them."""
+"""Number of hash buckets in the lookup table that maps each key to its segment. Splitting the table keeps each of its
+dicts small enough to grow quickly."""
 
 
 class CowMap:
@@ -24,14 +24,14 @@ class CowMap:
 
     def __init__(self, items: Iterable[tuple[str, VersionedValue]] = ()) -> None:
         self._segment_of: tuple[dict[str, int], ...] = tuple({} for _ in range(INDEX_BUCKETS))
-        """Number of the segment that holds each key."""
+        """Lookup table from each key to the number of its segment, split into buckets by the hash of the key."""
         self._length = 0
         self.minimum_revision = 0
-        """Lower bound of the revisions that this map returns. Raising it updates all keys in constant time."""
+        """Lowest revision that this map reports for any key. Raising it updates all keys in constant time."""
         self._segments: dict[int, dict[str, VersionedValue]] = {}
-        """Segments by number, in ascending order. Empty segments are removed."""
+        """The small dicts (segments) that hold the keys, by ascending segment number. Empty ones are removed."""
         self._shared: set[int] = set()
-        """Numbers of the segments that are shared with a snapshot."""
+        """Numbers of the segments that a snapshot also uses. They must be copied before they are changed."""
         self._last = 0
         for key, value in items:
             self.put(key, value)
@@ -82,9 +82,9 @@ class CowMap:
         return dicts
 
     def freeze(self) -> tuple[dict[str, VersionedValue], ...]:
-        """Return the current content, in order, as dicts that never change.
+        """Return a snapshot of the map as a tuple of dicts in key insertion order. Later writes do not change them.
 
-        The caller must apply `minimum_revision` to the revisions in them.
+        The caller must treat any revision below `minimum_revision` in them as `minimum_revision`.
         """
         self._shared.update(self._segments)
         return tuple(self._segments.values())

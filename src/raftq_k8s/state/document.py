@@ -21,12 +21,12 @@ from raftq_k8s.state.json_text import BRACES, MergeTooExpensive, encode_key, mem
 from raftq_k8s.state.transaction import MAX_MERGED_BYTES, DocumentDraft, KeyOnNonObject
 
 MAX_DOCUMENT_BYTES: Final = 64 << 20
-"""Maximum size of the document's JSON. It is not a setting: it decides the result of a command, so it must be equal on
-all members."""
+"""Maximum size in bytes of the document's JSON. It is not configurable, because all members must reject the same
+commands."""
 
 
 _KEY_OVERHEAD_BYTES: Final = 12
-"""Bytes that a key and its revision need in a snapshot, in addition to the JSON of the key and its value."""
+"""Estimated number of bytes that each key needs in a snapshot in addition to its JSON, for its revision and framing."""
 
 
 _FREED_DICTS: Final = 8
@@ -37,8 +37,10 @@ class NoKeysError(Exception):
 
 
 class UnreadableCommand(Exception):
-    """The log contains a command that this release cannot read. The process must stop: upgrade it, or check the
-    volume."""
+    """The log contains a command that this version of raftq cannot read.
+
+    The process must stop. Upgrade raftq, or check the volume for damage.
+    """
 
     def __init__(self, index: Index, reason: str) -> None:
         super().__init__(
@@ -50,7 +52,7 @@ class UnreadableCommand(Exception):
 
 MAX_CHANGES: Final = 8192
 MAX_CHANGE_BYTES: Final = 4 << 20
-"""Maximum size of keys and values in the change history."""
+"""Maximum total size in bytes of the keys and values in the change history."""
 
 
 class KeyChange(msgspec.Struct, frozen=True, gc=False):
@@ -65,20 +67,20 @@ class KeyChange(msgspec.Struct, frozen=True, gc=False):
 
 
 class HistoryCompacted(Exception):
-    """Some changes after the requested revision are no longer kept. All changes after `oldest` are."""
+    """The requested changes are no longer in the change history. It only holds changes after the revision `oldest`."""
 
     def __init__(self, oldest: Index) -> None:
         super().__init__(
-            f"only changes after revision {oldest} are kept; read the document again and continue from its current "
-            "revision"
+            f"the requested changes are no longer available: only changes after revision {oldest} are kept; read the "
+            "document again and continue from its current revision"
         )
         self.oldest = oldest
 
 
 class ChangeHistory:
-    """The latest changes, for watchers.
+    """The most recent changes to the document, for clients that watch it.
 
-    They are kept only in memory, so replicas may have different numbers of them.
+    The history is kept only in memory, so its length can differ between members.
     """
 
     def __init__(self, starts_after: Index = NO_INDEX) -> None:
@@ -108,10 +110,10 @@ class ChangeHistory:
 
 
 class DocumentSnapshot(msgspec.Struct, frozen=True):
-    """A document at one moment.
+    """An immutable view of the document at one log index.
 
-    If the document is an object, `segments` holds its keys in order. Otherwise `segments` is `None`, and `text` holds
-    its JSON. A revision below `minimum_revision` counts as `minimum_revision`.
+    If the document is a JSON object, `segments` holds its keys in order. Otherwise `segments` is `None`, and `text`
+    holds its JSON. A key's revision below `minimum_revision` counts as `minimum_revision`.
     """
 
     applied_index: Index
@@ -127,21 +129,25 @@ class Document:
     def __init__(self, limit_bytes: int = MAX_DOCUMENT_BYTES) -> None:
         self.limit_bytes = limit_bytes
         self.size_bytes = BRACES
-        """Length of the JSON that `whole` returns."""
+        """Size of the document's JSON in bytes."""
         self.applied_index: Index = NO_INDEX
-        """Index of the last command, whether it changed anything or not."""
+        """Log index of the last applied command, even if that command changed nothing."""
         self._keys: CowMap | None = CowMap()
         self._text = b""
         """JSON of the document if it is not an object. In that case, `_keys` is `None`."""
         self._changed: Index = NO_INDEX
         self.changes = ChangeHistory()
         self._replaced: list[dict[str, Any]] = []
-        """Dicts of documents that uploads have replaced. `free_some` frees them gradually."""
+        """Leftover dicts of old documents that an upload replaced. `free_some` frees them gradually."""
         self.merged_bytes = 0
-        """Bytes processed by merge patches since the start, so that a caller can limit the work of one batch."""
+        """Running total of the bytes that merge patches have processed. Callers use it to limit the work in one
+        batch."""
 
     def apply(self, index: Index, command: commands.DocumentCommand) -> DocumentResult:
-        """Carry out a command. Raises `UnreadableCommand` for invalid JSON; then nothing changed."""
+        """Apply a command to the document, and return its result.
+
+        Raises `UnreadableCommand`, without changing the document, if JSON in the command cannot be parsed.
+        """
         match command:
             case PutKey(key, value):
                 return self._put(index, key, value)
@@ -180,7 +186,10 @@ class Document:
         return self._changed
 
     def free_some(self) -> None:
-        """Free a small part of the documents that uploads have replaced, so that freeing never stalls the process."""
+        """Free some of the memory of old documents that an upload replaced.
+
+        Freeing a large document in one step would stall the process, so each call frees at most 8 of its dicts.
+        """
         del self._replaced[-_FREED_DICTS:]
 
     @property
@@ -196,7 +205,7 @@ class Document:
 
     @property
     def snapshot_bytes(self) -> int:
-        """Size of the document in a snapshot, or slightly more."""
+        """Estimated size of the document in a snapshot, in bytes."""
         return self.size_bytes + _KEY_OVERHEAD_BYTES * self.key_count
 
     def snapshot(self) -> DocumentSnapshot:
@@ -254,10 +263,10 @@ class Document:
         return Applied(index, existed=True)
 
     def add_members(self, index: Index, text: bytes) -> DocumentResult:
-        """Set a key for each member of a JSON object.
+        """Copy each key of the JSON object `text` into the document.
 
-        Stop at the first member that is rejected, and keep the members before it. Raises `UnreadableCommand` for
-        invalid JSON, in which case nothing changed.
+        If a key is rejected, stop and return the rejection. The keys before it stay in the document. Raises
+        `UnreadableCommand`, without changing the document, for invalid JSON.
         """
         try:
             members = members_of(text)
@@ -303,7 +312,10 @@ class Document:
     def _apply_operations(
         self, index: Index, operations: tuple[commands.Operation, ...]
     ) -> tuple[bool, ...] | commands.DocumentRejection:
-        """Carry out all operations or none. Return for each one whether its target existed, or return a rejection."""
+        """Apply the operations atomically.
+
+        Return a tuple that tells for each operation whether its key existed, or a rejection if nothing was applied.
+        """
         draft = DocumentDraft(self._keys, self.size_bytes)
         try:
             existed = tuple([draft.apply(operation) for operation in operations])

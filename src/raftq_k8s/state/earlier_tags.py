@@ -1,4 +1,4 @@
-"""Translation of the command results of the first release (storage format 1), which have other tags but equal fields.
+"""Translation of command results from the first 0.1.0 release, which used the same fields but other type tags.
 
 Such results occur in that release's backups, in the snapshots on its volumes, and in messages from its members. The
 current structs can decode them once the tags are replaced. A reader replaces tags only after decoding has failed, so
@@ -30,20 +30,23 @@ TODAYS_REJECTIONS: Final[Mapping[str, str]] = {
     "own-name": "duplicate-name",
     "namesake": "name-conflict",
 }
-"""Maps the first release's kinds of handshake rejection to the current ones. A process needs the kind to recognize that
-it is out of date."""
+"""Maps the handshake rejection codes of the first 0.1.0 release to the current codes."""
 
 
 def retagged(result: list[Any], tags: Mapping[str, str]) -> list[Any]:
-    """Return a decoded result with its tag translated by `tags`. A tag that is not in `tags` is kept."""
+    """Return a copy of a decoded command result with its type tag, the first element, translated through `tags`.
+
+    A tag that is not in `tags` is kept.
+    """
     tag, *fields = result
     return [tags.get(tag, tag), *fields]
 
 
 def with_todays_replies(frame: bytes) -> bytes:
-    """Return a snapshot frame with the current tags in the stored replies of its sessions.
+    """Convert the session replies in a snapshot frame from the type tags of the first 0.1.0 release to the current
+    ones.
 
-    Other kinds of frames are returned unchanged. Raises `msgspec.DecodeError`.
+    A frame without sessions is returned unchanged. Raises `msgspec.DecodeError`.
     """
     match msgspec.msgpack.decode(frame):
         case ["sessions", [*sessions]]:

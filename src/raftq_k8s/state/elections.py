@@ -14,16 +14,16 @@ from raftq_k8s.raft.types import Index
 from raftq_k8s.state.commands import ElectionCommand, ElectionStarting, ElectionStopped, Recorded
 
 MAX_ELECTIONS: Final = 1000
-"""Maximum number of elections that have a holder at the same time. Leaders refuse candidates for further elections."""
+"""Maximum number of singletons that can run at the same time. The leader refuses candidates for further singletons."""
 
 
 class ElectionsSnapshot(msgspec.Struct, frozen=True, array_like=True, gc=False):
     latest_token: int = 0
-    """Highest fencing token of any start."""
+    """Highest fencing token that was ever given to a singleton."""
     latest_term: int = 0
-    """Term of the latest start."""
+    """Raft term in which a singleton was last started."""
     holders: tuple[ElectionStarting, ...] = ()
-    """Starts of the singletons whose exit is not recorded, sorted by election."""
+    """The `ElectionStarting` command of each singleton that may still be running, sorted by election name."""
 
 
 class ElectionTable:
@@ -34,7 +34,7 @@ class ElectionTable:
 
     @property
     def holders(self) -> Mapping[str, ElectionStarting]:
-        """Start of each singleton whose exit is not recorded, by election."""
+        """The `ElectionStarting` command of each singleton that may still be running, by election name."""
         return self._holders
 
     def apply(self, index: Index, command: ElectionCommand) -> Recorded:
@@ -49,7 +49,7 @@ class ElectionTable:
         return Recorded(index)
 
     def forget_holders(self) -> None:
-        """Forget all holders. In a recovered or restored cluster, the recorded ones may be outdated."""
+        """Forget which singletons are running. After a recovery or a restore, that information may be out of date."""
         self._holders.clear()
 
     def snapshot(self) -> ElectionsSnapshot:

@@ -55,7 +55,9 @@ def _validate(body: bytes, max_depth: int) -> bytes:
     except RecursionError:
         raise InvalidJson(f"the JSON value is nested deeper than {max_depth} levels") from None
     except UnicodeError:
-        raise InvalidJson("a string is not valid UTF-8, or contains a lone surrogate") from None
+        raise InvalidJson(
+            "a string in the JSON is not valid UTF-8, or contains an unpaired Unicode surrogate"
+        ) from None
     except ValueError as error:
         if (text := to_utf8(body)) != body:
             return _validate(text, max_depth)
@@ -78,11 +80,11 @@ def encode_value(value: Any) -> bytes:
 
 
 def _leave_out(value: Any) -> None:
-    """Return `None` as a placeholder for JSON that is already encoded (`msgspec.Raw`), which needs no check for NaN."""
+    """Replace already encoded JSON (`msgspec.Raw`) with `None` while `encode_value` checks for NaN and infinity."""
 
 
 def _depth(text: bytes) -> int:
-    """Return the nesting depth of valid JSON: the maximum of the running sum, with each bracket mapped to +1 or -1."""
+    """Return the maximum nesting depth of arrays and objects in valid JSON."""
     return max(accumulate(memoryview(_STRINGS.sub(b"", text).translate(_STEPS, _OTHERS)).cast("b")), default=0)
 
 
@@ -93,17 +95,17 @@ _split = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
 def member_size(key: str, value: bytes) -> int:
-    """Return the encoded size of an object member in bytes, without a comma."""
+    """Return the size in bytes of `"key":value` in a JSON object, without a comma."""
     return len(encode_key(key)) + len(b":") + len(value)
 
 
 def is_object(text: bytes) -> bool:
-    """Return whether JSON without surrounding white space is an object."""
+    """Return whether `text` is a JSON object. It must be valid JSON without leading whitespace."""
     return text.startswith(b"{")
 
 
 def members_of(text: bytes) -> dict[str, bytes]:
-    """Return the members of a JSON object, with their values as written.
+    """Split a JSON object into a dict from each key to its value. The values stay encoded exactly as written.
 
     Raises `ValueError` or `RecursionError` for invalid JSON.
     """
@@ -111,18 +113,19 @@ def members_of(text: bytes) -> dict[str, bytes]:
 
 
 MEMBER_BYTES: Final = 128
-"""Cost of processing one object member, expressed in bytes of a string. Members are counted by their colons."""
+"""Extra bytes that each key of a JSON object counts towards the work limit of a merge patch. The number of keys is
+estimated by counting colons."""
 
 
 class MergeTooExpensive(Exception):
-    """The merge would process more bytes than allowed."""
+    """Applying a merge patch would process more bytes than the limit allows."""
 
 
 class MergePatcher:
-    """Applies the merge patches of one command.
+    """Applies the JSON merge patches (RFC 7396) of one command, within a work limit.
 
-    Each object that a patch reaches is parsed, so merging into deeply nested values parses the same bytes repeatedly.
-    `max_bytes` limits the total, because a merge blocks all other work of the process.
+    `max_bytes` limits the total number of bytes parsed, because a merge blocks all other work of the process. A deeply
+    nested value is parsed again at each level, so the total can exceed the size of the document.
     """
 
     def __init__(self, max_bytes: int) -> None:

@@ -46,12 +46,12 @@ class ApplicationHolder(msgspec.Struct, frozen=True, array_like=True, gc=False):
     term: int
     holder: str
     stops_within_ms: int
-    """Time within which the application stops after another leader is elected."""
+    """Milliseconds that the next leader must wait for this application to stop, unless it is reported as stopped."""
 
 
 UNKNOWN_HOLDER: Final = "unknown"
-"""Placeholder for the holder of the application in a recovered or restored cluster, until a leader starts the
-application there. It cannot collide with a member's name, which has a number as its suffix."""
+"""Placeholder name for the member that runs the application, used after a recovery or a restore. It stays until a
+leader starts the application in the new cluster."""
 
 
 class ClusterFlagsSnapshot(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -65,7 +65,8 @@ class ClusterFlags:
     """Whether the cluster is paused, and which member runs the application (the application lease).
 
     A leader records in the log that it is about to start the application, and later that the application has stopped.
-    So the next leader knows whether the application may still be running. Reports from earlier terms are ignored.
+    So the next leader knows whether the application may still be running. Such commands are ignored if the application
+    has since been started in a later term.
     """
 
     def __init__(self) -> None:
@@ -126,12 +127,11 @@ class StateMachine:
         return self._flags.application
 
     def begin_new_cluster(self) -> None:
-        """Continue as the state of a new cluster, after a recovery or the restore of a backup.
+        """Adapt the state for a new cluster, after a recovery or the restore of a backup.
 
-        The pause is lifted, because it was meant for the previous cluster. The application and the singletons may have
-        moved after the last command in this state. So the holders of elections are forgotten, and the holder of the
-        application becomes unknown, with as much time to stop as the last known holder. An unfinished upload is
-        dropped.
+        This lifts any pause, drops an unfinished upload, and forgets which singletons are running. It also marks the
+        member that runs the application as unknown, because the application may have moved since this state was
+        recorded. The application gets as much time to stop as its last known holder had.
         """
         flags = self._flags.snapshot
         stops_within_ms = 0 if flags.application is None else flags.application.stops_within_ms
@@ -151,7 +151,10 @@ class StateMachine:
         return self.document.changes
 
     def apply(self, index: Index, command: bytes) -> commands.CommandResult:
-        """Apply one command of the log. Raises `UnreadableCommand`; then nothing changed."""
+        """Apply one command from the log, and return its result.
+
+        Raises `UnreadableCommand`, without changing the state, if the command cannot be decoded.
+        """
         try:
             result = self._apply(index, commands.decode(command))
         except msgspec.DecodeError as error:
@@ -200,7 +203,7 @@ class StateMachine:
 
     @property
     def snapshot_bytes(self) -> int:
-        """Upper bound of the size of a snapshot of the current state."""
+        """Estimated size in bytes of a snapshot of the current state."""
         upload_bytes = 0 if self._upload is None else self._upload.document.snapshot_bytes
         election_bytes = MAX_ELECTION_BYTES * len(self.elections.holders)
         return self.document.snapshot_bytes + upload_bytes + election_bytes + MAX_SESSION_BYTES * len(self.sessions)
@@ -208,7 +211,7 @@ class StateMachine:
     def freeze(self, *, for_backup: bool = False) -> "StateSnapshot":
         """Take an immutable snapshot of the current state, without copying the keys of the document.
 
-        A backup omits the elections and an unfinished upload, because they mean nothing to a cluster restored from it.
+        With `for_backup`, omit the singletons and any unfinished upload, because a restored cluster cannot use them.
         """
         upload = (
             None if self._upload is None or for_backup else (self._upload.session, self._upload.document.snapshot())
@@ -219,14 +222,20 @@ class StateMachine:
         )
 
     def start_restore(self) -> "SnapshotRestore":
-        """Start to read a snapshot. The state changes only when the result is passed to `install`."""
+        """Return a reader for the bytes of a snapshot.
+
+        The state changes only when the reader is passed to `install`.
+        """
         document, sessions = self.document, self.sessions
         return SnapshotRestore(
             Document(document.limit_bytes), SessionTable(sessions.limit, sessions.timeout_ms), ClusterFlags()
         )
 
     def install(self, restore: "SnapshotRestore") -> None:
-        """Replace the state by that of a snapshot. Raises `SnapshotDamaged`; then nothing changed."""
+        """Replace the state with the snapshot that `restore` has read.
+
+        Raises `SnapshotDamaged`, without changing the state, if the snapshot is incomplete.
+        """
         self.document, self.sessions, self._flags = restore.finish()
         self.elections = ElectionTable(restore.elections)
         self._upload = restore.upload
@@ -237,16 +246,16 @@ class StateMachine:
 SNAPSHOT_FORMAT: Final = 1
 
 _FRAME_BYTES = 1 << 14
-"""Size of keys and values at which a frame is closed."""
+"""Total size in bytes of keys and values at which a snapshot starts a new frame."""
 
 _SESSIONS_PER_FRAME = 8
 MAX_ELECTION_BYTES: Final = 4 << 10
-"""Bytes that the estimate of a snapshot's size allows for each election that has a holder."""
+"""Bytes that each running singleton adds to the estimated size of a snapshot."""
 _LENGTH_BYTES = 4
 
 
 class SnapshotDamaged(Exception):
-    """The bytes are not a snapshot that this release can read. The state did not change."""
+    """The snapshot or backup is damaged, or has a format that this version of raftq cannot read."""
 
 
 class _HeaderFrame(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="head"):
@@ -256,7 +265,7 @@ class _HeaderFrame(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="
     log_time: int
     flags: ClusterFlagsSnapshot
     text: bytes | None
-    """The document, if it is not an object."""
+    """JSON of the document if it is not an object, otherwise `None`."""
 
 
 class _KeysFrame(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="members"):
@@ -268,13 +277,16 @@ class _SessionsFrame(msgspec.Struct, frozen=True, array_like=True, gc=False, tag
 
 
 class _ElectionsFrame(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="elections"):
-    """The election table. It is written only if a singleton was ever started, because older releases cannot read it."""
+    """Snapshot frame with the state of the singletons.
+
+    Older versions of raftq cannot read it, so it is omitted until the first singleton is started.
+    """
 
     elections: ElectionsSnapshot
 
 
 class _UploadFrame(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="upload"):
-    """The keys in the following frames belong to the unfinished upload of this session."""
+    """Snapshot frame that starts the unfinished upload of `session`. All key frames after it belong to that upload."""
 
     session: int
 
@@ -290,7 +302,7 @@ _decoder: msgspec.msgpack.Decoder[_Frame] = msgspec.msgpack.Decoder(_Frame)
 
 
 class StateSnapshot:
-    """The state at one moment."""
+    """An immutable view of the replicated state, which can be encoded as a snapshot."""
 
     def __init__(
         self,
@@ -359,7 +371,7 @@ class StateSnapshot:
 
 
 class SnapshotRestore:
-    """Reads a snapshot into an empty document, session table and flags."""
+    """Decodes a snapshot incrementally. The document, session table and flags passed to it must be empty."""
 
     def __init__(self, document: Document, sessions: SessionTable, flags: ClusterFlags) -> None:
         self._document, self._sessions, self._flags = document, sessions, flags
@@ -370,10 +382,14 @@ class SnapshotRestore:
         self.upload: Upload | None = None
         """Unfinished upload in the snapshot."""
         self.has_earlier_tags = False
-        """Whether the snapshot has tags of the first release (storage format 1), which not all later releases read."""
+        """Whether the snapshot contains result tags of the first 0.1.0 release. Some later versions cannot read
+        those."""
 
     def feed(self, data: bytes) -> None:
-        """Process the next bytes, any number of them. Raises `SnapshotDamaged`; then this object is unusable."""
+        """Decode the next bytes of the snapshot. `data` may have any length.
+
+        Raises `SnapshotDamaged`, after which this object must not be used.
+        """
         unread = self._unread
         unread += data
         while len(unread) >= _LENGTH_BYTES:
@@ -386,9 +402,9 @@ class SnapshotRestore:
             self._checksum = zlib.crc32(frame, self._checksum)
 
     def finish(self) -> tuple[Document, SessionTable, ClusterFlags]:
-        """Return the restored parts after the last byte. Raises `SnapshotDamaged`."""
+        """Return the restored document, sessions and flags. Raises `SnapshotDamaged` if the snapshot is incomplete."""
         if not self._ended or self._unread:
-            raise SnapshotDamaged("the snapshot is incomplete, or has trailing bytes")
+            raise SnapshotDamaged("the snapshot is truncated, or has extra bytes after its end")
         return self._document, self._sessions, self._flags
 
     def _decode(self, frame: bytes) -> _Frame:
@@ -399,11 +415,11 @@ class SnapshotRestore:
                 self.has_earlier_tags = True
                 return _decoder.decode(with_todays_replies(frame))
         except (ValueError, TypeError, RecursionError) as error:
-            raise SnapshotDamaged(f"a frame of the snapshot cannot be read: {error}") from error
+            raise SnapshotDamaged(f"a part of the snapshot cannot be decoded: {error}") from error
 
     def _process(self, frame: _Frame) -> None:
         if self._started == isinstance(frame, _HeaderFrame) or self._ended:
-            raise SnapshotDamaged("the frames of the snapshot are not in order")
+            raise SnapshotDamaged("the parts of the snapshot are in the wrong order")
         match frame:
             case _HeaderFrame():
                 self._start(frame)
@@ -422,13 +438,14 @@ class SnapshotRestore:
                 self.upload = Upload(session, self._document.limit_bytes)
             case _EndFrame(checksum):
                 if checksum != self._checksum:
-                    raise SnapshotDamaged("the checksum of the snapshot is wrong")
+                    raise SnapshotDamaged("the contents of the snapshot do not match its checksum")
                 self._ended = True
 
     def _start(self, header: _HeaderFrame) -> None:
         if header.format != SNAPSHOT_FORMAT:
             raise SnapshotDamaged(
-                f"the snapshot has format {header.format}, but this raftq version reads format {SNAPSHOT_FORMAT}"
+                f"cannot read the snapshot: it has format {header.format}, but this raftq version reads only format "
+                f"{SNAPSHOT_FORMAT}"
             )
         self._started = True
         self._document.restore(Index(header.applied_index), Index(header.changed), header.text)

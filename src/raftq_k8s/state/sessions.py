@@ -24,16 +24,16 @@ from raftq_k8s.raft.types import Index
 from raftq_k8s.state import commands
 
 KEPT_REPLIES: Final = 32
-"""Number of sequence numbers for which a session keeps replies. Like the limits below, it is not a setting: it decides
-the result of a command, so it must be equal on all members."""
+"""Number of recent commands whose replies a session keeps for retries. Like the other session limits, it is not
+configurable, because all members must produce the same results."""
 
 MAX_SESSIONS: Final = 4096
 
 SESSION_TIMEOUT_MS: Final = 600_000
-"""Idle time after which a session expires, measured on the clock of the log."""
+"""Idle time in milliseconds after which a session expires. It is measured on the replicated clock (`AdvanceTime`)."""
 
 MAX_REPLY_BYTES: Final = 128
-"""Maximum size of a reply in a snapshot, with digest and sequence number."""
+"""Maximum size in bytes of one `StoredReply` in a snapshot."""
 
 MAX_SESSION_BYTES: Final = 64 + KEPT_REPLIES * MAX_REPLY_BYTES
 """Maximum size of a session in a snapshot. `MAX_SESSIONS` sessions need at most 16.25 MiB."""
@@ -49,11 +49,11 @@ class StoredReply(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class ClientSession(msgspec.Struct, frozen=True, array_like=True, gc=False):
     session: int
     used_at: int
-    """Time of the last use, in milliseconds on the clock of the log."""
+    """Time at which the session was last used, in milliseconds on the replicated clock (`SessionTable.log_time`)."""
     highest: int = 0
     """Highest sequence number that was applied."""
     replies: tuple[StoredReply, ...] = ()
-    """Replies to sequence numbers above `highest - KEPT_REPLIES`, oldest first."""
+    """Stored replies to the last `KEPT_REPLIES` sequence numbers, in the order in which they were applied."""
 
     def reply_to(self, sequence: int) -> StoredReply | None:
         if sequence > self.highest:
@@ -75,7 +75,7 @@ class SessionTable:
     def __init__(self, limit: int = MAX_SESSIONS, timeout_ms: int = SESSION_TIMEOUT_MS) -> None:
         self.limit, self.timeout_ms = limit, timeout_ms
         self.log_time = 0
-        """Clock of the log in milliseconds."""
+        """Replicated clock in milliseconds. Only `AdvanceTime` commands move it, so it is the same on all members."""
         self._sessions: dict[int, ClientSession] = {}
 
     def __len__(self) -> int:
@@ -109,7 +109,11 @@ class SessionTable:
     def apply_once(
         self, command: commands.SessionCommand, apply: Callable[[], commands.DocumentResult]
     ) -> commands.DocumentResult | commands.SessionRejection:
-        """Return the stored reply to a command. If there is none, call `apply` and store its result."""
+        """Call `apply` and store its result, or return the stored result if the command is a retry.
+
+        Return a rejection if the session is unknown, or if the sequence number is too old or was used for another
+        command.
+        """
         session = self._sessions.get(command.session)
         if session is None:
             return commands.UnknownSession(command.session)

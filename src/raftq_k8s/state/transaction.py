@@ -10,9 +10,9 @@ from raftq_k8s.state.cow_map import CowMap
 from raftq_k8s.state.json_text import BRACES, MergePatcher, is_object, member_size, members_of
 
 MAX_MERGED_BYTES: Final = 32 << 20
-"""Maximum number of bytes that the merge patches of one command may process, counting `MEMBER_BYTES` for each object
-member. More would make a leader miss heartbeats. It is not a setting: it decides the result of a command, so it must be
-equal on all members."""
+"""Maximum number of bytes that the merge patches of one command may parse. Each object key counts as `MEMBER_BYTES`
+extra bytes. The limit keeps a leader from missing heartbeats. It is not configurable, because all members must reject
+the same commands."""
 
 
 class KeyOnNonObject(Exception):
@@ -20,18 +20,22 @@ class KeyOnNonObject(Exception):
 
 
 class DocumentDraft:
-    """The document as it would be after some operations. `keys` is `None` if the document is not an object."""
+    """Collects the changes of a transaction without modifying the document.
+
+    `keys` holds the document's current keys, or is `None` if the document is not a JSON object.
+    """
 
     def __init__(self, keys: CowMap | None, size_bytes: int) -> None:
         self.size_bytes = size_bytes
         self.replaced = False
-        """Whether the whole document is replaced, and no existing key stays."""
+        """Whether an operation has replaced the whole document, which discards all existing keys."""
         self.text: bytes | None = None
-        """The new document, if it is not an object."""
+        """JSON of the replacement document if it is not an object, otherwise `None`."""
         self.steps: list[tuple[str, bytes | None]] = []
-        """Keys to set, or to delete (`None`), in order. After a replacement they start from an empty object."""
+        """The changes to make, in order, as pairs of a key and its new value. A value of `None` deletes the key. If
+        `replaced` is true, the changes apply to an empty object."""
         self.patched = False
-        """Whether a patch was applied. Like setting a key to its current value, a patch always counts as a change."""
+        """Whether a merge patch was applied. If so, the document gets a new revision even if no value changed."""
         self._keys = keys
         self._merger = MergePatcher(MAX_MERGED_BYTES)
         self._count = len(keys) if keys is not None else 0
@@ -42,7 +46,7 @@ class DocumentDraft:
         return self._merger.merged_bytes
 
     def apply(self, operation: Operation) -> bool:
-        """Carry out an operation, and return whether its target existed.
+        """Apply an operation to the draft, and return whether its key existed (always true for the whole document).
 
         Raises `KeyOnNonObject` or `MergeTooExpensive`, and `ValueError` or `RecursionError` for invalid JSON. After an
         exception, the draft is unusable.

@@ -12,17 +12,17 @@ from raftq_k8s.state.document import Document
 
 
 class Upload:
-    """The unfinished upload of a session."""
+    """A large document that a client session is uploading in several parts."""
 
     def __init__(self, session: int, limit_bytes: int) -> None:
         self.session = session
         self.document = Document(limit_bytes)
 
     def apply(self, index: Index, command: UploadCommand, replaced: Document) -> DocumentResult:
-        """Carry out an upload command of the session. Unless it is rejected, `FinishUpload` changes `replaced`.
+        """Add keys to the upload, or finish the upload by replacing the contents of the document `replaced`.
 
-        If the upload has the wrong number of keys, the result is a `RevisionMismatch` whose `found` is the actual
-        number, and whose `condition` is one past the command's last condition.
+        `FinishUpload` returns a `RevisionMismatch` if a condition fails or the number of keys is wrong. In the second
+        case, `found` is the actual number of keys, and `condition` is the number of conditions.
         """
         match command:
             case UploadKeys(members):
@@ -37,5 +37,5 @@ class Upload:
 
 
 def is_finished(command: UploadCommand, result: DocumentResult) -> bool:
-    """Return whether the upload has replaced the document."""
+    """Return whether `command` is a `FinishUpload` that succeeded."""
     return isinstance(command, FinishUpload) and isinstance(result, Applied)
