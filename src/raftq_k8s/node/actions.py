@@ -1,4 +1,4 @@
-"""What the driver asks its caller to do, and how the caller reports the results."""
+"""The work that a node's `Driver` asks its caller to do (writes, reads, messages), and the types of the results."""
 
 from typing import NewType, TypeAlias
 
@@ -11,21 +11,30 @@ from raftq_k8s.raft.persistence import Receipt, Write
 from raftq_k8s.raft.types import Index, MemberId
 
 Token = NewType("Token", int)
-"""Identifier of a pending call in this process: a command, a read, a membership change or a leadership transfer."""
+"""Identifier of a pending request in this process: a command, a read, a membership change or a leadership transfer."""
 
 ReadOutcome: TypeAlias = Index | ProposalRejected
-"""The applied index at which the read may be answered, or a rejection if no leader confirmed the read."""
+"""Outcome of a linearizable read: the applied log index at which it may be answered, or a rejection.
+
+A read is rejected if it times out or if too many reads are pending.
+"""
 
 TransferOutcome: TypeAlias = MemberId | None
-"""The new leader, or `None` if this node is still or again the leader, or no new leader was known in time."""
+"""Outcome of a leadership transfer: the name of the new leader, or `None` if the transfer failed or timed out."""
 
 
 class BootstrapReceipt(msgspec.Struct, frozen=True, tag="bootstrap"):
-    """Receipt for writing the bootstrap record, which is the only write before bootstrap."""
+    """Identifies the write that stores the bootstrap record (the cluster's initial configuration) on the volume.
+
+    Pass it to `Driver.persisted` when that write is complete.
+    """
 
 
 class SnapshotReceipt(msgspec.Struct, frozen=True, gc=False, tag="own-snapshot"):
-    """Receipt of a write that belongs to a snapshot of this node's own state."""
+    """Identifies one of the writes that store this node's own snapshot on the volume.
+
+    Pass it to `Driver.persisted` when that write is complete.
+    """
 
     number: int
 
@@ -34,7 +43,7 @@ WriteReceipt: TypeAlias = Receipt | BootstrapReceipt | SnapshotReceipt
 
 
 class LoadStateChunk(msgspec.Struct, frozen=True, gc=False, tag="own-snapshot"):
-    """Load part of this volume's snapshot at `index`, to restore this node's state."""
+    """Request to read one chunk of the snapshot at `index` from the volume, in order to restore this node's state."""
 
     index: Index
     offset: int
@@ -44,21 +53,25 @@ class LoadStateChunk(msgspec.Struct, frozen=True, gc=False, tag="own-snapshot"):
 VolumeRead: TypeAlias = LoadEntries | LoadChunk | LoadStateChunk
 
 VolumeData: TypeAlias = tuple[Entry, ...] | bytes | None
-"""Result of a load: entries for `LoadEntries`, otherwise snapshot bytes, or `None` if that snapshot was replaced."""
+"""Result of reading from the volume: log entries for `LoadEntries`, and snapshot bytes for the other requests.
+
+It is `None` if the requested snapshot has been replaced by a newer one.
+"""
 
 
 class Actions(msgspec.Struct):
-    """Work that the driver asks its caller to carry out.
+    """Work that `Driver.next_actions` asks its caller to do, such as writing to the volume and sending messages.
 
-    Writes must be started in the given order, and before the loads. Everything else may be done in any order.
+    Start the `writes` in the given order, and before the `loads`. Everything else may be done in any order.
     """
 
     writes: list[tuple[WriteReceipt, Write]] = msgspec.field(default_factory=list)
-    """Writes to the volume. Call `Driver.persisted` with the receipt once a write is on stable storage. If a write
-    fails, stop the node.
+    """Writes to perform on the volume, each with a receipt that identifies it.
+
+    When a write is on stable storage, pass its receipt to `Driver.persisted`. If a write fails, stop the node.
     """
     loads: list[VolumeRead] = msgspec.field(default_factory=list)
-    """Reads from the volume. Call `Driver.loaded` with each result. If a load fails, stop the node."""
+    """Reads to perform on the volume. Pass each result to `Driver.loaded`. If a read fails, stop the node."""
     hello_changed: bool = False
     messages: dict[MemberId, list[PeerMessage]] = msgspec.field(default_factory=dict)
     handshakes: tuple[PeerAccepted | PeerRejected, ...] = ()
@@ -69,13 +82,13 @@ class Actions(msgspec.Struct):
     """The new leadership state, or `None` if it has not changed."""
     log_messages: list[str] = msgspec.field(default_factory=list)
     unfinished: bool = False
-    """Whether the driver stopped early and has more to do."""
+    """Whether `Driver.next_actions` may have more work to return, even if no new event arrives."""
 
     @property
     def call_again(self) -> bool:
-        """Whether to call `next_actions` again immediately, because these actions may lead to further ones.
+        """Whether the caller must call `Driver.next_actions` again after it has carried out these actions.
 
-        Messages, outcomes and the core's writes lead to no further actions until the next event.
+        If this is false, there is no further work until the next event arrives.
         """
         return bool(
             self.unfinished

@@ -1,4 +1,4 @@
-"""Configuration of a node: the public options, and the core configuration and size limits derived from them."""
+"""Configuration of a node: the public `RaftqOptions`, and the Raft settings and size limits derived from them."""
 
 from typing import Protocol
 
@@ -13,13 +13,19 @@ from raftq_k8s.raft.types import BootId, ClusterId, Milliseconds
 from raftq_k8s.storage.persist_agent import RaftPersistentData
 
 _ENVELOPE_BYTES = 1024
-"""Maximum size of a message excluding its commands, for member names of up to 120 characters."""
+"""Bytes of each message that are set aside for everything except commands, such as sender, term and indexes.
+
+This is enough for member names of up to 120 characters.
+"""
 
 _MIN_MESSAGE_BYTES = 4096
 
 _PERSIST_AGENT_SNAPSHOT_BOUNDS = SnapshotBounds(after_bytes=1 << 16, after_entries=256)
 _PERSIST_AGENT_KEPT_ENTRIES = 64
-"""Log entries kept behind a snapshot. The number is small because every `persist` call writes the whole state."""
+"""Number of log entries that compaction keeps before the snapshot's index when a `PersistAgent` is used.
+
+The number is small because every `persist` call writes all remaining entries.
+"""
 
 
 class PersistAgent(Protocol):
@@ -49,16 +55,20 @@ class RaftqOptions(msgspec.Struct, frozen=True):
     kilobytes.
     """
     bootstrap: bool = False
-    """Whether to create the cluster from this node and the nodes announced with `ackNode` before `serviceStarted`. Set
-    it on exactly one node. It is ignored if the volume already belongs to a cluster.
+    """Whether this node creates the cluster. Set it on exactly one node.
+
+    The initial members are this node and all nodes that `ackNode` announced before `serviceStarted`. The option is
+    ignored if this node already belongs to a cluster.
     """
     max_voters: int = 5
     """Maximum number of voters. Further members are learners (non-voting). Use the same value on every node."""
     replace_dead_after: Milliseconds | None = None
-    """Time after which a learner is promoted to replace an unresponsive voter. `None` disables the replacement."""
+    """Milliseconds for which a voter must be unresponsive before a learner replaces it. `None` disables this."""
     lease_reads: bool = False
-    """Whether to answer `lease_read` under the leader lease, without contacting a quorum. Replacing a crashed leader
-    then takes an election timeout. The option has an effect only while a quorum of the voters has it enabled.
+    """Whether the leader may answer `lease_read` without contacting a quorum while it holds the leader lease.
+
+    The drawback is slower failover: a crashed leader is replaced only after an election timeout. The option has an
+    effect only while a quorum of the voters has it enabled.
     """
     max_message_bytes: int = 65536
     """Maximum encoded size of a message. A command that does not fit is rejected with `TooLarge`."""
@@ -69,42 +79,47 @@ class RaftqOptions(msgspec.Struct, frozen=True):
 
 
 class NodeConfig(msgspec.Struct, frozen=True):
-    """The complete configuration of a driver. It is recorded at the start of a trace."""
+    """All inputs that are needed to create a node's `Driver`. A trace file stores them, so that it can be replayed."""
 
     restored: Restored
     boot: BootId
     bootstrap_rule: BootstrapRule
     new_cluster: ClusterId
-    """Id of the cluster if this node creates one."""
+    """ID to give the new cluster if this node is the one that creates it."""
     raft: RaftConfig
     seed: int
     http_address: str
     max_command_bytes: int
     session_clock_interval: Milliseconds = 5_000.0
-    """How often a leader reports the elapsed time to the log while there are client sessions."""
+    """Milliseconds between the log entries with which the leader advances the clock that expires client sessions."""
     snapshots: SnapshotBounds = DEFAULT_SNAPSHOT_BOUNDS
     volume: str = "the volume"
     """Location of the volume, for log messages."""
 
 
 class TransportLimits(msgspec.Struct, frozen=True):
-    """Configuration of the core for one kind of transport."""
+    """The Raft settings and the maximum command size that suit one kind of transport."""
 
     raft: RaftConfig
     max_command_bytes: int
 
 
 def stream_limits(options: RaftqOptions) -> TransportLimits:
-    """Return the limits for a transport that delivers binary frames in order, which allows many appends in flight."""
+    """Return the Raft settings and the maximum command size for an ordered binary transport, such as WebSocket.
+
+    Such a transport allows many `AppendEntries` messages in flight.
+    """
     return TransportLimits(_raft_config(options), options.max_message_bytes - _ENVELOPE_BYTES)
 
 
 def event_bus_limits(options: RaftqOptions) -> TransportLimits:
-    """Return the limits for the event bus, which allows only one append in flight because it may reorder messages.
+    """Return the Raft settings and the maximum command size for sending messages as JSON events.
 
-    Base64 makes commands longer by a third. An append of many small commands consists mainly of the JSON around them,
-    so its commands may fill only 25 percent of a message. A snapshot chunk is sent with the membership configuration,
-    so it may fill 50 percent.
+    The event bus may reorder messages, so only one `AppendEntries` message may be in flight.
+
+    A single command may fill 75% of a message, because base64 makes it 33% longer. A batch of commands may fill 25%,
+    because small commands consist mainly of JSON overhead. A snapshot chunk may fill 50%, because it is sent together
+    with the cluster configuration.
     """
     available = options.max_message_bytes - _ENVELOPE_BYTES
     raft = msgspec.structs.replace(

@@ -1,8 +1,11 @@
-"""The pure driver of one node: it decides in which order to persist, send, apply and answer.
+"""`Driver`, the logic of one node: it decides in which order to persist, send, apply and answer.
 
-It has no clock and does no I/O. Its caller (`Raftq` on asyncio, the simulator in tests) reports each event with a
-method, and then carries out `next_actions` until it returns `None`. Nothing is answered before it is committed and
-applied on this node.
+The driver has no clock and does no I/O. Its caller is `RunningNode`, or the simulator in tests. The caller reports each
+event by calling a method, and then carries out the work that `next_actions` returns. A command is reported as
+successful only after it has been committed and applied.
+
+A new node takes no part in Raft until it has a bootstrap record (the cluster's initial configuration). It creates that
+record or adopts it from elsewhere, and then writes it to stable storage. From then on, `consensus` is set.
 
 Before bootstrap, a node takes no part in Raft. It only performs handshakes until it has decided on or adopted a
 bootstrap record and written that record to stable storage. From then on `consensus` is set.
@@ -57,8 +60,10 @@ from raftq_k8s.state.machine import StateMachine
 from raftq_k8s.storage.volume import DiskSpace
 
 MAX_MERGED_BYTES: Final = 4 << 20
-"""Bytes that merge patches may read and write before `next_actions` returns. Without this limit, a batch of large
-patches could delay heartbeats even though each patch is within its own limit.
+"""Limit on the bytes that JSON merge patches may read and write during one call of `next_actions`.
+
+Once it is reached, the remaining entries are applied in the next call. This keeps a batch of large patches from
+delaying heartbeats.
 """
 
 
@@ -66,13 +71,16 @@ class Driver:
     def __init__(
         self, config: NodeConfig, state: StateMachine, connected: Callable[[MemberId], bool], now: Instant
     ) -> None:
-        """Create a driver. `connected` returns whether a message can currently be sent to the given peer."""
+        """Create the driver of one node from its configuration and its state machine.
+
+        `connected` is a function that returns whether a message can currently be sent to the given peer.
+        """
         restored = config.restored
         member, record = restored.member, restored.bootstrap_record
         cluster = record.cluster if record is not None else None
         self.identity = Identity(cluster, member, restored.incarnation, restored.generation, config.boot)
         self.bootstrap_record = record
-        """Record of this node's cluster, once it is on the volume."""
+        """Initial configuration of this node's cluster, or `None` until it has been written to the volume."""
         self.histograms = NodeHistograms()
         self.failovers = FailoverHistory(member, now, self.histograms.election)
         self.applied_index = NO_INDEX
@@ -81,9 +89,9 @@ class Driver:
         self._state = state
         self._connected = connected
         self._reported_full = False
-        """Whether the full disk was announced to the peers and logged."""
+        """Whether the disk was full when its state was last logged and announced to the peers."""
         self._resign_at: Instant = FOREVER
-        """When to resign because the disk is full, if this node leads then."""
+        """Time of the next attempt to transfer leadership because the disk is full, or `FOREVER` if it is not."""
         self._proposals = PendingProposals(
             member,
             config.max_command_bytes,
@@ -117,7 +125,7 @@ class Driver:
 
     @property
     def consensus(self) -> Consensus | None:
-        """The consensus core, or `None` before bootstrap."""
+        """This node's Raft state machine, or `None` until the node belongs to a cluster."""
         return self._phase if isinstance(self._phase, Consensus) else None
 
     # ------------------------------------------------------------------------------------------------------------ peers
@@ -138,9 +146,9 @@ class Driver:
         return msgspec.structs.replace(hello, term=state.term, vote=state.vote, last_index=state.log.last_index)
 
     def handshake(self, hello: Hello, now: Instant) -> None:
-        """Handle a peer's hello.
+        """Decide whether to accept a peer, given the `Hello` message that opens its connection.
 
-        The result usually appears in the next `Actions.handshakes`. If it depends on a write, it appears once that
+        The decision appears in `Actions.handshakes`. If it requires a write to the volume, it is delayed until that
         write is on stable storage.
         """
         peer = hello.identity.member
@@ -216,7 +224,7 @@ class Driver:
             self.handshake(pending, now)
 
     def peer_crashed(self, process: Identity, now: Instant) -> None:
-        """Handle the kernel's report that a peer's process is no longer running."""
+        """Handle evidence that a peer's process has exited: its connection closed, and a new one was refused."""
         if (consensus := self.consensus) is not None:
             consensus.peer_crashed(process, now)
 
@@ -227,18 +235,21 @@ class Driver:
         self._proposals.add(proposals)
 
     def read(self, token: Token, deadline: Instant) -> None:
-        """Start a linearizable read. It gets exactly one outcome in `Actions.reads`."""
+        """Start a linearizable read. Its outcome appears later in `Actions.reads`, under `token`."""
         self._reads.add(token, deadline)
 
     def can_read_by_lease(self, now: Instant) -> bool:
-        """Return whether the leader lease guarantees that the applied state contains every acknowledged write."""
+        """Return whether this node can serve a linearizable read now, without contacting other members.
+
+        It can if it holds the leader lease and has applied every acknowledged write.
+        """
         index = consensus.lease_read(now) if (consensus := self.consensus) is not None else None
         return index is not None and index <= self.applied_index
 
     def change(self, token: Token, change: ConfigurationChange, deadline: Instant, now: Instant) -> None:
-        """Start a membership change, whose outcome appears in `Actions.resolved`.
+        """Start a membership change. Its outcome appears later in `Actions.resolved`, under `token`.
 
-        Raises the core's `NotLeader` or `ChangeRejected` if the change was not started.
+        Raises `NotLeader` or `ChangeRejected` if the change was not started.
         """
         if (consensus := self.consensus) is None:
             raise NotLeader(None)
@@ -251,55 +262,64 @@ class Driver:
             consensus.request_removal(member, now)
 
     def request_version(self, version: int, now: Instant) -> None:
-        """Raise the cluster version as soon as every member supports it, if this node leads."""
+        """Request a higher cluster version. If this node leads, it raises the version once all members support it."""
         if (consensus := self.consensus) is not None:
             consensus.request_version(version, now)
 
     @property
     def cluster_version(self) -> int:
-        """Version of the commands and formats that every member supports, or 0 before bootstrap."""
+        """The cluster version, which determines the commands and formats that members may use. 0 before bootstrap."""
         return 0 if (consensus := self.consensus) is None else consensus.state.cluster_version
 
     def transfer_leadership(self, token: Token, target: MemberId | None, deadline: Instant, now: Instant) -> None:
-        """Start transferring leadership to `target`, or to the best connected voter if `target` is `None`.
+        """Start transferring leadership to `target`. If it is `None`, choose the most up-to-date connected voter.
 
-        Commands wait during the transfer, and its outcome appears in `Actions.transfers`. Raises the core's `NotLeader`
-        or `InvalidTransferTarget` if the transfer was not started.
+        The outcome appears later in `Actions.transfers`. New commands wait until the transfer is over. Raises
+        `NotLeader` or `InvalidTransferTarget` if the transfer was not started.
         """
         if (consensus := self.consensus) is None:
             raise NotLeader(None)
         self._transfers.start(consensus, token, target, deadline, now)
 
     def resign(self, now: Instant) -> None:
-        """Transfer leadership to a connected voter before this node stops. Does nothing unless this node leads."""
+        """Start transferring leadership to a connected voter, in preparation for a shutdown.
+
+        Do nothing if this node is not the leader, no other voter is connected, or a transfer is already in progress.
+        """
         consensus = self.consensus
         if consensus is not None and self._transfers.resign(consensus, consensus.state.configuration.voters, now):
             self.failovers.transfer_cause = TransferCause.SHUTDOWN
 
     def set_eligible(self, eligible: bool, now: Instant) -> None:
-        """Allow or forbid this node to start elections. A leader stays leader."""
+        """Set whether this node may start Raft elections. If it is already the leader, it remains the leader."""
         self._eligible = eligible
         if (consensus := self.consensus) is not None:
             consensus.set_eligible(eligible, now)
 
     def observe_term(self, term: Term, now: Instant) -> None:
-        """Handle a term that was seen outside of Raft, for example in a pod annotation."""
+        """Adopt a Raft term that was seen elsewhere, such as in a pod annotation, if it is above the current term."""
         if term <= MAX_TERM_JUMP:  # a newly bootstrapped core would ignore a higher term
             self._observed_term = max(self._observed_term, term)
         if (consensus := self.consensus) is not None:
             consensus.observe_term(term, now)
 
     def observe_bootstrap(self, lookup: RecordLookup) -> None:
-        """Handle the result of looking up the bootstrap record that is stored outside of the volumes."""
+        """Handle the result of looking up the cluster's bootstrap record in an external store, such as a ConfigMap.
+
+        The result is ignored if this node already belongs to a cluster.
+        """
         if isinstance(self._phase, Bootstrap):
             self._phase.record_looked_up(lookup)
 
     def count_ignored(self, kind: str) -> None:
-        """Count a message that was not processed."""
+        """Add one to the number of ignored peer messages of this `kind`, for the node's status."""
         self._ignored_messages[kind] = self._ignored_messages.get(kind, 0) + 1
 
     def stop(self, now: Instant) -> list[tuple[Token, ProposalOutcome]]:
-        """Stop permanently, and return the outcomes of all pending commands. Reads and transfers get no outcome."""
+        """Stop permanently, and return the outcomes of all pending commands.
+
+        The result does not include pending reads and leadership transfers. The caller must resolve those itself.
+        """
         self.failovers.stop(now)
         self._proposals.stop()
         return self._proposals.take_resolved()
@@ -312,7 +332,7 @@ class Driver:
 
     @property
     def wake_at(self) -> Instant:
-        """When to call `tick` and `next_actions` if nothing else happens before."""
+        """Time at which the caller must next call `tick` and `next_actions`, unless another event arrives first."""
         leader, established = self.leadership.leader, self.leadership.established
         wake_at = min(
             self._reads.wake_at(leader is not None),
@@ -347,12 +367,17 @@ class Driver:
                 if snapshot := self._snapshots.persisted(receipt):
                     self._snapshot_saved_at = now
                     consensus.snapshot_saved(snapshot)
-                    self._log_messages.append(f"snapshot saved: {snapshot.size} bytes, up to index {snapshot.index}")
+                    self._log_messages.append(
+                        f"saved a snapshot of {snapshot.size} bytes that covers the Raft log up to index "
+                        f"{snapshot.index}"
+                    )
             case _:
-                raise ValueError(f"receipt {receipt} was not issued in this phase")
+                raise ValueError(
+                    f"cannot complete the write with receipt {receipt}: this node does not expect such a write now"
+                )
 
     def loaded(self, load: VolumeRead, data: VolumeData, now: Instant) -> None:
-        """Handle the result of a load from `Actions.loads`."""
+        """Handle the `data` that was read from the volume for a request in `Actions.loads`."""
         match self._phase, load, data:
             case Consensus() as consensus, LoadEntries(), tuple():
                 consensus.entries_loaded(load, data, now)
@@ -363,11 +388,12 @@ class Driver:
                     self._applied(consensus, snapshot.index, snapshot.term)
             case _:
                 raise ValueError(
-                    f"{load} was not requested in this phase, or {type(data).__name__} is the wrong result type for it"
+                    f"cannot process the result of {load}: this node does not expect such a read now, or the result "
+                    f"has the wrong type ({type(data).__name__})"
                 )
 
     def _start_consensus(self, bootstrap: Bootstrap, now: Instant) -> None:
-        """Start the consensus core, now that the bootstrap record is on stable storage."""
+        """Start taking part in Raft. Call this once the cluster's bootstrap record is on stable storage."""
         record = bootstrap.record
         assert record is not None  # it was written
         blank = self.identity
@@ -381,12 +407,15 @@ class Driver:
         consensus.set_eligible(self._eligible, now)
         self._hello_changed = True
         voters = ", ".join(consensus.state.configuration.voters)
-        self._log_messages.append(f"joined cluster {record.cluster} with the voters {voters}")
+        self._log_messages.append(f"joined cluster {record.cluster}; its initial voters are {voters}")
 
     # ---------------------------------------------------------------------------------------------------------- actions
 
     def next_actions(self, now: Instant) -> Actions | None:
-        """Return the actions to carry out now. Call it again until it returns `None` or `call_again` is false."""
+        """Return the work that the caller must do now, or `None` if there is none.
+
+        If `call_again` is true in the result, call this method again after doing that work.
+        """
         self._apply()
         self._report_full_disk(now)
         self._proposals.expire(now)
@@ -482,10 +511,10 @@ class Driver:
         self._reads.applied(self.applied_index)
 
     def _resign_if_disk_full(self, consensus: Consensus, now: Instant) -> None:
-        """Transfer leadership to a voter with free space if this leader's disk is full.
+        """Start transferring leadership to a voter with free space if this node is the leader and its disk is full.
 
-        If there is no such voter, this node stays leader. It serves reads and accepts commands that free space, for
-        which the volume's reserve is sufficient.
+        This node remains the leader if there is no such voter, or if the cluster is paused. It then still serves reads
+        and accepts commands that need almost no space, such as deleting a key.
         """
         if not self.leadership.established or now < self._resign_at:
             return
@@ -496,7 +525,7 @@ class Driver:
                 self.failovers.transfer_cause = TransferCause.DISK_FULL
 
     def _is_disk_full(self, member: MemberId) -> bool:
-        """Return whether the member has reported a full disk. Return `False` for a peer that is not connected."""
+        """Return whether the disk of `member` is known to be full. The result is `False` for a disconnected peer."""
         is_me = member == self.identity.member
         return self._snapshots.is_disk_full if is_me else self._peers.is_disk_full(member)
 
@@ -534,7 +563,10 @@ class Driver:
 
     @property
     def bootstrap_proposal(self) -> BootstrapRecord | None:
-        """Record of the cluster that this node would create now."""
+        """The initial configuration that this node would propose for a new cluster.
+
+        It is `None` unless this node is responsible for creating the cluster and all expected members are present.
+        """
         return self._phase.proposal if isinstance(self._phase, Bootstrap) else None
 
     @property
@@ -543,7 +575,7 @@ class Driver:
             case Bootstrap(record=None) as bootstrap:
                 return bootstrap.waiting_for
             case Bootstrap():
-                return "writing the bootstrap record"
+                return "writing the cluster's initial configuration to the volume"
             case Consensus() as consensus:
                 if (fenced := consensus.state.fenced) is not None:
                     return f"this process no longer takes part in the cluster: {fenced.reason}"

@@ -1,4 +1,4 @@
-"""I/O for the driver: carries out its actions on the transport and the volume, and queues the resulting events."""
+"""Performs the network and disk I/O that a node's `Driver` requests, and passes the results back to the driver."""
 
 import asyncio
 from collections import deque
@@ -16,11 +16,15 @@ from raftq_k8s.raft.types import Instant, MemberId
 from raftq_k8s.storage.volume import Volume
 
 DriverEvent: TypeAlias = Callable[[Instant], None]
-"""A queued call of a driver method, with all arguments bound except the current time."""
+"""A queued call of a `Driver` method. The only argument that remains to be passed is the current time."""
 
 
 class PeerIO:
-    """Sends messages and handshake results to peers. As the transport's `Receiver`, queues what peers send."""
+    """Connects a node's `Driver` to the transport.
+
+    It sends the driver's messages and handshake results to the peers. It also implements `Receiver`, and queues
+    incoming messages for the driver.
+    """
 
     def __init__(
         self,
@@ -51,7 +55,7 @@ class PeerIO:
                 self._transport.disconnect(result.identity, rejection)
 
     def stop(self) -> None:
-        """Reject all handshakes from now on."""
+        """Reject all pending and future handshakes, because the node is stopping."""
         self._is_stopped = True
         for futures in self._handshakes.values():
             for future in futures:
@@ -79,7 +83,7 @@ class PeerIO:
         self._enqueue(partial(self._driver.rejected_by, peer, rejection))
 
 
-_STOPPING = Rejection("stopped", "the member that received the handshake is shutting down")
+_STOPPING = Rejection("stopped", "the receiving member is shutting down")
 
 
 def set_result(future: "asyncio.Future[Any]", result: object) -> None:
@@ -88,10 +92,10 @@ def set_result(future: "asyncio.Future[Any]", result: object) -> None:
 
 
 class VolumeIO:
-    """Starts writes and loads, and returns their results to the event loop's thread.
+    """Starts the volume writes and reads that a `Driver` requests, and reports their results to the driver.
 
-    Results may arrive on any thread. `wake` is called on that thread, once for all results that arrive before the next
-    `process_results`. It must schedule `process_results` on the event loop's thread.
+    A result may arrive on any thread. It is queued, and `wake` is called on that thread unless an earlier call is still
+    outstanding. `wake` must schedule `process_results` on the event loop's thread.
     """
 
     def __init__(
@@ -102,11 +106,11 @@ class VolumeIO:
         self._clock = clock
         self._wake = wake
         self._results: deque[DriverEvent | BaseException] = deque()
-        """Results in the order of completion. An exception stands for a failed write or load."""
+        """Results of volume operations that await `process_results`, oldest first. A failure is an exception."""
         self._is_woken = False
 
     def watch_disk_space(self) -> None:
-        """Report the volume's free space to the driver, now and at each change."""
+        """Report the volume's free space to the `Driver` now, and again whenever it changes."""
         self._volume.watch_disk_space(lambda space: self._add(partial(self._driver.disk_space_changed, space)))
 
     def execute(self, actions: Actions) -> None:
@@ -123,7 +127,7 @@ class VolumeIO:
                 return self._volume.read_snapshot(load.index, load.offset, load.max_bytes)
 
     def process_results(self) -> None:
-        """Report completed writes and loads to the driver. Raises the error of a failed one."""
+        """Report the completed volume writes and reads to the `Driver`. If one of them failed, raise its exception."""
         self._is_woken = False  # reset first, so that a result that arrives from now on calls `wake` again
         while self._results:
             result = self._results.popleft()

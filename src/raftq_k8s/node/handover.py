@@ -1,25 +1,25 @@
-"""Decides whether a leader whose pod cannot serve traffic hands its leadership over to another pod.
+"""Decides whether a leader that cannot serve traffic should hand its leadership over to another pod.
 
-Kubernetes routes a Service only to pods that are Ready. If the pod with the leader label is not Ready, every Service
-that selects the label has no endpoint, although Raft works. `decide_handover` decides how the leader responds. It
-keeps no state and reads no clock; all times are ages in seconds.
+A Kubernetes Service routes only to pods that are Ready. If the leader's pod is not Ready, the Services that select the
+leader label have no endpoint, even though Raft still works. `decide_handover` chooses the response. It keeps no state
+and reads no clock; all times are durations in seconds.
 
 Rules:
 
- 1. *A cause.* The leader hands over if its application has failed the health check for too long, or if its pod is not
+ 1. *Cause.* The leader hands over if its application has failed the health check for too long, or if its pod is not
     Ready. It never does so while the cluster is paused.
- 2. *A better pod.* The successor's application passes the health check. If the cause is readiness, the successor's pod
-    is also Ready. Without such a pod the leader stays, because a new leader would not help.
- 3. *Readiness lags.* A leader that has just joined the cluster waits `STARTUP_S` for its first successful probe. A
-    leader that has not been Ready since its election does not trust the readiness of a pod that led within the last
-    `ROLE_CHANGE_S`: if the application is ready only while it leads, both pods are about to change.
- 4. *Back-off.* Leadership itself may be what makes a pod unready, for example if the application restarts when its role
-    changes, or if the traffic overloads it. So only the first handover is immediate. Each further one waits twice as
-    long as the one before, counted over all members. The series ends when there was no handover for `CALM_S` after
-    the wait. A leader whose pod was already unready at its election does not wait, because leading cannot be the
-    reason. This cannot cause a cycle of handovers, because the successor is Ready at its own election.
+ 2. *Healthy successor.* The successor's application must pass the health check. If the cause is readiness, the
+    successor's pod must also be Ready. Without such a pod, the leader stays, because a new leader would not help.
+ 3. *Readiness lags behind.* A leader that has just joined the cluster waits `STARTUP_S` for its first successful probe.
+    Also, an application may be Ready only while it leads. A leader that has not been Ready since its election
+    therefore does not hand over to a pod that led within the last `ROLE_CHANGE_S`.
+ 4. *Back-off.* Leadership itself may make a pod unready, for example if the traffic overloads the application. So only
+    the first handover is immediate. The wait doubles with each further handover in the cluster, up to
+    `MAX_BACK_OFF_S`. It is reset if `CALM_S` passes after the wait without a handover. A leader whose pod was already
+    unready at its election does not wait, because leading cannot be the reason. This exception cannot cause a cycle of
+    handovers, because the successor is Ready at its own election.
 
-`tests/unit/node/test_handover_model.py` runs these rules against such applications.
+`tests/unit/node/test_handover_model.py` tests these rules against simulated applications.
 """
 
 import math
@@ -37,16 +37,25 @@ from raftq_k8s.raft.types import MemberId
 FIRST_BACK_OFF_S: Final = 10.0
 MAX_BACK_OFF_S: Final = 600.0
 CALM_S: Final = 600.0
-"""Both times are well above the kubelet's longest restart back-off of five minutes. An application that needs longer
-than these to recover from a change of role could be handed over again and again."""
+"""Seconds without a handover, counted from the end of the last wait, after which the back-off is reset.
+
+This value and `MAX_BACK_OFF_S` are twice the kubelet's longest restart back-off (five minutes). If an application needs
+even longer to recover from a role change, leadership may move repeatedly.
+"""
 STARTUP_S: Final = 10.0
-"""One period of a readiness probe with Kubernetes' defaults."""
+"""Seconds that a newly started leader waits for its pod to become Ready before it hands over leadership.
+
+The value is the default period of a Kubernetes readiness probe.
+"""
 ROLE_CHANGE_S: Final = 90.0
-"""A minute for an application to learn its role, for example through the downward API, and three failed probes."""
+"""Seconds allowed for a pod's readiness to reflect a change between leader and follower.
+
+The value allows 60 seconds for the application to learn its role, plus 30 seconds for three failed probes.
+"""
 
 
 class PodHealth(msgspec.Struct, frozen=True):
-    """What Kubernetes reports about a pod."""
+    """Whether a pod is Ready and whether it is terminating, as reported by Kubernetes."""
 
     ready: bool
     terminating: bool = False
@@ -56,15 +65,15 @@ class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
     """The health and recent history of the leader, as input to `decide_handover`."""
 
     pod: PodHealth | None
-    """`None` if readiness is unknown or is not followed."""
+    """State of the leader's pod. `None` if it is unknown, or if handovers based on pod readiness are disabled."""
     application_failed: bool = False
-    """Whether the application has failed the health check for longer than is tolerated."""
+    """Whether the application's health check has been failing for longer than the configured tolerance."""
     paused: bool = False
     unready_for_s: float = 0.0
-    """Time since the pod was last Ready. Infinite if this process has never seen it Ready."""
+    """Seconds since the leader's pod was last Ready. Infinite if this process has never seen it Ready."""
     leader_for_s: float = math.inf
     member_for_s: float = math.inf
-    """Time since this process first knew a leader."""
+    """Seconds since the oldest leader change that this process remembers, usually the time since it joined."""
 
     @property
     def was_elected_unready(self) -> bool:
@@ -72,19 +81,19 @@ class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Peer(msgspec.Struct, frozen=True, kw_only=True):
-    """A voter that is connected, has caught up and is allowed to lead."""
+    """A voter that could take over from the leader: it is connected, has caught up and is allowed to lead."""
 
     name: MemberId
     pod: PodHealth | None
     application_healthy: bool = True
     since_leading_s: float = math.inf
-    """Time since this voter was last the leader."""
+    """Seconds since this voter was last the leader. Infinite if it is not known to have led."""
     since_attempt_s: float = math.inf
-    """Time since this leader last tried to hand over to this voter."""
+    """Seconds since the current leader last tried to hand over to this voter. Infinite if it has not tried."""
 
 
 class StayReason(StrEnum):
-    """Why a leader keeps its leadership although it has a cause to hand over. The values appear in the HTTP API."""
+    """The reason why an unhealthy leader does not hand over its leadership. The values appear in the HTTP API."""
 
     DISABLED = "disabled"
     PAUSED = "paused"
@@ -104,7 +113,7 @@ _DESCRIPTIONS: Final = {
     StayReason.PAUSED: "the cluster is paused",
     StayReason.STARTING: "the pod has only just started",
     StayReason.NO_SUCCESSOR: "no other pod is healthy and able to take over",
-    StayReason.BACK_OFF: "the last handover was recent, and the wait between repeated handovers has not passed yet",
+    StayReason.BACK_OFF: "leadership was handed over recently, and the back-off delay has not passed yet",
     StayReason.API_UNAVAILABLE: "the Kubernetes API is unavailable",
     StayReason.TRANSFER_FAILED: "the last attempt to transfer leadership failed",
 }
@@ -120,7 +129,10 @@ class HandOver(msgspec.Struct, frozen=True):
 
 
 def find_cause(leader: LeaderHealth) -> TransferCause | None:
-    """Return why the leader should hand over, or `None` if it is healthy. A terminating pod is left to the shutdown."""
+    """Return why the leader should hand over its leadership, or `None` if there is no reason.
+
+    The readiness of a terminating pod is ignored, because the agent hands over anyway when it shuts down.
+    """
     if leader.application_failed:
         return TransferCause.APPLICATION_UNHEALTHY
     if leader.pod is not None and not leader.pod.ready and not leader.pod.terminating:
@@ -131,9 +143,10 @@ def find_cause(leader: LeaderHealth) -> TransferCause | None:
 def decide_handover(
     leader: LeaderHealth, peers: Sequence[Peer], handover_ages_s: Iterable[float]
 ) -> HandOver | Stay | None:
-    """Return what the leader does now, or `None` if it is healthy.
+    """Decide whether an unhealthy leader hands over to one of `peers` or remains the leader.
 
-    `handover_ages_s` has the time since each recent handover of any member.
+    Return `None` if the leader is healthy. `handover_ages_s` contains the seconds since each recent handover in the
+    cluster.
     """
     cause = find_cause(leader)
     if cause is None:
@@ -155,7 +168,11 @@ def decide_handover(
 
 
 def back_off_left_s(handover_ages_s: Iterable[float]) -> float:
-    """Return the time until the next handover is allowed (rule 4)."""
+    """Return the seconds to wait before another handover is allowed, or 0 if one is allowed now.
+
+    `handover_ages_s` contains the seconds since each recent handover. The wait doubles with each repeated handover,
+    from `FIRST_BACK_OFF_S` up to `MAX_BACK_OFF_S` (rule 4).
+    """
     repeats, previous_age_s, wait_s = 0, math.inf, 0.0
     for age_s in sorted(handover_ages_s, reverse=True):
         repeats = repeats + 1 if previous_age_s - age_s < wait_s + CALM_S else 1

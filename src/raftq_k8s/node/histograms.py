@@ -1,6 +1,6 @@
-"""Histograms of durations, for the metrics page.
+"""Histograms of write, commit and failover durations, for the Prometheus metrics.
 
-An observation is a bisection and two additions, cheap enough for every write.
+Recording a duration costs one binary search and two additions, so it is cheap enough to do for every write.
 """
 
 from bisect import bisect_left
@@ -22,7 +22,7 @@ class Histogram:
         self._bounds = tuple(bounds)
         self._counts = [0] * (len(bounds) + 1)
         self.total = 0.0
-        """Sum of all durations."""
+        """Sum of all observed durations, in seconds."""
 
     def observe(self, seconds: float) -> None:
         self._counts[bisect_left(self._bounds, seconds)] += 1
@@ -41,12 +41,12 @@ class Histogram:
 
 
 class NodeHistograms:
-    """The durations that a node has observed since it started."""
+    """Histograms of the write, commit and failover durations that a node has measured since it started."""
 
     def __init__(self) -> None:
         self.persist = Histogram(_WRITE_BUCKETS_S)
-        """Time from starting a write to the volume until its result is back on the event loop's thread."""
+        """Durations of writes to the volume, from starting the write until the event loop has received its result."""
         self.commit = Histogram(_WRITE_BUCKETS_S)
-        """Time from submitting a command on this node until its result is returned."""
+        """Durations from submitting a command on this node to its result. Calls that raise are omitted."""
         self.election = Histogram(_ELECTION_BUCKETS_S)
-        """Time without a known leader, for each change of leader."""
+        """Durations of failovers, from the last contact with the previous leader until the new leader is known."""

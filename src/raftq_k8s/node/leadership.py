@@ -1,8 +1,8 @@
-"""Changes of leader as this node sees them: the transfers that callers wait for, and the history of failovers.
+"""Tracks pending leadership transfers, and keeps this node's history of failovers.
 
-Every node keeps its own history, so two nodes may describe the same failover differently: one lost its connection to
-the leader, while the other only stopped receiving messages. The duration of a failover runs from the last contact with
-the old leader to the first contact with the new one.
+Every node keeps its own history, so two nodes may describe the same failover differently. For example, one may have
+lost its connection to the leader, while the other only stopped receiving messages. The duration of a failover is
+measured from the last contact with the old leader to the first contact with the new one.
 """
 
 from collections import deque
@@ -25,7 +25,7 @@ class _PendingTransfer(msgspec.Struct, frozen=True, gc=False):
 
 
 class LeadershipTransfers:
-    """Starts leadership transfers, and resolves those that callers wait for once the next leader is known."""
+    """Starts leadership transfers, and tracks the requested ones until they succeed, fail or time out."""
 
     def __init__(self, member: MemberId, connected: Callable[[MemberId], bool]) -> None:
         self._member = member
@@ -51,7 +51,10 @@ class LeadershipTransfers:
         self._pending[token] = _PendingTransfer(leadership.term, deadline)
 
     def resign(self, consensus: Consensus, candidates: Collection[MemberId], now: Instant) -> bool:
-        """If this node leads, transfer leadership to the best connected candidate. Return whether a transfer began."""
+        """Start transferring leadership to the most up-to-date connected voter among `candidates`.
+
+        Return `False` if this node is not the leader, there is no such voter, or a transfer is already in progress.
+        """
         target = self._best_target(consensus, candidates, now)
         if target is None or consensus.transfer_target is not None:
             return False
@@ -83,14 +86,18 @@ class LeadershipTransfers:
 
 
 class FailoverHistory:
-    """Current leadership, and the latest failovers."""
+    """Tracks who the current leader is, and remembers the most recent changes of leader that this node has seen."""
 
     def __init__(self, member: MemberId, now: Instant, durations: Histogram) -> None:
-        """Create an empty history. `durations` records every failover except the first, in seconds."""
+        """Create an empty history.
+
+        The duration of each failover is added to the histogram `durations`. Finding the first leader after startup is
+        not added.
+        """
         self.leadership = NO_LEADERSHIP
         self.leaderless_since: Instant | None = now
         self.caught_up = False
-        """Whether this node has, at least once since it started, applied all entries that a leader had committed."""
+        """Whether this node has caught up with a leader's committed log at least once since the process started."""
         self._member = member
         self._leader_commit: tuple[Term, Index] = (NO_TERM, NO_INDEX)
         self._last_leader: LeadershipState | None = None
@@ -98,14 +105,14 @@ class FailoverHistory:
         """Time of the last contact with the most recent leader."""
         self._reason = "first"
         self._transfer_term = NO_TERM
-        """Term of the latest election that a leadership transfer started."""
+        """Term of the latest Raft election that was triggered by a leadership transfer."""
         self.transferring = False
         """Whether this leader is transferring its leadership."""
         self.transfer_cause: TransferCause | None = None
-        """Why this leader started its most recent transfer. It is only recorded, and influences no decision."""
+        """Why this node started its most recent leadership transfer. It is used only for the failover history."""
         self._durations = durations
         self._failovers: deque[Failover] = deque(maxlen=MAX_FAILOVERS)
-        """The recorded failovers. Their `at` is an `Instant`, which `recent` converts to wall-clock time."""
+        """The recorded failovers, oldest first. Here `at` is a reading of the node's clock, not wall-clock time."""
 
     def recent(self, now: Instant, time_s: float) -> tuple[Failover, ...]:
         """Return the latest failovers, newest last. `time_s` is the current time in seconds since the epoch."""
@@ -114,10 +121,10 @@ class FailoverHistory:
         )
 
     def message_received(self, message: Message, leadership: LeadershipState, now: Instant) -> None:
-        """Record what a message reveals about the leader. `leadership` is the core's state after the message.
+        """Update what is known about the leader from a received Raft message.
 
-        The commit index in a new leader's first message is recorded immediately, because the entries up to it are
-        applied before `leadership_changed` is called.
+        `leadership` is the Raft state after the message was processed. The commit index in a new leader's first message
+        is recorded immediately, because those entries are applied before `leadership_changed` is called.
         """
         match message:
             case AppendEntries(source, _, term) if (leadership.leader, leadership.term) == (source, term):
@@ -136,10 +143,11 @@ class FailoverHistory:
             self._leader_seen_at, self._reason = now, "connection-lost"
 
     def applied(self, index: Index, term: Term) -> None:
-        """Record that the entry with this index and term was applied.
+        """Record that the log was applied up to `index`, and set `caught_up` if this node has caught up.
 
-        This node has caught up once it has applied both the leader's commit index and an entry of the leader's own
-        term. Until such an entry is committed, a new leader does not know how much of the log is committed.
+        To catch up, the node must have applied the log up to the leader's commit index, including an entry from the
+        leader's own term. The second condition is needed because a new leader's commit index may be outdated until it
+        commits such an entry.
         """
         leader_term, commit = self._leader_commit
         if self.leadership.established:

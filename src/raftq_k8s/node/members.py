@@ -1,4 +1,4 @@
-"""The members of the cluster, as an application sees and changes them: `Raftq.members`."""
+"""`Raftq.members`, the interface with which an application lists and changes the members of the cluster."""
 
 import asyncio
 import contextlib
@@ -15,13 +15,13 @@ from raftq_k8s.renamed import keep_earlier_names
 
 class Members:
     def __init__(self, running: Callable[[], RunningNode | None]) -> None:
-        """Create the view. `running` returns the running node, or `None` until the node is started."""
+        """Create the membership interface of a node. `running` returns its `RunningNode`, or `None` before startup."""
         self._running = running
 
     def statuses(self) -> tuple[MemberStatus, ...]:
-        """Return the members of the latest configuration, committed or not, sorted by name.
+        """Return the status of each member, sorted by name, or an empty tuple before bootstrap.
 
-        The result is empty before bootstrap.
+        The result reflects the latest membership change in the log, even if that change is not committed yet.
         """
         running = self._running()
         return running.driver.members(running.clock()) if running else ()
@@ -29,7 +29,8 @@ class Members:
     async def change(self, change: ConfigurationChange, timeout_s: float) -> None:
         """Change the membership, and wait until the change is committed.
 
-        Voters that `ReplaceVoters` replaces still count towards the quorum for a moment afterwards.
+        `ReplaceVoters` takes two steps, and this call returns after the first. The replaced voters count towards the
+        quorum until the leader has completed the second step.
 
         Raises `NotLeader` or `ChangeRejected` if nothing was done, and `OutcomeUnknown` if the change is not committed
         within `timeout_s` seconds.
@@ -52,12 +53,15 @@ class Members:
 
     @property
     def version(self) -> int:
-        """The cluster version, which determines what the log may contain. It is 0 before bootstrap."""
+        """The cluster version, which determines the commands and formats that members may use. 0 before bootstrap."""
         running = self._running()
         return running.driver.cluster_version if running else 0
 
     def leave(self) -> None:
-        """Leave the cluster permanently. The leader removes this node once the others have a quorum without it."""
+        """Request the permanent removal of this node from the cluster, and return immediately.
+
+        The leader removes the node as soon as the other members have a quorum without it.
+        """
         running = self._running() or errors.raise_not_started()
         running.enqueue(partial(running.driver.remove_member, running.driver.identity.member))
 

@@ -1,8 +1,7 @@
-"""Backup files, and recovery of a volume while no agent uses it.
+"""Reads backup files, and creates a new cluster from a backup or a surviving volume while no agent is running.
 
-A backup file contains the whole state of a cluster. `GET /v1/snapshot` returns one, and a new cluster can start from
-it. The file has one line of metadata, followed by a snapshot. The checksum at the end of the snapshot reveals a
-truncated file.
+A backup file contains the whole state of a cluster, as returned by `GET /v1/snapshot`. It has one line of metadata,
+followed by a snapshot. The checksum at the end of the snapshot reveals a truncated file.
 
 Recovery writes a state to a volume as the first snapshot of a new cluster with a single member. `raft/bootstrap.py`
 explains the term and index at which that cluster starts. The new cluster is not paused, and does not know which member
@@ -39,13 +38,14 @@ _CHUNK_BYTES = 1 << 16
 class BackupHeader(msgspec.Struct, frozen=True):
     cluster: ClusterId
     index: Index
-    """Last applied entry of the log."""
+    """Index of the last log entry that the backup includes."""
     term: Term
 
     def encode(self) -> bytes:
-        """Return the first line of a backup.
+        """Return the first line of a backup file.
 
-        The line includes the raftq release, so that a release that cannot read the format can report which one to use.
+        The line also records the raftq version that wrote the backup. An older version that cannot read the format can
+        then tell the user which version to use.
         """
         fields = msgspec.structs.asdict(self) | {"release": release()}
         return b"raftq-snapshot %d %s\n" % (_FORMAT, msgspec.json.encode(fields))
@@ -75,8 +75,8 @@ def _read_header(line: bytes) -> BackupHeader:
         if version > _FORMAT:
             writer = msgspec.json.decode(fields, type=dict[str, Any]).get("release", "a later release")
             raise SnapshotDamaged(
-                f"the backup has format {version} and was written by {writer}, but this is {release()}, which reads "
-                f"format {_FORMAT}; use {writer} to read the backup"
+                f"cannot read the backup: it has format {version}, but this raftq version, {release()}, supports only "
+                f"format {_FORMAT}; use the version that wrote it ({writer})"
             )
         return msgspec.json.decode(fields, type=BackupHeader)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -84,18 +84,19 @@ def _read_header(line: bytes) -> BackupHeader:
 
 
 class RecoveredCluster(msgspec.Struct, frozen=True):
-    """A new cluster with a single member."""
+    """The ID, first term and starting index of the single-member cluster that a recovery has created."""
 
     cluster: ClusterId
     term: Term
     index: Index
-    """First index of the new cluster, which is higher than every index that was written before."""
+    """Log index at which the new cluster starts. It is far above the last index of the original volume or backup."""
 
 
 def recover(volume: Volume, old: ClusterId, new: ClusterId) -> RecoveredCluster:
-    """Make a member of cluster `old`, which has lost its majority, the only member of cluster `new`.
+    """Convert a volume of cluster `old` into the only member of a new cluster `new`, keeping its data.
 
-    The call blocks. If it raises `VolumeNotRecoverable`, `VolumeUnusable` or `WriteFailed`, the volume is unchanged.
+    Use this when `old` has permanently lost its quorum. The call blocks, and the conversion is atomic. Raises
+    `VolumeNotRecoverable`, `VolumeUnusable` or `WriteFailed`.
     """
     with closing(volume):
         restored = volume.open()
@@ -105,16 +106,16 @@ def recover(volume: Volume, old: ClusterId, new: ClusterId) -> RecoveredCluster:
 def start_from_backup(
     volume: Volume, header: BackupHeader, state: StateMachine, cluster: ClusterId
 ) -> RecoveredCluster:
-    """Make an empty volume the first member of a new cluster with the state of a backup. Blocks.
+    """Restore a backup into an empty volume, and make that volume the only member of a new cluster.
 
-    Raises `VolumeNotRecoverable`, `VolumeUnusable` or `WriteFailed`.
+    The call blocks. Raises `VolumeNotRecoverable`, `VolumeUnusable` or `WriteFailed`.
     """
     with closing(volume):
         restored = volume.open()
         if restored.bootstrap_record is not None:
             raise VolumeNotRecoverable(
-                f"the volume of {restored.member} already belongs to cluster {restored.bootstrap_record.cluster}; "
-                "restore the backup into an empty directory"
+                f"cannot restore the backup: the volume of {restored.member} already belongs to cluster "
+                f"{restored.bootstrap_record.cluster}; use an empty directory"
             )
         member = Member(restored.member, restored.incarnation)
         new = bootstrap.restore_from_snapshot(member, cluster, header.index, header.term)

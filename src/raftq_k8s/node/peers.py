@@ -1,4 +1,4 @@
-"""What this node remembers of the processes that completed or tried a handshake with it.
+"""What this node knows about its peers from their handshakes, such as their HTTP addresses and whether disks are full.
 
 The number of remembered non-members is limited, so that peers with made-up names cannot fill the memory or the log.
 """
@@ -18,22 +18,22 @@ class KnownPeers:
     def __init__(self, member: MemberId, http_address: str) -> None:
         """Start with no known peers. `member` and `http_address` are this node's own name and address."""
         self.hellos: dict[MemberId, Hello] = {}
-        """Latest hello of each connected peer."""
+        """The latest handshake message (`Hello`) from each connected peer."""
         self._pending: dict[MemberId, Hello] = {}
-        """Handshakes without a result yet."""
+        """The `Hello` of each peer that has started a handshake and has not been accepted or rejected yet."""
         self._http_addresses = {member: http_address}
         self._boots: dict[MemberId, BootId] = {}
-        """Latest accepted process of each member."""
+        """Boot ID of the most recently accepted process of each member. A different ID shows that it has restarted."""
         self._rejections: dict[MemberId, str] = {}
-        """Kind of the latest logged rejection of each peer, or an empty string if the peer was accepted since."""
+        """For each peer, the kind of its last logged handshake rejection. Empty if the peer has been accepted since."""
 
     @property
     def can_add(self) -> bool:
-        """Whether there is room to remember another peer that is not a member."""
+        """Whether another non-member may be remembered. This is true while fewer than `MAX_UNKNOWN_PEERS` are known."""
         return len(self.hellos) < MAX_UNKNOWN_PEERS
 
     def add_hello(self, hello: Hello) -> None:
-        """Remember a peer's hello, unless the known hello comes from a later process on the same volume."""
+        """Store a peer's handshake message, unless the stored one is from a newer process that uses the same volume."""
         process = hello.identity
         known = self.hellos.get(process.member)
         if (
@@ -50,7 +50,11 @@ class KnownPeers:
         return peer in self._pending
 
     def handshake_finished(self, result: PeerAccepted | PeerRejected) -> str | None:
-        """Record the result of a handshake. Return a log message if it differs from the peer's previous result."""
+        """Record that a peer was accepted or rejected, and return a log message if that is news.
+
+        A message is returned for a new kind of rejection, and for accepting a previously rejected peer. No more
+        messages are returned once `MAX_UNKNOWN_PEERS` different peers have been rejected.
+        """
         member = result.identity.member
         pending = self._pending.get(member)
         if pending is not None and pending.identity == result.identity:
@@ -61,10 +65,10 @@ class KnownPeers:
         self._rejections[member] = kind
         if isinstance(result, PeerRejected):
             return f"rejected a connection from {member}: {result.rejection.reason}"
-        return f"accepted a connection from {member}, which was rejected earlier"
+        return f"accepted a connection from {member} after rejecting its earlier attempts"
 
     def accepted(self, identity: Identity) -> bool:
-        """Record that a member's process was accepted. Return whether it replaces another process of that member."""
+        """Record that a member passed the handshake. Return whether it has restarted since its previous one."""
         replaced = self._boots.setdefault(identity.member, identity.boot) != identity.boot
         self._boots[identity.member] = identity.boot
         hello = self.hellos.get(identity.member)
@@ -73,16 +77,16 @@ class KnownPeers:
         return replaced
 
     def peer_lost(self, peer: MemberId) -> Hello | None:
-        """Forget the hello of a peer whose connection broke.
+        """Forget the handshake message of a peer whose connection broke.
 
-        If a handshake with the peer is still pending, return its hello. That hello arrived over a newer connection and
-        is still valid.
+        If the peer has already started a new handshake over another connection, return the `Hello` of that handshake.
+        Otherwise return `None`.
         """
         self.hellos.pop(peer, None)
         return self._pending.get(peer)
 
     def forget(self, peer: MemberId) -> None:
-        """Forget the process and the HTTP address of a peer that is not a member."""
+        """Forget the boot ID and the HTTP address of a peer. Call this when a non-member disconnects."""
         self._boots.pop(peer, None)
         self._http_addresses.pop(peer, None)
 
@@ -91,7 +95,7 @@ class KnownPeers:
         return hello is not None and hello.identity.is_same_process(process)
 
     def is_disk_full(self, member: MemberId) -> bool:
-        """Return whether the member's latest hello reported a full disk."""
+        """Return whether the peer is connected and has reported that its disk is full."""
         return member in self.hellos and self.hellos[member].disk_full
 
     def http_address(self, member: MemberId | None) -> str | None:
@@ -102,7 +106,7 @@ class KnownPeers:
 def member_statuses(
     consensus: Consensus, peers: KnownPeers, connected: Callable[[MemberId], bool], now: Instant
 ) -> tuple[MemberStatus, ...]:
-    """Return the status of each member of the latest configuration, committed or not, sorted by name."""
+    """Return the status of each member, sorted by name. Uncommitted membership changes are included."""
     state, followers = consensus.state, consensus.followers
     membership, last_index = state.configuration.membership, state.log.last_index
 

@@ -1,9 +1,11 @@
-"""Commands that callers wait for, from their arrival to their outcome.
+"""Tracks each submitted command until it is applied, is rejected or times out.
 
-A command is *waiting* while no leader is known, *proposed* once it is in this node's log as leader, and *forwarded*
-while another leader has it. A proposal is identified by index and term. Only the entry that is committed at that index
-decides the outcome: an entry of the same term is the command itself, and an entry of another term proves that the
-command was lost. Neither a loss of leadership nor an expired timeout proves anything.
+A pending command is in one of three states. It is *waiting* until it can be passed to a leader. It is *proposed* once
+this node, as the leader, has appended it to the log. It is *forwarded* once it has been sent to another leader.
+
+A proposed command is identified by its log index and term. The entry that is eventually committed at that index decides
+the outcome: if it has the same term, the command took effect, and otherwise the command was lost. After a timeout or a
+loss of leadership, the outcome is still open.
 
 This module also decides which commands are accepted while a disk is full, and when a leader records the elapsed time in
 the log (`SessionClock`).
@@ -27,10 +29,13 @@ MAX_PENDING = 8192
 """Maximum number of commands that are waiting, forwarded or uncommitted. Further ones are rejected as overloaded."""
 
 MAX_PENDING_BYTES = 64 << 20
-"""Maximum total size of the pending commands submitted on this node, which stay in memory while there is no leader."""
+"""Maximum total size, in bytes, of the commands that were submitted on this node and have no outcome yet.
+
+The limit bounds memory use while there is no leader. Further commands are rejected as overloaded.
+"""
 
 _MAX_KNOWN_FORWARDS = 4096
-"""Number of forwarded commands that are remembered, so that a duplicate delivery has no effect."""
+"""Number of forwarded commands that the receiver remembers in order to recognize and ignore duplicates."""
 
 _NO_REQUEST_ID = -1
 
@@ -77,11 +82,11 @@ class PendingProposals:
         retry_interval: Milliseconds,
         now: Instant,
     ) -> None:
-        """Start with no pending commands.
+        """Create a tracker that has no pending commands.
 
-        `first_request_id` must differ between processes of this member. Otherwise a late response to an earlier process
-        could be mistaken for a response to this one. A command that must be retried is proposed or forwarded again
-        after `retry_interval` milliseconds.
+        Forwarded commands get request IDs above `first_request_id`. Use a different value after each restart, so that a
+        late response to the previous process is not mistaken for a response to this one. `retry_interval` is the delay,
+        in milliseconds, before a command is proposed or forwarded again.
         """
         self._member = member
         self._max_command_bytes = max_command_bytes
@@ -94,17 +99,22 @@ class PendingProposals:
         self._pending: dict[Token, Proposal] = {}
         self._pending_bytes = 0
         self._deadlines: list[tuple[Instant, Token]] = []
-        """Heap of deadlines. A resolved proposal stays in it until it reaches the top."""
+        """Min-heap of the commands' deadlines. A finished command is removed only when it reaches the top."""
         self._waiting: dict[Token, Proposal] = {}
         self._bound_to_term: dict[Token, Term] = {}
-        """The required term of each unresolved command that has `only_in` set."""
+        """For each pending command that has `only_in` set, the only term in which it may enter the log."""
         self._waiting_forwards: deque[tuple[ForwardOrigin, bytes]] = deque()
         self._known_forwards: dict[ForwardOrigin, None] = {}
         self._forgotten_request_ids: dict[MemberId, int] = {}
-        """For each peer, the highest request id that was dropped from `_known_forwards`."""
+        """For each peer, the highest request ID that was evicted from `_known_forwards`.
+
+        Requests up to this ID are ignored, because they may be duplicates.
+        """
         self._proposed: dict[Index, tuple[_Proposed, ...]] = {}
-        """Proposals by log index. An index can have several, because an entry that this node proposed in an earlier
-        term stays undecided, even after it is truncated, until that index is committed.
+        """The commands that this node has appended to the log and that are not committed yet, by log index.
+
+        An index can have several commands from different terms. A command that was truncated from the log stays here,
+        because its outcome is known only when some entry is committed at its index.
         """
         self._index_of: dict[ProposalOrigin, Index] = {}
         self._forwarded: dict[int, _Forwarded] = {}
@@ -155,9 +165,10 @@ class PendingProposals:
             self._waiting_forwards.append((origin, request.command))
 
     def _rejection_of(self, command: bytes) -> ProposalRejected | None:
-        """Return why a command must not enter the log, or `None` if it may.
+        """Return the reason for rejecting a command, or `None` if it is acceptable.
 
-        This node's own commands are checked too, because an unreadable command in the log would stop every member.
+        The command may be too large or malformed, or the node may be overloaded. Local commands are checked as well as
+        forwarded ones, because an unreadable log entry would stop every member.
         """
         if len(command) > self._max_command_bytes:
             return ProposalRejected("too-large")
@@ -171,7 +182,11 @@ class PendingProposals:
     # ---------------------------------------------------------------------------------------------------------- routing
 
     def route(self, consensus: Consensus, actions: Actions, now: Instant) -> None:
-        """Propose the waiting commands if this node leads, or forward them once a leader is known and connected."""
+        """Pass the waiting commands to the leader.
+
+        If this node is the leader, append them to its log. Otherwise forward them, provided that a leader is known and
+        connected.
+        """
         if not self._waiting and not self._waiting_forwards:
             return
         leader = consensus.state.leader
@@ -187,7 +202,10 @@ class PendingProposals:
             self._waiting.clear()
 
     def _reject_outside_of_term(self, term: Term | None) -> None:
-        """Reject waiting commands that require a term other than `term`, which is `None` unless this node leads."""
+        """Reject the waiting commands whose required term (`only_in`) differs from `term`.
+
+        `term` is the current term if this node is the leader, and otherwise `None`.
+        """
         for token, only_in in list(self._bound_to_term.items()):
             if only_in != term and self._waiting.pop(token, None) is not None:
                 self.resolve(token, ProposalRejected("not-leader"))
@@ -215,9 +233,10 @@ class PendingProposals:
             self.proposed(batch, term, first)
 
     def _lacks_disk_space(self, configuration: Configuration) -> bool:
-        """Return whether a command would use the disk reserve of this node, or of a voter that the quorum needs.
+        """Return whether writes must be rejected for lack of disk space.
 
-        A member stops when its reserve is exhausted. The cluster therefore rejects writes rather than lose its quorum.
+        They must if this node's disk is full, or if the connected voters form a quorum only by including a full disk.
+        Further writes would use up the space that such a member has reserved, and the member would then stop.
         """
         full = [voter for voter in configuration.all_voters if self._is_disk_full(voter)]
         if not full or self._member in full:
@@ -226,9 +245,10 @@ class PendingProposals:
         return is_quorum(others, configuration) and not is_quorum(set(others).difference(full), configuration)
 
     def _return_to_waiting(self, batch: _Batch) -> None:
-        """Requeue this node's commands from a batch that could not be proposed.
+        """Put this node's own commands back in the queue after `batch` could not be appended to the log.
 
-        Commands from peers are rejected instead, because a command is forwarded over one hop only.
+        Commands that a peer forwarded are rejected as `not-leader` instead, because a command is never forwarded twice
+        in a row.
         """
         for origin, _ in batch:
             if isinstance(origin, ForwardOrigin):
@@ -243,11 +263,14 @@ class PendingProposals:
         return ForwardRequest(self._member, leader, self._last_request_id, proposal.command)
 
     def leadership_changed(self, now: Instant) -> None:
-        """Cancel the retry delay, so that waiting commands are routed immediately."""
+        """Cancel the retry delay after a leadership change, so that waiting commands are retried immediately."""
         self._retry_at = now
 
     def wake_at(self, leader: MemberId | None) -> Instant:
-        """Return when to call `expire` and `route` again. `leader` is the leader that this node knows."""
+        """Return the time at which a command next times out or can be retried. Call `expire` and `route` then.
+
+        `leader` is the current leader, or `None` if none is known.
+        """
         expire_at = self._deadlines[0][0] if self._deadlines else FOREVER
         if leader is None or not (self._waiting or self._waiting_forwards):
             return expire_at
@@ -263,13 +286,21 @@ class PendingProposals:
     # --------------------------------------------------------------------------------------------------------- outcomes
 
     def committed(self, index: Index, term: Term, result: ProposalOutcome | None) -> None:
-        """Resolve the proposals at `index`, whose entry was committed and applied. `result` is `None` for a no-op."""
+        """Report the outcome of the commands that were proposed at `index`, now that this index has been applied.
+
+        A command that was proposed in `term` gets `result`. Any other was overwritten, and is rejected. `result` is
+        `None` if the entry is a no-op.
+        """
         for proposed in self._take_decided(index):
             outcome = result if result is not None and proposed.term == term else ProposalRejected("not-leader")
             self.resolve(proposed.origin, outcome)
 
     def covered_by_snapshot(self, index: Index) -> None:
-        """Resolve the proposals up to `index` as unknown: a leader's snapshot does not show which ones took effect."""
+        """Report an unknown outcome for all commands that were proposed at or before `index`.
+
+        Call this when a snapshot from the leader replaces that part of the log. The snapshot does not show which of the
+        commands took effect.
+        """
         for covered in [each for each in self._proposed if each <= index]:
             for proposed in self._take_decided(covered):
                 self.resolve(proposed.origin, ProposalUnknown())
@@ -281,7 +312,7 @@ class PendingProposals:
         return decided
 
     def _drop_proposed(self, origin: ProposalOrigin) -> None:
-        """Stop waiting for the commit of a command, if it was proposed on this node."""
+        """Stop tracking the log entry of a command. Do nothing if this node has not appended the command to its log."""
         index = self._index_of.pop(origin, None)
         if index is None:
             return
@@ -304,18 +335,19 @@ class PendingProposals:
             self.resolve(proposal.token, response.outcome)
 
     def peer_replaced(self, peer: MemberId) -> None:
-        """Forget all requests to and from a peer's previous process.
+        """Forget the commands that were forwarded to or from a peer, because that peer has restarted or left.
 
-        A new process does not know about those requests, and its own request ids start at a different number.
+        A new process of the peer does not know those commands, and numbers its own requests differently.
         """
         self.peer_lost(peer)
         self._known_forwards = {each: None for each in self._known_forwards if each.peer != peer}
         self._forgotten_request_ids.pop(peer, None)
 
     def peer_lost(self, peer: MemberId) -> None:
-        """Resolve the commands that were forwarded to the peer as unknown, because they may or may not have arrived.
+        """Give up on the commands that were forwarded to or from a peer whose connection broke.
 
-        The peer does the same for the commands that it forwarded to this node, so those need no response.
+        Commands that were sent to the peer get an unknown outcome, because they may or may not have arrived. Commands
+        that came from the peer get no response, because the peer reports an unknown outcome itself.
         """
         for origin in [each for each in self._index_of if isinstance(each, ForwardOrigin) and each.peer == peer]:
             self._drop_proposed(origin)
@@ -328,7 +360,7 @@ class PendingProposals:
         return proposal
 
     def expire(self, now: Instant) -> None:
-        """Resolve the proposals whose deadline has passed."""
+        """Give up on the commands whose deadline has passed, and report an outcome for each of them."""
         while self._deadlines and (self._deadlines[0][0] <= now or self._deadlines[0][1] not in self._pending):
             token = heappop(self._deadlines)[1]
             if token in self._pending:
@@ -405,13 +437,14 @@ def _needs_disk_space(command: bytes) -> bool:
 
 
 class SessionClock:
-    """The clock by which client sessions expire: the leader proposes how much time has passed.
+    """Advances the replicated clock that expires idle client sessions.
 
-    The leader proposes `AdvanceTime` only while there are sessions, so a cluster without sessions writes nothing. Only
-    one such command is pending at a time, so a slow disk builds up no backlog. Each command covers the time on this
-    leader's clock since the previous one. The time between two leaders is not counted, nor is time that a leader could
-    not report for more than two intervals, because clients could not use their sessions then. So a session may live
-    longer than its timeout, and expires at most two intervals early.
+    The leader periodically appends an `AdvanceTime` command, which contains the time since the previous one. It does so
+    only while there are sessions. Only one such command is pending at a time, so a slow disk causes no backlog.
+
+    Time during which clients could not use their sessions is left out: time without a leader is not counted, and one
+    command counts at most two intervals. A session may therefore outlive its timeout. It expires at most two intervals
+    early.
     """
 
     def __init__(self, interval: Milliseconds) -> None:
@@ -422,9 +455,10 @@ class SessionClock:
         self._pending: Index | None = None
 
     def set_term(self, term: Term | None, now: Instant) -> None:
-        """Restart the clock if the term has changed.
+        """Restart the measurement of elapsed time if `term` differs from the previous call.
 
-        `term` is `None` unless this node is the established leader of a cluster that has sessions.
+        Pass the current term if this node is the established leader and there are client sessions. Otherwise pass
+        `None`, which stops the clock.
         """
         if term != self._term:
             self._term = term
@@ -432,7 +466,10 @@ class SessionClock:
             self._pending = None
 
     def propose_if_due(self, consensus: Consensus, now: Instant) -> None:
-        """Propose the elapsed time, at most once per interval. If that is rejected, the next command covers it."""
+        """Append an `AdvanceTime` command to the log if the interval has passed and no such command is pending.
+
+        If the command is rejected, the next one includes the unreported time, up to a total of two intervals.
+        """
         if now < self.wake_at:
             return
         self._next_at = now + self._interval

@@ -42,20 +42,23 @@ from raftq_k8s.storage.persist_agent import PersistAgentVolume
 from raftq_k8s.storage.volume import Volume
 
 _REPLICATE_ELECTION_TIMEOUTS = 10
-"""`replicateData` waits for the commit for this many maximum election timeouts."""
+"""How long `replicateData` waits for its write to be committed, as a multiple of the maximum election timeout."""
 
 _log = logging.getLogger(__name__)
 
 
 class _Stage(Enum):
-    """Whether the application has started or stopped the node. A later failure is tracked by `RunningNode`."""
+    """How far the application has taken the node: not started, started or stopped.
+
+    A fatal error does not change the stage. `RunningNode.is_stopped` covers that case.
+    """
 
     UNSTARTED = auto()
-    """The node can be started, even if an earlier start failed to open the volume."""
+    """The node can be started. Either no start was attempted, or the last attempt could not open the volume."""
     STARTED = auto()
-    """A start is in progress, has completed, or has failed after it had opened the volume."""
+    """`serviceStarted` was dispatched and cannot be repeated, even if startup failed after opening the volume."""
     STOPPED = auto()
-    """The node cannot be started again. A start that is still in progress closes whatever it opens."""
+    """The node was stopped and cannot be started again. A startup that is still in progress is undone."""
 
 
 class Raftq:
@@ -83,14 +86,14 @@ class Raftq:
         """
         if volume is None and options.persist_agent is None:
             raise ValueError(
-                "a node needs stable storage: pass volume=SqliteVolume(directory, member), "
-                "MemoryVolume(member) for a trial without persistence, "
-                "or RaftqOptions(persist_agent=...) for your own storage"
+                "cannot create a node without storage: pass volume=SqliteVolume(directory, member), or "
+                "volume=MemoryVolume(member) to try raftq without persistence, or set RaftqOptions(persist_agent=...) "
+                "to use your own storage"
             )
         if volume is not None and options.persist_agent is not None:
             raise ValueError("pass either a volume or a persist agent, not both")
         self.state = StateMachine()
-        """The applied state: document, client sessions and cluster flags. Treat it as read-only."""
+        """This node's copy of the replicated state, such as the document and the client sessions. Do not modify it."""
         self.members = Members(lambda: self._running)
         self.histograms = NodeHistograms()
         self.options = options
@@ -115,10 +118,11 @@ class Raftq:
         self._failure: asyncio.Future[None] | None = None
         self._stage = _Stage.UNSTARTED
         self._running: RunningNode | None = None
-        """The running node. It is set when the start completes, and kept after a stop."""
+        """The `RunningNode`, or `None` until startup has completed. It remains set after the node stops."""
         self._opened = contextlib.AsyncExitStack()
-        """Cleanup callbacks that stop the node and close its connections and volume. Writes that were already passed to
-        the volume are completed first.
+        """Cleanup callbacks that stop the node and close its connections and its volume.
+
+        Closing the volume waits for the writes that are already queued there.
         """
         self._start_or_close = asyncio.Lock()
 
@@ -133,9 +137,9 @@ class Raftq:
         return role_of(self.leadership())
 
     def get_node(self) -> RaftNode:
-        """Return the node that was passed with `serviceStarted`. Raises `NotStarted` before that event."""
+        """Return this node's own `RaftNode`, as passed with `serviceStarted`. Raises `NotStarted` before that event."""
         if self._node is None:
-            raise errors.NotStarted("this node has no name until serviceStarted is dispatched")
+            raise errors.NotStarted("get_node() is not available until serviceStarted has been dispatched")
         return self._node
 
     def get_followers(self) -> list[RaftNode]:
@@ -143,13 +147,14 @@ class Raftq:
         return [node for node in self._known_nodes.values() if node.time]
 
     def get_data(self) -> Any:
-        """Return the decoded document, as far as this node has applied the committed log."""
+        """Return a decoded copy of the replicated document. It is read locally, so it may lack the latest writes."""
         return msgspec.json.decode(self.state.document.whole()[0])
 
     def subscribe(self, event: RaftEvent | str, listener: bus.Listener) -> bus.Unsubscribe:
-        """Call `listener` with the message of every such event, until the returned function is called.
+        """Register `listener` for an event, and return a function that unsubscribes it.
 
-        A synchronous listener must not block. A coroutine listener may be slow, but misses events if it falls behind.
+        The listener is called with the event's message. A synchronous listener must not block. A coroutine listener may
+        be slow, but misses events if it falls behind.
         """
         return self._event_bus.subscribe(bus.event_named(event), listener)
 
@@ -204,7 +209,9 @@ class Raftq:
         except errors.NoLeader:
             raise errors.NotLeader(self.get_leader()) from None
         if isinstance(result, commands.DocumentTooLarge):
-            raise errors.TooLarge(f"the document would exceed its limit of {result.limit_bytes} bytes")
+            raise errors.TooLarge(
+                f"cannot replicate the data: the document would exceed its size limit of {result.limit_bytes} bytes"
+            )
 
     def _acknowledge(self, node: bus.AckNode) -> None:
         running = self._running
@@ -224,7 +231,8 @@ class Raftq:
     def _receive_event(self, event: RaftEvent, message: object) -> None:
         if self._event_bus_transport is None:
             raise errors.BadMessage(
-                "this node was created with its own transport, so it does not accept Raft messages as events"
+                "cannot dispatch a Raft message as an event, because this node was created with a transport that "
+                "delivers those messages"
             )
         if self._running is None:
             return  # other nodes started earlier; they repeat their messages
@@ -268,14 +276,14 @@ class Raftq:
     async def submit(
         self, command: commands.Command, timeout_s: float, *, only_in: Term | None = None
     ) -> errors.SubmitResult:
-        """Have the leader commit a command, and return its result.
+        """Submit a command to the leader, wait until it is committed, and return its result.
 
-        JSON values in the command must have been validated by `state.json_text`. With `only_in`, the command enters the
-        log only if this node is the leader of that term.
+        JSON values in the command must have been validated by `state.json_text`. If `only_in` is set, the command is
+        accepted only if this node is the leader in that term.
 
         Raises `NoLeader`, `Overloaded`, `TooLarge` or `VolumeFull` if the command had no effect. Raises
-        `OutcomeUnknown` if it may have had one, for example because `timeout_s` seconds have passed. A `SessionCommand`
-        can then be submitted again on any node, and takes effect only once.
+        `OutcomeUnknown` if it may have had one, for example after `timeout_s` seconds without a result. In that case it
+        is safe to submit a `SessionCommand` again on any node, because it takes effect only once.
 
         Commands for client sessions can also raise `TooManySessions`, `SessionExpired`, `ReplyForgotten` or
         `SequenceReused`. See those classes for what is known about an earlier attempt.
@@ -299,9 +307,10 @@ class Raftq:
         errors.result_of(await outcome)
 
     async def lease_read(self, timeout_s: float) -> None:
-        """Wait like `read`, but return immediately if this node holds the leader lease.
+        """Wait until `state` contains every acknowledged write, using the leader lease to avoid a network round trip.
 
-        This is safe only if the members' clocks run at nearly the same rate.
+        If this node does not hold the leader lease, this is the same as `read`. The lease is safe only if the members'
+        clocks run at nearly the same rate.
         """
         running = self._running
         if running is None or running.is_stopped or not running.driver.can_read_by_lease(self._clock()):
@@ -317,7 +326,7 @@ class Raftq:
     # -------------------------------------------------------------------------------------------- status and leadership
 
     def status(self) -> NodeStatus:
-        """Return this node's current status. It is available before the start, too."""
+        """Return this node's current status. This also works before the node has started."""
         return self._running.driver.status(self._clock()) if self._running else self._unstarted_status
 
     def leadership(self) -> LeadershipState:
@@ -332,15 +341,16 @@ class Raftq:
         return running.driver.leadership
 
     def failovers(self) -> tuple[Failover, ...]:
-        """Return the last 50 changes of leader since this process started, newest last."""
+        """Return up to 50 of the most recent leader changes that this process has seen, oldest first."""
         return self._running.driver.failovers.recent(self._clock(), time.time()) if self._running else ()
 
     async def transfer_leadership(
         self, target: MemberId | None, timeout_s: float, *, cause: TransferCause = TransferCause.REQUESTED
     ) -> MemberId:
-        """Transfer leadership to `target`, or to the best connected voter if it is `None`, and return the new leader.
+        """Transfer leadership to `target`, and return the name of the new leader.
 
-        `cause` is recorded in this node's history of failovers.
+        If `target` is `None`, the most up-to-date connected voter is chosen. `cause` is recorded in this node's history
+        of failovers.
 
         Raises `NotLeader` or `InvalidTransferTarget` if the transfer was not started. Raises `TransferFailed` if this
         node remains the leader, or if no new leader is known within `timeout_s` seconds. The leader abandons a transfer
@@ -354,18 +364,21 @@ class Raftq:
 
         leader: TransferOutcome = await running.request(start, target, timeout_s, None)
         if leader is None:
-            raise errors.TransferFailed(f"{target or 'the chosen voter'} did not take over the leadership in time")
+            raise errors.TransferFailed(
+                f"{target or 'the chosen voter'} did not become the leader before the leadership transfer timed out"
+            )
         return leader
 
     def set_eligible(self, eligible: bool) -> None:
-        """Allow or forbid this node to start elections. They are allowed by default. A current leader stays leader."""
+        """Set whether this node may start Raft elections, as it may by default. A current leader remains the leader."""
         running = self._running or errors.raise_not_started()
         running.enqueue(partial(running.driver.set_eligible, eligible))
 
     def observe_term(self, term: Term) -> None:
-        """Report a term that was seen outside of Raft, for example in a pod annotation.
+        """Report a Raft term that was seen elsewhere, for example in a pod annotation.
 
-        If it is higher than the current term, this node adopts it and can then lead only in a later term.
+        If the term is higher than the current one, this node adopts it and becomes a follower. An implausibly high term
+        is ignored.
         """
         running = self._running or errors.raise_not_started()
         running.enqueue(partial(running.driver.observe_term, term))
@@ -374,16 +387,20 @@ class Raftq:
 
     @property
     def bootstrap_record(self) -> BootstrapRecord | None:
-        """Record of the cluster to which this node belongs."""
+        """The ID and initial members of this node's cluster, or `None` if the node does not belong to a cluster yet."""
         return self._running.driver.bootstrap_record if self._running else None
 
     @property
     def bootstrap_proposal(self) -> BootstrapRecord | None:
-        """Record of the cluster that this node would create now, if a record outside of the volumes decides that."""
+        """The initial configuration that this node would propose for a new cluster.
+
+        It is `None` unless this node is responsible for creating the cluster and all expected members are present. The
+        agent stores it outside of the volumes, and reports the stored record with `observe_bootstrap`.
+        """
         return self._running.driver.bootstrap_proposal if self._running else None
 
     def observe_bootstrap(self, lookup: RecordLookup) -> None:
-        """Report the result of looking up the bootstrap record that is stored outside of the volumes."""
+        """Report the result of looking up the cluster's bootstrap record in an external store, such as a ConfigMap."""
         running = self._running or errors.raise_not_started()
         running.enqueue(lambda _: running.driver.observe_bootstrap(lookup))
 
@@ -391,7 +408,7 @@ class Raftq:
 
     @property
     def failure(self) -> "asyncio.Future[None]":
-        """A future that fails with an exception when this node cannot continue. The process should then exit."""
+        """A future that raises the fatal error if this node cannot continue. The process should then exit."""
         if self._failure is None:
             self._failure = asyncio.get_running_loop().create_future()
             self._failure.add_done_callback(_retrieve_exception)
@@ -401,7 +418,7 @@ class Raftq:
         if self._stage is _Stage.STOPPED:
             raise errors.NotStarted("this node was stopped: create a new Raftq to start again")
         if self._stage is _Stage.STARTED:
-            raise errors.BadMessage("serviceStarted was already dispatched")
+            raise errors.BadMessage("cannot start this node twice: serviceStarted was already dispatched")
         self._stage = _Stage.STARTED
         self._node = node
         async with self._start_or_close:
@@ -452,9 +469,7 @@ class Raftq:
 
     def _create_driver(self, node: RaftNode, restored: Restored, volume: Volume) -> Driver:
         if restored.member != node.id:
-            raise errors.BadMessage(
-                f"the node ID in serviceStarted is {node.id}, but the volume belongs to {restored.member}"
-            )
+            raise errors.BadMessage(f"cannot start node {node.id}: the volume belongs to {restored.member}")
         rule = self._bootstrap_rule
         if rule is None:
             present = (*(peer.id for peer in self.get_followers()), node.id) if self.options.bootstrap else ()
@@ -477,7 +492,10 @@ class Raftq:
         return RecordingDriver(config, self.state, self._transport.connected, self._clock(), self._trace)
 
     async def _close(self) -> None:
-        """Stop the node, and return once everything is closed, even if a start or another close is in progress."""
+        """Stop the node, and wait until its transport and volume are closed.
+
+        If the node is still starting or already closing, wait for that to finish first.
+        """
         self._stage = _Stage.STOPPED
         async with self._start_or_close:
             await self._opened.aclose()

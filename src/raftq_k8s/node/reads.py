@@ -1,8 +1,9 @@
-"""Linearizable reads that callers of this node wait for.
+"""Tracks each linearizable read on this node until it can be answered or times out.
 
-A read is *waiting* while no leader is known, *sent* while the core determines its read index, and *confirmed* while
-this node has not yet applied the log up to that index. Reads have no effect, so one that the core could not answer is
-sent again until the caller's timeout.
+A pending read is in one of three states. It is *waiting* while no leader is known. It is *sent* while Raft determines
+its read index, which is the log index that the answer must include. It is *confirmed* from then until this node has
+applied the log up to that index. Reads change nothing, so they are retried until their timeout, unless the node is
+overloaded.
 """
 
 from heapq import heappop, heappush
@@ -21,13 +22,13 @@ class PendingReads:
     def __init__(self, retry_interval: Milliseconds) -> None:
         self._retry_interval = retry_interval
         self._pending: dict[Token, Instant] = {}
-        """Deadline of every read."""
+        """Deadline of each pending read."""
         self._deadlines: list[tuple[Instant, Token]] = []
-        """Heap of deadlines. An answered read stays in it until it reaches the top."""
+        """Min-heap of the reads' deadlines. The entry of a finished read is removed only when it reaches the top."""
         self._waiting: dict[Token, None] = {}
         self._retry_at: Instant = -FOREVER
         self._confirmed: list[tuple[Index, Token]] = []
-        """Heap of confirmed reads, ordered by read index."""
+        """Min-heap of the reads that only wait for this node to apply the log, each with the index that it needs."""
         self._resolved: list[tuple[Token, ReadOutcome]] = []
 
     def add(self, token: Token, deadline: Instant) -> None:
@@ -39,7 +40,7 @@ class PendingReads:
         self._waiting[token] = None
 
     def send(self, consensus: Consensus, now: Instant) -> None:
-        """Start the waiting reads if a leader is known."""
+        """Ask Raft for the read index of each waiting read, if a leader is known and the retry delay has passed."""
         if self._waiting and now >= self._retry_at and consensus.state.leader is not None:
             waiting, self._waiting = self._waiting, {}
             for token in waiting:
@@ -60,7 +61,7 @@ class PendingReads:
                 self._retry_at = now + self._retry_interval
 
     def applied(self, index: Index) -> None:
-        """Resolve the confirmed reads whose read index is at most `index`, the last applied entry."""
+        """Complete the reads that were waiting for the log to be applied up to `index` or an earlier entry."""
         while self._confirmed and self._confirmed[0][0] <= index:
             self._resolve(heappop(self._confirmed)[1], index)
 
@@ -69,7 +70,7 @@ class PendingReads:
             self._resolve(heappop(self._deadlines)[1], ProposalRejected("no-leader"))
 
     def wake_at(self, leader_known: bool) -> Instant:
-        """Return when to call `expire` and `send` again."""
+        """Return the time at which a read next times out or can be retried. Call `expire` and `send` then."""
         expire_at = self._deadlines[0][0] if self._deadlines else FOREVER
         return min(expire_at, self._retry_at) if self._waiting and leader_known else expire_at
 

@@ -1,13 +1,12 @@
-"""`RunningNode`, the part of a node that is created when the node starts. It runs the pure `Driver` on asyncio, with a
-clock, a volume and a transport.
+"""`RunningNode` runs a node's `Driver` on asyncio, and connects it to a clock, a volume and a transport.
 
-**Turns.** Everything that happens is queued and processed once per turn of the event loop: results of the volume,
-messages of peers, submitted commands, the timer. Batches therefore grow automatically while the loop or the disk is
-busy. All commands of a turn share one proposal, one write and one frame per peer, and none of this needs an asyncio
-task.
+**Turns.** All events are queued: completed disk operations, messages from peers, submitted commands and the timer. One
+callback on the event loop then processes the whole queue; this is called a *turn*. Batches therefore grow automatically
+while the loop or the disk is busy. The commands of a turn share one proposal, one write and one frame per peer, and
+need no asyncio task.
 
-**Failure.** A failed write or load, or an unexpected exception in the driver or the transport, is final: the node takes
-no further part, and the process should exit.
+**Failure.** A failed disk operation is fatal, and so is an unexpected exception in the driver or the transport. The
+node then stops taking part in the cluster, and the process should exit.
 """
 
 import asyncio
@@ -32,8 +31,9 @@ from raftq_k8s.raft.types import Instant, Milliseconds
 from raftq_k8s.storage.volume import Volume
 
 MAX_TURN_MS: Milliseconds = 10.0
-"""Time after which a turn leaves its remaining work to the next turn, so that applying a long log after a start does
-not delay heartbeats.
+"""Milliseconds of continuous work after which the node yields to the event loop and continues later.
+
+This keeps long jobs, such as applying the log after a restart, from delaying heartbeats.
 """
 
 _T = TypeVar("_T")
@@ -42,16 +42,16 @@ _log = logging.getLogger(__name__)
 
 
 class _Call(NamedTuple):
-    """A caller that waits for an outcome of the driver."""
+    """A pending request: the future that its caller awaits, and the result to give it if the node stops first."""
 
     future: "asyncio.Future[Any]"
     outcome_if_stopped: object
 
 
 class RunningNode:
-    """Runs the driver, one turn at a time, until it is stopped.
+    """Runs a node's `Driver` on the asyncio event loop until the node is stopped.
 
-    `driver` may be read at any time, even after the stop. Change it only through `enqueue`.
+    You may read `driver` at any time, even after the node has stopped. To call a method that changes it, use `enqueue`.
     """
 
     def __init__(
@@ -63,7 +63,7 @@ class RunningNode:
         event_bus: EventBus,
         failed: Callable[[BaseException], None],
     ) -> None:
-        """Prepare to run a driver on an open `volume`. After a fatal error, the node stops and calls `failed`."""
+        """Prepare to run `driver` on an open `volume`. After a fatal error, the node stops and calls `failed`."""
         self.driver = driver
         self.clock = clock
         self.is_stopped = False
@@ -88,7 +88,7 @@ class RunningNode:
         self._timer_at: Instant = math.inf
 
     async def start(self) -> None:
-        """Start the transport, and schedule the first turn."""
+        """Start the transport and begin processing events."""
         await self._transport.start(self._peer_io)
         self._volume_io.watch_disk_space()
         self._schedule_turn()
@@ -120,9 +120,9 @@ class RunningNode:
     # ---------------------------------------------------------------------------------------------------------- callers
 
     def new_call(self, timeout_s: float, outcome_if_stopped: object) -> tuple[Token, Instant, "asyncio.Future[Any]"]:
-        """Register a call, and return its token, its deadline and the future of its outcome.
+        """Register a pending request. Return its identifier, its deadline and a future for its outcome.
 
-        Raises `NotStarted` if the node has stopped.
+        If the node stops first, the future gets `outcome_if_stopped`. Raises `NotStarted` if it has already stopped.
         """
         if self.is_stopped:
             raise errors.NotStarted("this node was stopped")
@@ -131,7 +131,7 @@ class RunningNode:
         return token, self.clock() + timeout_s * 1000.0, future
 
     def submit(self, proposal: Proposal) -> None:
-        """Propose a command in the next turn, together with all others that arrive until then."""
+        """Queue a command. All commands that are queued in one iteration of the event loop are proposed as a batch."""
         self._submitted.append(proposal)
         self._schedule_turn()
 
@@ -142,7 +142,10 @@ class RunningNode:
         timeout_s: float,
         outcome_if_stopped: object,
     ) -> Any:
-        """Call a method of the driver in the next turn, and wait for the outcome. Raises what the method raises."""
+        """Queue a call of a `Driver` method that starts a request, and wait for the outcome of that request.
+
+        Raises `NotLeader`, `InvalidTransferTarget` or `ChangeRejected` if the method refuses the request.
+        """
         token, deadline, outcome = self.new_call(timeout_s, outcome_if_stopped)
 
         def start(now: Instant) -> None:
@@ -164,9 +167,10 @@ class RunningNode:
             future.set_exception(error)
 
     async def wait(self, waiters: set["asyncio.Future[None]"]) -> None:
-        """Wait in `applied_waiters` or `leadership_waiters` until that set is woken or the node stops.
+        """Wait until entries are applied or the leadership changes, depending on `waiters`.
 
-        Raises `NotStarted` if the node has already stopped.
+        Pass `applied_waiters` or `leadership_waiters`. The call also returns when the node stops, and raises
+        `NotStarted` if the node has already stopped.
         """
         if self.is_stopped:
             raise errors.NotStarted("this node was stopped")
@@ -180,7 +184,7 @@ class RunningNode:
     # ------------------------------------------------------------------------------------------------------------ turns
 
     def enqueue(self, event: DriverEvent) -> None:
-        """Process an event in the next turn. After a stop it is ignored."""
+        """Queue a `Driver` call for the next iteration of the event loop. Do nothing if the node has stopped."""
         if not self.is_stopped:
             self._events.append(event)
             self._schedule_turn()
@@ -206,10 +210,10 @@ class RunningNode:
             self._set_timer()
 
     def _process_events(self) -> None:
-        """Pass the queued events and commands to the driver, then tick if that is due.
+        """Pass the queued events and commands to the `Driver`, and then let it handle any expired timeouts.
 
-        Peer messages come before the tick: after this process has stalled, a heartbeat that has already arrived must
-        prevent an election.
+        The order matters after this process has stalled. A heartbeat that has already arrived must be handled before
+        the election timeout, or the node would start an unnecessary election.
         """
         self._volume_io.process_results()
         events, self._events = self._events, []
@@ -234,10 +238,10 @@ class RunningNode:
                 break
 
     def _execute(self, actions: Actions) -> None:
-        """Carry out the actions, and start the volume's I/O last, after the messages and outcomes have gone out.
+        """Carry out the `Driver`'s actions: send messages, complete requests, and schedule the disk I/O.
 
-        The volume's thread needs the GIL, which this thread holds until then. If it were woken earlier, it would block
-        on the GIL and have to be woken a second time.
+        The disk I/O starts last, in a separate callback. The storage thread needs the GIL, so if it were woken earlier,
+        it would only block and have to be woken a second time.
         """
         self._peer_io.execute(actions)
         for token, outcome in chain(actions.resolved, actions.reads, actions.transfers):
@@ -265,7 +269,10 @@ class RunningNode:
             self._event_bus.emit(RaftEvent.ROLE_CHANGED, role)
 
     def _set_timer(self) -> None:
-        """Move the timer earlier if the driver needs that. If it fires too early, that turn sets it again."""
+        """Make the timer fire no later than `driver.wake_at`.
+
+        The timer is never postponed. If it fires too early, it is simply set again.
+        """
         wake_at = self.driver.wake_at
         if wake_at < self._timer_at:
             if self._timer is not None:

@@ -1,7 +1,7 @@
-"""Determines whether this member is certain to be the leader, and whether it also serves clients as the leader.
+"""Determines whether this member should serve clients as the leader.
 
-A deposed leader may not know yet that another member was elected. A member's leadership is certain while no other
-member can have been elected (`quorum_left_ms`) and an entry of its term is committed.
+A leader that is cut off may not know yet that it has been replaced. A member therefore counts as the leader only while
+it has recently heard from a quorum (`quorum_left_ms`) and has committed an entry in its own term.
 """
 
 import asyncio
@@ -17,17 +17,20 @@ from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds, Term
 
 
 class Leading(msgspec.Struct, frozen=True):
-    """This node leads, and an entry of its term is committed."""
+    """The role of a member that serves clients as the leader, with its term, its cluster and the current voters."""
 
     term: Term
     cluster: ClusterId
     voters: tuple[MemberId, ...]
     predecessor: MemberId | None = None
-    """Leader of the term before this one, if there was one and this node knows it."""
+    """Leader of the immediately preceding term, or `None` if that term had no leader that this node knows of."""
 
 
 class NotLeading(msgspec.Struct, frozen=True):
-    """This node does not lead, or its leadership is not yet or no longer certain."""
+    """The role of a member that must not serve clients as the leader.
+
+    It is not the leader, its leadership is unconfirmed, or its application has not been promoted yet.
+    """
 
 
 class ReportedQuorum(Protocol):
@@ -39,7 +42,7 @@ class ReportedQuorum(Protocol):
 
     @property
     def quorum_left_ms(self) -> Milliseconds:
-        """Time for which no other member can be elected."""
+        """Milliseconds until the member steps down unless it hears from a quorum again. 0 if it is not the leader."""
 
 
 def leads_for_sure(status: ReportedQuorum) -> bool:
@@ -47,20 +50,20 @@ def leads_for_sure(status: ReportedQuorum) -> bool:
 
 
 class PromotedApplication(Protocol):
-    """An application in this node's pod. The pod is labelled only while the application serves as the leader."""
+    """An application in this member's pod that must be promoted before the pod gets the leader label."""
 
     def promoted_in(self) -> Term | None:
         """Return the term in which the application serves as the leader, or `None` if it does not."""
 
     async def next_promoted(self, seen: Term | None) -> None:
-        """Wait until `promoted_in` differs from `seen`."""
+        """Wait until the result of `promoted_in()` differs from `seen`."""
 
 
 def serving_role(node: Raftq, application: PromotedApplication | None) -> Leading | NotLeading:
-    """Return the role in which this member serves clients.
+    """Return whether this member should serve clients as the leader (`Leading`) or not (`NotLeading`).
 
-    The role is `Leading` if the member leads with a quorum, an entry of its term is committed, and its application, if
-    there is one, is promoted in this term.
+    `Leading` requires that the member is the leader, is in contact with a quorum, and has committed an entry in its
+    term. If there is an `application`, it must also have been promoted in this term.
     """
     leadership, status = node.leadership(), node.status()
     serves = application is None or application.promoted_in() == leadership.term
@@ -75,7 +78,8 @@ async def watch_serving_role(
 ) -> None:
     """Call `on_change` immediately, and again whenever `serving_role` or the leader may have changed.
 
-    If the node stops, call `on_change` once more. Without an `application`, return then; otherwise run until cancelled.
+    `on_change` is also called when the node stops. If `application` is `None`, this function then returns. Otherwise it
+    runs until it is cancelled.
     """
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(_watch_leadership(node, on_change))

@@ -1,25 +1,25 @@
-"""Snapshots of this node's own state: when to take one, how it is written to the volume, and how it is restored.
+"""Decides when this node takes a snapshot of its state, writes the snapshot to the volume, and restores it.
 
-**Taking.** Without snapshots the log fills the volume, and a restart applies all of it. So once enough was applied
-since the last snapshot, the state is frozen and written in chunks, each after the previous one is on stable storage.
-Log writes are interleaved with the chunks, so the node does not stall. "Enough" is a number of bytes or entries, and at
-least the size of the last snapshot, so that a large state is not written again and again for a short log. If the log
-grows fast, several chunks are written in one step, so that the snapshot is complete before the log is much longer.
+**Taking.** Without snapshots, the log would fill the volume, and a restart would have to apply all of it. A snapshot is
+due when the entries applied since the last one reach a limit in `SnapshotBounds`. Those entries must also be at least
+as large as the last snapshot, so that a large state is not rewritten for a short log. The state is then frozen and
+written in chunks. Log writes are interleaved with the chunks, so the node does not stall. If the log grows fast,
+several chunks are written together, so that the snapshot keeps up.
 
-The volume assembles one snapshot at a time. If a leader sends its own snapshot, the one in progress is cancelled,
-unless its finalizing write was already passed to the volume.
+The volume assembles one snapshot at a time. If a snapshot arrives from the leader, the local one is cancelled, unless
+its last write has already been passed to the volume.
 
 **Disk space.** A snapshot needs as much space as the state, in addition to the previous snapshot and the log. A
 snapshot is neither started nor accepted from a leader unless it fits into the volume's free space. If something else
 uses that space in the meantime, the snapshot is abandoned and the log is kept.
 
-Only a new snapshot makes data on the volume obsolete, so clients must not use up the space that it needs. Before they
-do, the disk counts as full and the leader rejects their writes. Deleting keys resolves this, because it makes the next
-snapshot smaller. A snapshot is also due as soon as it would free enough space, and that threshold is lower while space
-is scarce.
+Only a new snapshot allows old data to be deleted, so clients must not use up the space that it needs. The disk
+therefore counts as full while that space is still free, and the leader may then reject writes. Deleting keys resolves
+this, because it makes the next snapshot smaller. A snapshot is also due as soon as it would free enough space. That
+threshold is lower while space is scarce.
 
-**Restoring.** At a start, and after a leader's snapshot was installed, the state is read from the volume in chunks and
-replaces the old one in one step. Committed entries and reads wait meanwhile.
+**Restoring.** The state is restored at startup, and after a snapshot has arrived from the leader. It is read from the
+volume in chunks, and replaces the old state in one step. Committed entries and reads wait meanwhile.
 """
 
 from collections.abc import Iterator
@@ -38,20 +38,26 @@ from raftq_k8s.state.machine import SnapshotRestore, StateMachine
 from raftq_k8s.storage.volume import DiskSpace
 
 OVERDUE_FACTOR = 4
-"""Multiple of its bound to which the log may grow while the last snapshot is being sent to a peer. The next snapshot is
-postponed until then, because it would restart the transfer.
+"""Multiple of the usual snapshot threshold at which a snapshot starts even while a peer is receiving the last one.
+
+Below this log size, the new snapshot is postponed, because it would restart the transfer to the peer.
 """
 
 
 PACE = 2
-"""Bytes of a snapshot that are written for each byte by which the log grows meanwhile."""
+"""Bytes of a snapshot to write for each byte of newly applied log, so that the snapshot keeps up with the log."""
 
 MAX_STEP_BYTES = 1 << 22
-"""Maximum total size of the chunks that are written in one step."""
+"""Limit, in bytes, on the snapshot data that is passed to the volume together. The last chunk may exceed it."""
 
 
 class SnapshotBounds(msgspec.Struct, frozen=True):
-    """Size and number of applied entries after which a snapshot is due, whichever is reached first, and chunk size."""
+    """Settings that determine when a snapshot is taken and how it is split.
+
+    A snapshot is due after `after_bytes` bytes or `after_entries` entries of log have been applied, whichever comes
+    first. It is postponed while those entries are smaller than the last snapshot. It is written in chunks of
+    `chunk_bytes`.
+    """
 
     after_bytes: int = 16 << 20
     after_entries: int = 1 << 18
@@ -66,7 +72,7 @@ DEFAULT_SNAPSHOT_BOUNDS = SnapshotBounds()
 
 
 class _SnapshotWriter:
-    """Turns a frozen state into writes: its chunks, then the one that finalizes the snapshot."""
+    """Produces the volume writes for one snapshot: one per chunk, and a last one that finalizes the snapshot."""
 
     def __init__(
         self, index: Index, term: Term, membership: Membership, chunks: Iterator[bytes], expected_bytes: int
@@ -76,15 +82,15 @@ class _SnapshotWriter:
         self._membership = membership
         self._chunks = chunks
         self.size = 0
-        """Bytes returned so far."""
+        """Total size, in bytes, of the chunks that `next_write` has returned so far."""
         self._checksum = 0
         self._expected_bytes = expected_bytes
         self.metadata: SnapshotMetadata | None = None
-        """Metadata of the snapshot, set once the finalizing write has been returned."""
+        """Metadata of the finished snapshot. `None` until `next_write` has returned the last write."""
 
     @property
     def bytes_left(self) -> int:
-        """Estimated size of the chunks that were not returned yet."""
+        """Estimated number of snapshot bytes that remain to be written."""
         return 0 if self.metadata is not None else max(0, self._expected_bytes - self.size)
 
     def next_write(self) -> Write:
@@ -102,7 +108,7 @@ class _StateRestore:
         self.metadata = metadata
         self.state = state
         self.size = 0
-        """Bytes read so far."""
+        """Number of snapshot bytes that have been read from the volume so far."""
         self.is_loading = False
 
 
@@ -111,41 +117,42 @@ class SnapshotManager:
         self._state = state
         self._bounds = bounds
         self._last: SnapshotMetadata | None = None
-        """Latest complete snapshot."""
+        """Metadata of the latest complete snapshot, or `None` if there is none."""
         self._entries_since = 0
-        """Entries applied since the latest complete snapshot."""
+        """Number of log entries that were applied since the latest complete snapshot."""
         self._bytes_since = 0
         self._paced_bytes = 0
-        """`_bytes_since` when the latest chunks were written."""
+        """Value of `_bytes_since` when chunks were last written, used to measure how fast the log grows."""
         self._covered = (0, 0)
-        """The part of `_entries_since` and `_bytes_since` that the snapshot in progress covers."""
+        """Number and total size of the log entries that the snapshot in progress adds to the previous snapshot."""
         self._writer: _SnapshotWriter | None = None
         self._last_receipt = SnapshotReceipt(0)
         self._is_writing = False
-        """Whether the write of `_last_receipt` is in progress."""
+        """Whether a write of this node's own snapshot has been started and is not on stable storage yet."""
         self._restore: _StateRestore | None = None
         self.disk_space = DiskSpace()
         self._refused_bytes = 0
-        """Remaining size of a leader's snapshot that did not fit on the disk, or 0 if there is none."""
+        """Bytes still needed for a snapshot from the leader that was refused for lack of space, otherwise 0."""
         self._frees_enough = False
         """Whether a new snapshot would free enough space to be worth writing, for example after keys were deleted."""
         self._frees_scarce_space = False
-        """Whether `_frees_enough` holds and disk space is scarce."""
+        """Whether disk space is scarce and a new snapshot would free enough of it to be worth writing."""
         self._has_earlier_tags = False
-        """Whether the last snapshot uses the tags of volume format 1. Such a snapshot is replaced soon, because the
-        0.1.0 release with volume format 2 cannot read it after a rollback.
+        """Whether the latest snapshot contains type tags in the legacy format of the first 0.1.0 release.
+
+        If so, a new snapshot is due immediately. The second 0.1.0 release could not read those tags after a rollback.
         """
         self.is_disk_full = False
-        """Whether there is no space for the writes of clients."""
+        """Whether the disk counts as full. This includes the case that the remaining space is needed for a snapshot."""
 
     @property
     def index(self) -> Index:
-        """Last entry that the latest complete snapshot covers."""
+        """Index of the last log entry that the latest complete snapshot covers, or `NO_INDEX` without a snapshot."""
         return self._last.index if self._last is not None else NO_INDEX
 
     @property
     def size_bytes(self) -> int:
-        """Size of the latest complete snapshot."""
+        """Size of the latest complete snapshot in bytes, or 0 if there is none."""
         return self._last.size if self._last is not None else 0
 
     @property
@@ -160,9 +167,10 @@ class SnapshotManager:
         self._assess_space()
 
     def update(self, consensus: Consensus, index: Index, term: Term, actions: Actions, now: Instant) -> str | None:
-        """Start or continue a snapshot or a restore. The state has applied the log up to `index`, an entry of `term`.
+        """Add the next steps of taking or restoring a snapshot to `actions`. Start a new snapshot if one is due.
 
-        Returns a log message if the snapshot was abandoned for lack of space.
+        `index` and `term` identify the last applied log entry. Return a log message if a snapshot was abandoned for
+        lack of space, and otherwise `None`.
         """
         if self.is_due() and self._is_allowed(consensus, index, now):
             self.start(index, term, consensus.state.membership_at(index))
@@ -173,15 +181,15 @@ class SnapshotManager:
         if given_up is None:
             return None
         return (
-            f"snapshot abandoned because it does not fit into the {self.disk_space.free_bytes:,} bytes of free disk "
-            "space; the Raft log is not compacted"
+            f"cannot finish a snapshot: only {self.disk_space.free_bytes:,} bytes of disk space are free; the Raft log "
+            "cannot be compacted until you free some space"
         )
 
     def _is_allowed(self, consensus: Consensus, index: Index, now: Instant) -> bool:
-        """Return whether a snapshot may start now.
+        """Return whether this node may start a snapshot now.
 
-        It may not while a leader's snapshot is arriving or is about to replace this state. While the last snapshot is
-        being sent to a peer, a new one may start only if it is overdue.
+        It may not while it receives a snapshot from the leader, or if the volume's snapshot already covers `index`.
+        While it sends its last snapshot to a peer, it may start a new one only if `is_overdue` is true.
         """
         last = consensus.state.snapshot
         if consensus.is_receiving_snapshot or (last is not None and last.index >= index):
@@ -214,9 +222,9 @@ class SnapshotManager:
         self._paced_bytes = self._bytes_since
 
     def next_writes(self) -> list[tuple[SnapshotReceipt, Write]]:
-        """Return the next writes of the snapshot, or none until the previous ones are on stable storage.
+        """Return the next volume writes for the snapshot in progress, each with its receipt.
 
-        `persisted` acts only on the receipt of the last write.
+        The list is empty if no snapshot is in progress, or if the previous writes are not on stable storage yet.
         """
         writer = self._writer
         if writer is None or self._is_writing:
@@ -235,7 +243,7 @@ class SnapshotManager:
         return self._last_receipt
 
     def persisted(self, receipt: SnapshotReceipt) -> SnapshotMetadata | None:
-        """Record a completed write. Return the snapshot's metadata once the whole snapshot is on stable storage."""
+        """Record that a snapshot write has completed. If it finished the snapshot, return the snapshot's metadata."""
         if receipt != self._last_receipt:
             return None  # not the last write of a step, or part of a cancelled snapshot
         self._is_writing = False
@@ -248,7 +256,10 @@ class SnapshotManager:
         return self._last
 
     def cancel(self) -> None:
-        """Cancel the snapshot in progress, unless it is being finalized, because a leader's snapshot is arriving."""
+        """Cancel this node's own snapshot when one arrives from the leader.
+
+        Do nothing if the local snapshot is already being finalized.
+        """
         if self._writer is not None and self._writer.metadata is None:
             self._writer = None
             self._is_writing = False
@@ -256,7 +267,10 @@ class SnapshotManager:
     # ------------------------------------------------------------------------------------------------------- disk space
 
     def give_up_without_space(self) -> tuple[SnapshotReceipt, Write] | None:
-        """Cancel the snapshot in progress if the rest no longer fits, and return a write that deletes its chunks."""
+        """Cancel the snapshot in progress if its remaining chunks no longer fit on the disk.
+
+        Return a write that discards the chunks written so far, or `None` if nothing was cancelled.
+        """
         if self._writer is None or self._writer.bytes_left <= self.disk_space.free_bytes:
             return None
         self._writer = None
@@ -264,7 +278,10 @@ class SnapshotManager:
         return self._next_receipt(), Write(received_chunk=ReceivedChunk(self.index, 0, b""))
 
     def accepts(self, metadata: SnapshotMetadata, received_bytes: int) -> bool:
-        """Return whether the rest of a leader's snapshot fits on the disk. If it does not, the disk counts as full."""
+        """Return whether there is enough disk space to receive the rest of a snapshot from the leader.
+
+        If there is not, also mark the disk as full.
+        """
         fits = metadata.size - received_bytes <= self.disk_space.free_bytes
         self._refused_bytes = 0 if fits else metadata.size - received_bytes
         self._assess_space()
@@ -292,7 +309,7 @@ class SnapshotManager:
     # -------------------------------------------------------------------------------------------------------- restoring
 
     def restore(self, metadata: SnapshotMetadata) -> None:
-        """Start replacing the state with the volume's snapshot, which `metadata` describes."""
+        """Start restoring the state from the snapshot on the volume. `metadata` describes that snapshot."""
         self._last = metadata
         self._entries_since = self._bytes_since = 0
         self._restore = _StateRestore(metadata, self._state.start_restore())
@@ -305,7 +322,11 @@ class SnapshotManager:
         return LoadStateChunk(restore.metadata.index, restore.size, self._bounds.chunk_bytes)
 
     def loaded(self, load: LoadStateChunk, data: VolumeData) -> SnapshotMetadata | None:
-        """Process a loaded chunk, and return the metadata once the state is replaced. Raises `SnapshotDamaged`."""
+        """Process a snapshot chunk that was read from the volume during a restore.
+
+        After the last chunk, replace the state and return the snapshot's metadata. Otherwise return `None`. Raises
+        `SnapshotDamaged`.
+        """
         restore = self._restore
         if restore is None or (load.index, load.offset) != (restore.metadata.index, restore.size):
             return None

@@ -1,4 +1,4 @@
-"""What a node reports about itself: its status for probes, metrics and the leader label, and its log messages."""
+"""The status structures that a node reports, and the texts of its log messages about leadership, members and disks."""
 
 from collections.abc import Mapping, Sequence
 from enum import IntEnum, StrEnum
@@ -56,26 +56,26 @@ class NodeStatus(msgspec.Struct, frozen=True):
     cluster: ClusterId | None = None
     """ID of this member's cluster. `None` before bootstrap."""
     waiting_for: str | None = None
-    """Human-readable reason why this member does not take part in a cluster. `None` while it takes part."""
+    """Why this member does not take part in a cluster or its elections, as a text for humans. Otherwise `None`."""
     role: RaftRole = RaftRole.FOLLOWER
     """Raft role of this member: 1 for candidate, 2 for follower, 3 for leader."""
     term: Term = NO_TERM
     leader: MemberId | None = None
     """Name of the leader. `None` if this member knows no leader."""
     established: bool = False
-    """Whether this member leads and an entry of its own term is committed."""
+    """Whether this member is the leader and has committed a log entry in its current term."""
     transferring: bool = False
     """Whether this member is the leader and is transferring its leadership."""
     leader_http: str | None = None
     """HTTP address of the leader, `host:port`. `None` if it is unknown."""
     caught_up: bool = False
-    """Whether this member has, at least once since it started, applied all entries that a leader had committed."""
+    """Whether this member has caught up with a leader's committed log at least once since the process started."""
     leaderless_ms: Milliseconds = 0.0
-    """Time for which this member has known no leader. 0 while it knows one."""
+    """Milliseconds since this member last knew a leader, or since it started. 0 while it knows a leader."""
     quorum_left_ms: Milliseconds = 0.0
-    """Time until this leader steps down unless it hears from a quorum again. 0 if this member does not lead."""
+    """Milliseconds until this member steps down unless it hears from a quorum again. 0 if it is not the leader."""
     lease_left_ms: Milliseconds = 0.0
-    """Time until the leader lease expires. 0 if this member holds no leader lease."""
+    """Milliseconds until the leader lease expires. 0 if this member holds no leader lease."""
     commit_index: Index = NO_INDEX
     applied_index: Index = NO_INDEX
     last_index: Index = NO_INDEX
@@ -88,7 +88,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     elections: dict[str, int] = msgspec.field(default_factory=dict)
     """Number of this member's election campaigns by outcome: `won`, `lost` or `pre-vote-lost`."""
     leader_changes: int = 0
-    """Number of leader changes that this member has seen."""
+    """Number of leader changes that this process has seen, including the first leader after it started."""
     ignored_messages: dict[str, int] = msgspec.field(default_factory=dict)
     """Number of ignored messages and rejected handshakes, by kind. Some are normal, such as `late-vote` after an
     election.
@@ -96,28 +96,28 @@ class NodeStatus(msgspec.Struct, frozen=True):
     proposals: dict[str, int] = msgspec.field(default_factory=dict)
     """Number of commands submitted on this member, by outcome: `applied`, `rejected` (had no effect) or `unknown`."""
     base_index: Index = NO_INDEX
-    """Index after which this member's log starts."""
+    """Index of the last log entry that compaction has removed. This member's log starts with the next entry."""
     snapshot_index: Index = NO_INDEX
     """Index of the last entry that this member's latest snapshot covers."""
     snapshot_bytes: int = 0
     """Size of the latest snapshot."""
     snapshot_age_ms: Milliseconds | None = None
-    """Time since this process last saved a snapshot of its own state. `None` if it has not saved one."""
+    """Milliseconds since this process last took a snapshot. `None` if it has not taken one."""
     log_bytes: int = 0
     """Size of the log entries that were applied since the latest snapshot."""
     incarnation: Incarnation | None = None
-    """Incarnation of this member's volume."""
+    """Random ID of this member's volume. It changes if the volume is replaced or emptied."""
     fenced: str | None = None
-    """Why this process no longer takes part in the cluster: `removed`, `rolled-back`, `stale-process` or `version`.
-    `None` while it takes part.
+    """Why this process is permanently excluded from the cluster: `removed`, `rolled-back`, `stale-process` or
+    `version`. `None` if it is not excluded.
     """
     other_clusters: dict[MemberId, ClusterId] = msgspec.field(default_factory=dict)
-    """Peers that belong to another cluster, each with the id of that cluster. The clusters serve different data."""
+    """Peers that belong to a different cluster than this member, each with the ID of that cluster. Normally empty."""
     volume_full: bool = False
-    """Whether the disk is full: the volume is using its reserve, or has no space for the next snapshot."""
+    """Whether the disk counts as full: only the reserved space is left, or the rest is needed for a snapshot."""
     slow_sync_ms: Milliseconds = 0.0
-    """Duration of the last slow write while the disk is slow enough to delay elections, otherwise 0. It returns to 0
-    after a minute without a slow write.
+    """Duration of the last slow write in milliseconds, if the disk is currently slow enough to delay Raft elections. It
+    returns to 0 after a minute without a slow write.
     """
 
 
@@ -125,10 +125,10 @@ UNSTARTED = NodeStatus(MemberId(""), waiting_for="waiting for serviceStarted to 
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
-    """One member, as seen by the member that reports the status.
+    """The status of one member, as seen by the member that reports it.
 
-    `match_index`, `lag`, `rtt_ms` and `last_seen_ms` are `None` unless the reporting member leads, and in the
-    leader's own entry.
+    Only the leader reports `match_index`, `lag`, `rtt_ms` and `last_seen_ms`, and only for the other members. Otherwise
+    these fields are `None`.
     """
 
     name: MemberId
@@ -136,23 +136,25 @@ class MemberStatus(msgspec.Struct, frozen=True):
     kind: str
     """Kind of member: `voter` or `learner`."""
     connected: bool
-    """Whether the reporting member has an open connection to the listed member. Always true in its own entry."""
+    """Whether the reporting member has an open connection to this member. Always true for the reporting member."""
     match_index: Index | None
-    """Index up to which the member has the leader's log on stable storage."""
+    """Index of the last entry of the leader's log that the member is known to have on stable storage."""
     lag: int | None
     """Number of entries of the leader's log that the member lacks."""
     rtt_ms: Milliseconds | None
     """Round-trip time of the latest acknowledged heartbeat."""
     last_seen_ms: Milliseconds | None
-    """Time since the member's last response or, before its first response, since the leader started tracking it."""
+    """Milliseconds since the member last responded to the leader. If it has not responded yet, the time counts from
+    when the leader started tracking it.
+    """
     http_address: str | None
     """HTTP address of the member, `host:port`. `None` if it is unknown."""
     volume_full: bool = False
-    """Whether the member has reported that its disk is full."""
+    """Whether this member has told the reporting member that its disk is full. False for the reporting member."""
 
 
 MAX_FAILOVERS: Final = 50
-"""Number of failovers that a process remembers."""
+"""Maximum number of leader changes that a process keeps in its history."""
 
 
 class TransferCause(StrEnum):
@@ -196,21 +198,22 @@ class Failover(msgspec.Struct, frozen=True, rename={"from_": "from"}):
     leader and saw a higher term.
     """
     duration_ms: Milliseconds
-    """Time from the last contact with the previous leader until the new leader was known. For the first leader, it
-    counts from the start of this member.
+    """Milliseconds from the last contact with the previous leader until the new leader was known. If there was no
+    previous leader, the time counts from the start of this process.
     """
     cause: str | None = None
     """Why leadership was transferred: `requested`, `shutdown`, `pod-not-ready`, `application-unhealthy`, `preference`
-    or `disk-full`. Only the previous leader records it, so it is `None` unless that member's history is included.
+    or `disk-full`. Only the previous leader knows the cause. `None` if this was not a transfer, or if the previous
+    leader's history is not included.
     """
 
 
 def merge_failovers(histories: Mapping[MemberId, Sequence[Failover]]) -> tuple[Failover, ...]:
-    """Merge the members' histories, and return the latest failovers, oldest first.
+    """Merge the members' failover histories into one, and return its latest entries, oldest first.
 
-    A term has one leader, but two members may describe its election differently. Records that include the previous
-    leader are preferred, because members that started later do not know it. Among those, the new leader's own record is
-    preferred, and then the earliest one. The cause of a transfer comes from the previous leader, which alone knows it.
+    Several members may describe the same failover differently, so one description is chosen for each term. Descriptions
+    that include the previous leader are preferred. Among those, the new leader's own is preferred, and then the
+    earliest. The cause of a transfer is taken from the previous leader, because no other member knows it.
     """
     causes = {failover.term: failover.cause for each in histories.values() for failover in each if failover.cause}
     best: dict[Term, tuple[tuple[bool, bool, float], Failover]] = {}
@@ -224,8 +227,9 @@ def merge_failovers(histories: Mapping[MemberId, Sequence[Failover]]) -> tuple[F
 
 
 MAX_TIME_LEFT: Milliseconds = 3_600_000.0
-"""Value that is reported for an unlimited time, because JSON has no infinity. A single voter, for example, can lead
-indefinitely without hearing from another member.
+"""Upper limit for the remaining times in the status, in milliseconds (one hour).
+
+It stands in for infinity, which JSON cannot represent. For example, a single voter never needs to hear from a quorum.
 """
 
 
@@ -238,7 +242,11 @@ def describe_leadership_change(member: MemberId, before: LeadershipState, after:
     if after.role == "leader":
         if before.role != "leader":
             return f"{member} is elected leader in term {after.term}"
-        return f"{member} committed the first entry of term {after.term}" if after.established else ""
+        return (
+            f"{member} confirmed its leadership by committing its first log entry in term {after.term}"
+            if after.established
+            else ""
+        )
     if before.role == "leader":
         successor = f"{after.leader} is the leader" if after.leader is not None else "no leader is known"
         return f"{member} is no longer leader: {successor} in term {after.term}"
@@ -250,7 +258,7 @@ def describe_leadership_change(member: MemberId, before: LeadershipState, after:
 
 
 def describe_membership(entry: Entry) -> str:
-    """Return a log message for a committed configuration entry."""
+    """Return a log message that lists the voters and learners in a committed membership change."""
     membership = decode_membership(entry.command)
     if membership is None:
         return f"log entry {entry.index} contains a cluster configuration that this raftq version cannot read"
@@ -263,29 +271,30 @@ def describe_membership(entry: Entry) -> str:
 
 def describe_disk_full(is_full: bool, space: DiskSpace) -> str:
     if not is_full:
-        return "disk has free space again: accepting writes"
+        return "disk has free space again: this member can store new writes"
     left = (
-        "only the reserved space is left"
+        "only the emergency reserve is left"
         if space.is_full
-        else f"the remaining {space.free_bytes:,} bytes are needed for a snapshot"
+        else f"the remaining {space.free_bytes:,} bytes are needed for the next snapshot"
     )
-    return f"disk full: rejecting writes because {left}; delete keys or free some disk space"
+    return f"disk full: {left}; writes may be rejected until you delete keys or free some disk space"
 
 
 class SlowDisk:
-    """Finds out whether the volume is so slow that elections take longer.
+    """Detects when writes to the volume are slow enough to delay Raft elections.
 
-    An election takes two writes in a row, so each may take half the minimum election timeout. A single slow write may
-    be due to a stalled process; two of them, or one that hangs, are due to the disk.
+    An election needs two consecutive writes, so a write counts as slow if it takes half the minimum election timeout. A
+    single slow write is ignored, because the process may have stalled. The disk counts as slow after two separate slow
+    writes within a minute, or when a write has been pending for a second.
     """
 
     _HANGING_MS: Milliseconds = 1_000.0
     _QUIET_MS: Milliseconds = 60_000.0
-    """Time without a slow write after which the disk counts as fast again."""
+    """Milliseconds without a slow write after which the disk no longer counts as slow."""
 
     def __init__(self, volume: str, minimum_election_timeout: Milliseconds) -> None:
         self.sync_time: Milliseconds = 0.0
-        """Duration of the last slow write while the disk is slow, otherwise 0."""
+        """Duration of the last slow write in milliseconds, or 0 if the disk does not currently count as slow."""
         self._volume = volume
         self._limit = minimum_election_timeout / 2
         self._slow_at: Instant = NEVER
@@ -299,7 +308,7 @@ class SlowDisk:
             self._slow_at = now
 
     def update(self, write_age: Milliseconds, now: Instant) -> str | None:
-        """Return a log message if the disk has become slow or fast again.
+        """Reassess the disk, and return a log message if it has just become slow or has just recovered.
 
         `write_age` is the age in milliseconds of the oldest write that is not on stable storage yet.
         """

@@ -1,8 +1,8 @@
 """Chooses the next leader when this member hands over its leadership.
 
-A leader hands over when it shuts down, when another member is preferred, or when its application is unhealthy. Raft
-itself only needs a voter that is connected and has nearly all entries. Such voters are compared by the following
-criteria, and the first difference decides:
+A leader hands over, for example, when it shuts down, when it is unhealthy, or when another member is preferred. Any
+voter that is connected and has nearly caught up can take over. These voters are compared by the following criteria, and
+the first difference decides:
 
  1. Avoid a member with a full volume, because it could not accept writes.
  2. Avoid a pod that is terminating.
@@ -12,7 +12,7 @@ criteria, and the first difference decides:
  6. Follow the configured preference: first priority, then zone.
  7. Prefer the lowest ordinal, which a rollout or a scale-down reaches last.
 
-Each caller knows only some of these facts. The others keep their defaults, and so do not affect the choice.
+Each caller knows only some of these facts. The unknown ones keep their default values and do not affect the choice.
 """
 
 from collections.abc import Iterable, Sequence
@@ -24,26 +24,29 @@ from raftq_k8s.node.status import MemberStatus
 from raftq_k8s.raft.types import MemberId
 
 MAX_SUCCESSOR_LAG: Final = 1000
-"""Maximum number of entries that a successor may lack. Writes wait while those entries are replicated to it."""
+"""Maximum number of log entries by which a voter may lag behind and still be chosen as the next leader.
+
+The limit is needed because writes wait during a leadership transfer until the voter has caught up.
+"""
 
 
 class Candidate(msgspec.Struct, frozen=True):
-    """What is known of a member that could lead next."""
+    """A member that could become the next leader, with the facts that are used to rank it."""
 
     name: MemberId
     volume_full: bool = False
     terminating: bool = False
     unready: bool = False
     last_tried: float = 0.0
-    """When the member was last tried as the leader, as a time or a term. A lower value means longer ago."""
+    """Relative time at which the member last led or was last asked to lead. The member with the lowest is preferred."""
     outdated: bool = False
-    """Whether a rollout will replace its pod."""
+    """Whether the member's pod has yet to be replaced by a rolling update."""
     preference: tuple[int, bool] = (0, False)
-    """The member's priority, and whether it runs in the preferred zone."""
+    """The member's configured leader priority, and whether it runs in the preferred zone."""
 
 
 def successor_candidates(me: MemberId, members: Sequence[MemberStatus]) -> list[MemberStatus]:
-    """Return the other voters that are connected and have nearly caught up."""
+    """Return the other voters that are connected and lag behind by at most `MAX_SUCCESSOR_LAG` log entries."""
     others = (member for member in members if member.name != me and member.kind == "voter" and member.connected)
     return [member for member in others if (member.lag or 0) <= MAX_SUCCESSOR_LAG]
 

@@ -1,14 +1,13 @@
-"""Records all inputs of a node's driver, so that `python -m simulator --replay FILE` can replay them.
+"""Records all inputs of a node's `Driver` in a trace file, so that `python -m simulator --replay FILE` can replay them.
 
-A trace begins with the arguments of the driver. One frame follows for each call of a method that changes the driver:
-the method, its arguments, the answers that `connected` gave meanwhile, and a digest of all outputs so far. The driver
-is deterministic: given the same calls, it returns the same outputs. If a replay diverges, the first digest that differs
-identifies the call.
+A trace begins with the driver's constructor arguments. One frame follows for each call that changes the driver. It
+contains the method, its arguments, the results of `connected` during the call, and a checksum of all outputs so far.
+The driver is deterministic, so the first checksum that differs in a replay identifies the call that diverged.
 
-A frame consists of a length, a CRC-32 and a MessagePack payload. Frames are flushed after each turn; a process that is
-killed leaves a torn frame at the end. Recording stops when the file reaches its maximum size. The file contains the
-commands verbatim, so only its owner may read it. An existing file, perhaps the trace of the process that has just
-crashed, is kept as `FILE.1`.
+A frame consists of a length, a CRC-32 and a MessagePack payload. Frames are flushed after each `next_actions` call, so
+a killed process may leave an incomplete frame at the end. Recording stops when the file reaches its maximum size. The
+file contains the commands verbatim, so only its owner may read it. An existing file is renamed to `FILE.1`, because it
+may be the trace of a process that has just crashed.
 """
 
 import logging
@@ -32,7 +31,7 @@ from raftq_k8s.state.machine import StateMachine
 MAGIC = b"raftq-trace 1\n"
 """The first bytes of every trace, which include the format version."""
 FRAME_HEADER = struct.Struct(">II")
-"""Length and CRC-32 of the payload."""
+"""Header of each frame in a trace file: the length and the CRC-32 of the frame's payload."""
 MAX_TRACE_BYTES = 256 << 20
 
 RECORDED_METHODS = (
@@ -60,8 +59,10 @@ RECORDED_METHODS = (
     Driver.stop,
     Driver.next_actions,
 )
-"""All methods that change the driver. They take their arguments by position, of types that msgspec can encode and
-decode."""
+"""The `Driver` methods whose calls are written to a trace. These are all methods that change the driver.
+
+Their arguments must be passed by position, and must have types that msgspec can encode and decode.
+"""
 
 _log = logging.getLogger(__name__)
 _encode = msgspec.msgpack.Encoder().encode
@@ -72,7 +73,7 @@ class TraceNotWritable(Exception):
 
 
 class TraceStart(msgspec.Struct, frozen=True, array_like=True, tag="started"):
-    """The first frame of a trace: the raftq release and the arguments of the driver."""
+    """The first frame of a trace file: the raftq version and everything that is needed to recreate the `Driver`."""
 
     release: str
     config: NodeConfig
@@ -86,9 +87,9 @@ class TracedCall(msgspec.Struct, frozen=True, array_like=True, tag="call"):
     method: str
     arguments: msgspec.Raw
     connected: tuple[tuple[MemberId, bool], ...]
-    """Peers that the driver asked about during the call, and whether they were connected."""
+    """The connection checks that the `Driver` made during this call: each peer, and whether it was connected."""
     digest: int
-    """CRC-32 of all outputs up to and including the output of this call."""
+    """CRC-32 of everything that the `Driver` has returned or raised so far, including in this call."""
 
 
 class TraceEnding(StrEnum):
@@ -97,7 +98,7 @@ class TraceEnding(StrEnum):
     FULL = "full"
     """The file reached its maximum size, and the node continued."""
     TORN = "torn"
-    """The process died, or still runs."""
+    """The trace has no end marker, because the process crashed, is still running or could not write the file."""
 
 
 class TraceEnd(msgspec.Struct, frozen=True, array_like=True, tag="ended"):
@@ -164,7 +165,10 @@ def encode_frame(frame: TraceFrame) -> bytes:
 
 
 class OutputDigest:
-    """Chained CRC-32 of everything that a driver has returned or raised, and of the peers that it has asked about."""
+    """A running CRC-32 over the results, exceptions and connection checks of a `Driver`.
+
+    A replay compares it with the recorded value to find the first call that behaves differently.
+    """
 
     def __init__(self) -> None:
         self.digest = 0
@@ -177,7 +181,7 @@ class OutputDigest:
 
 
 class RecordingDriver(Driver):
-    """A driver that writes each call of a method in `RECORDED_METHODS` to a trace."""
+    """A `Driver` that also writes every call of the `RECORDED_METHODS` to a trace file, for later replay."""
 
     def __init__(
         self,

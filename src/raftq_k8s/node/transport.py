@@ -1,7 +1,7 @@
-"""The interface between a node and its transport, and the messages for forwarded commands, which bypass the core.
+"""The interface between a node and its network transport, and the messages that forward commands to the leader.
 
-A follower forwards its clients' commands to the leader over a single hop. If the connection is lost before the response
-arrives, the command is not sent again, and the client is told that the outcome is unknown.
+A follower forwards its clients' commands directly to the leader. If the connection is lost before the response arrives,
+the command is not sent again, and the client is told that the outcome is unknown.
 """
 
 import asyncio
@@ -17,29 +17,29 @@ from raftq_k8s.state.commands import CommandResult
 
 
 class ProposalRejected(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="rejected"):
-    """The command had no effect and never will.
+    """Outcome of a command that was rejected. The command had no effect and never will.
 
-    `kind` is `not-leader`, `overloaded`, `too-large`, `malformed`, `full`, or `no-leader`. `no-leader` is never sent to
-    a peer: it means that no leader was found within the caller's timeout.
+    `kind` is `not-leader`, `overloaded`, `too-large`, `malformed`, `full` or `no-leader`. The kind `no-leader` means
+    that no leader could be reached before the timeout, and is never sent to a peer.
     """
 
     kind: str
 
 
 class ProposalUnknown(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="unknown"):
-    """The command may or may not take effect."""
+    """Outcome of a command whose result is unknown: it may have taken effect, may do so later, or may never do so."""
 
 
 ProposalOutcome: TypeAlias = CommandResult | ProposalRejected | ProposalUnknown
 
 
 class ForwardRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="forward?"):
-    """Asks the leader to propose a command."""
+    """Message with which a follower forwards a client's command to the leader."""
 
     source: MemberId
     destination: MemberId
     request_id: int
-    """Identifier that the source chooses and the response repeats."""
+    """Identifier chosen by the sender. The `ForwardResponse` to this request carries the same value."""
     command: bytes
 
 
@@ -55,15 +55,19 @@ PeerMessage: TypeAlias = Message | ForwardRequest | ForwardResponse
 
 
 class Receiver(Protocol):
-    """The node, as the transport sees it. Call it on the event loop's thread; every method returns immediately."""
+    """The callbacks through which a transport reports connections and messages to its node.
+
+    Call them on the event loop's thread. None of them blocks.
+    """
 
     def hello(self) -> Hello:
-        """Return the node's current hello."""
+        """Return the handshake message (`Hello`) that this node currently sends to its peers."""
 
     def handshake(self, hello: Hello) -> "asyncio.Future[Rejection | None]":
-        """Handle a peer's hello, and return a future of the rejection, or of `None` if the peer is accepted.
+        """Decide whether to accept a peer, given the `Hello` message that opens its connection.
 
-        A peer is accepted only once everything that the node must remember about it is on stable storage.
+        The returned future yields `None` if the peer is accepted, and otherwise the rejection. A peer is accepted only
+        after everything that the node must remember about it is on stable storage.
         """
 
     def receive(self, sender: Identity, messages: Sequence[PeerMessage]) -> None:
@@ -73,10 +77,10 @@ class Receiver(Protocol):
         """Handle a broken connection to a peer. This suggests that the peer has failed, but does not prove it."""
 
     def peer_crashed(self, process: Identity) -> None:
-        """Handle the kernel's report that a process, whose connection broke earlier, is no longer running."""
+        """Handle evidence that a peer's process has exited: its connection closed, and a new one was refused."""
 
     def rejected_by(self, peer: Identity, rejection: Rejection) -> None:
-        """Handle a peer's rejection of this node's hello."""
+        """Handle the news that a peer has rejected this node's handshake."""
 
     def failed(self, error: BaseException) -> None:
         """Stop the node because the transport cannot continue. Do not call this for errors that a peer caused."""
@@ -86,19 +90,19 @@ class Transport(Protocol):
     """Carries the messages between one node and the others."""
 
     async def start(self, receiver: Receiver) -> None:
-        """Listen, and connect to the known peers."""
+        """Start listening for connections, and connect to the known peers. Report all events to `receiver`."""
 
     def send(self, destination: MemberId, messages: Sequence[PeerMessage]) -> None:
-        """Queue one turn's messages for one peer. Never blocks; drops messages when the queue is full."""
+        """Queue a batch of messages for one peer. This never blocks; messages are dropped if the queue is full."""
 
     def connected(self, peer: MemberId) -> bool:
         """Return whether a connection to the peer is open and its handshake has completed."""
 
     def disconnect(self, process: Identity, rejection: Rejection) -> None:
-        """Close the connections of a process that was accepted earlier, and tell it why."""
+        """Close the connections to a previously accepted peer process, and send it `rejection` as the reason."""
 
     def hello_changed(self) -> None:
-        """Send this node's new hello to all connected peers."""
+        """Send this node's changed handshake message (`Hello`) to all connected peers."""
 
     async def close(self) -> None:
         """Close all connections and stop listening."""
