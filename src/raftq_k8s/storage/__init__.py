@@ -1,1 +1,1 @@
-"""Stable storage for term, vote, log and snapshot."""
+"""Stable storage for a member's Raft state: its term, vote, log and snapshot."""

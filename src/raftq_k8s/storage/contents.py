@@ -1,4 +1,4 @@
-"""Reads and verifies all records of a volume, both at startup and before a migration commits."""
+"""Reads a volume's whole database and verifies its checksums, both at startup and before a migration commits."""
 
 import sqlite3
 from typing import NamedTuple
@@ -21,16 +21,19 @@ class VolumeContents(NamedTuple):
     log_table: LogTable
     snapshot_table: SnapshotTable
     batch: BatchNumber
-    """Number of the last batch that was written."""
+    """Sequence number of the last write transaction that the database contains."""
 
     @property
     def end(self) -> DurablePosition:
-        """The position up to which the volume was written. Comparing it with the watermark detects lost data."""
+        """How far the database has been written. If this is behind the watermark file, the volume has lost data."""
         return DurablePosition(self.batch, self.log_table.last_index, self.log_table.checksum)
 
 
 def read_contents(connection: sqlite3.Connection) -> VolumeContents:
-    """Read and verify every record. Raises `DamagedRecord` or one of `schema.READ_ERRORS`."""
+    """Read all tables of the database and verify their checksums.
+
+    Raises `DamagedRecord` or one of `schema.READ_ERRORS`.
+    """
     owner, owner_batch = schema.read_owner(connection)
     hard_state, hard_state_batch = schema.read_hard_state(connection)
     processes, processes_batch = schema.read_known_processes(connection)
@@ -46,7 +49,7 @@ def read_contents(connection: sqlite3.Connection) -> VolumeContents:
 def restored_state(
     owner: VolumeOwner, hard_state: HardState, processes: tuple[KnownProcess, ...], base: LogBase, log: RestoredLog
 ) -> Restored:
-    """Build the state that a node starts from, given the volume's four single-row tables and its log."""
+    """Combine the data that was read from the database into the `Restored` state from which a node starts."""
     return Restored(
         owner.member,
         owner.incarnation,

@@ -1,10 +1,12 @@
-"""The database of one volume: how it is created, verified, restored, written and checkpointed.
+"""The SQLite database of one volume: how it is created, verified, restored, written and checkpointed.
 
-Every row of Raft state carries a checksum. Except in `snapshot_chunks`, each of these rows also carries the number of
-the batch that wrote it. A batch writes at least one of the four single-row tables or the last run of the log (see
-`log_table.py`). The highest number among these five rows is therefore the last batch in this file, and is compared with
-the watermark (see `integrity.py`). Snapshot chunks need no batch number: they are ignored until the snapshot is
-complete, and from then on the checksum in the snapshot's metadata covers them.
+Every row of Raft state carries a checksum. Every transaction that changes the Raft state has a sequence number, the
+*batch number*, and stores it in the rows that it writes. Each such transaction writes the last row of the log or one of
+the four single-row tables (see `schema.py`). The highest number among these five rows therefore identifies the last
+transaction. Comparing it with the watermark file reveals lost writes (see `integrity.py`).
+
+Snapshot chunks need no batch number. They are ignored until the snapshot is complete, and from then on the checksum in
+the snapshot's metadata covers them.
 
 All of this code runs on the storage thread. `sqlite.py` manages the thread, its queue and the futures.
 """
@@ -32,10 +34,10 @@ from raftq_k8s.storage.schema import DamagedRecord, LogBase, Statement, VolumeOw
 from raftq_k8s.storage.volume import PLENTY_BYTES, DiskSpace, VolumeLocked, VolumeUnusable, check_compaction
 
 CHECKPOINT_BYTES = 1 << 20
-"""Average size of the write-ahead log at which a checkpoint runs. Such a checkpoint takes one or two milliseconds.
+"""Size of SQLite's write-ahead log, in bytes, that triggers a checkpoint. Each member uses 50% to 150% of this value.
 
-All members write the same data, so with the same limit they would checkpoint simultaneously and stall writes. Each
-member therefore has its own limit, between 50 % and 150 % of this value (see `checkpoint_bytes`).
+The limits differ because all members write the same data. With equal limits, they would all checkpoint at the same time
+and stall writes (see `checkpoint_bytes`).
 """
 
 _PAGE_BYTES = 4096
@@ -55,7 +57,7 @@ class Database:
         self._directory = directory
         self._reserve = DiskReserve(directory, reserve_bytes)
         self.is_full = False
-        """Whether the disk counts as full: a write found no space, or the disk reserve could not be allocated."""
+        """Whether the disk counts as full: a write found no space, or the reserve file could not be allocated."""
         self._has_unneeded_pages = True
         """Whether the database may have free pages that should be returned to the file system."""
         self._path = directory / schema.DATABASE_FILE
@@ -77,7 +79,10 @@ class Database:
             undo.pop_all()
 
     def restore(self) -> Restored:
-        """Verify all records, increment and sync the generation, and return the content. Raises `VolumeUnusable`."""
+        """Verify the database, and return the state from which the node starts. Raises `VolumeUnusable`.
+
+        This also increments the volume's generation (the number of times it has been opened) on stable storage.
+        """
         try:
             contents = read_contents(self._connection)
             self._snapshots, self._log = contents.snapshot_table, contents.log_table
@@ -100,7 +105,7 @@ class Database:
         return restored_state(self._owner, contents.hard_state, contents.processes, contents.base, contents.log)
 
     def commit(self, writes: Sequence[Write]) -> None:
-        """Write everything to stable storage, in order and in as few transactions as possible."""
+        """Commit `writes` to stable storage, in order and in as few transactions as possible."""
         for group in _transactions(writes):
             self._commit(group)
 
@@ -132,7 +137,7 @@ class Database:
             self._batch = batch
 
     def _rebase(self, write: Write, batch: BatchNumber) -> list[Statement]:
-        """Return the statements that record the finalized snapshot and the log compaction in `write`."""
+        """Return the SQL statements for a `write` that finalizes a snapshot, compacts the log, or does both."""
         if write.finalized_snapshot is not None:
             self._snapshots.finalize(write.finalized_snapshot)
         removed: list[Statement] = []
@@ -144,9 +149,9 @@ class Database:
         return [*removed, schema.write_log_base(LogBase(self._log.start, snapshot), batch)]
 
     def advance_watermark(self) -> None:
-        """Record the last committed batch in the watermark file.
+        """Record the last committed transaction in the watermark file, so that a later loss of data can be detected.
 
-        Batches are acknowledged before this call, so the watermark may lag behind them.
+        Writes are acknowledged before this call, so the watermark may lag behind them.
         """
         watermark = DurablePosition(self._batch, self._log.last_index, self._log.checksum)
         self._with_reserve(lambda: self._watermark.advance(watermark))
@@ -169,9 +174,9 @@ class Database:
         return self._log.has_garbage or self._snapshots.has_garbage or self._has_unneeded_pages
 
     def delete_garbage(self, steps: int = 1) -> None:
-        """Delete obsolete rows or, if there are none, return free pages to the file system.
+        """Do a limited amount of cleanup: delete obsolete rows or, if there are none, release free database pages.
 
-        `steps` limits the amount of work. `disk_space.py` defines the size of a step.
+        `steps` multiplies the limits `STEP_ROWS`, `STEP_BYTES` and `STEP_PAGES` of `disk_space.py`.
         """
         statement = self._log.delete_garbage(steps) or self._snapshots.delete_garbage(steps)
         if statement is not None:
@@ -198,16 +203,16 @@ class Database:
             self._wal_bytes = self._checkpoint_bytes  # the file gets shorter with the next checkpoint
 
     def _count_unneeded_pages(self) -> int:
-        """Return how many free pages can be returned to the file system. The result may be negative.
+        """Return how many free database pages can be released to the file system. Zero or less means none.
 
-        On a full disk, all free pages count. Otherwise some are kept for the next snapshot and for the log entries
-        written until then.
+        If the disk is full, all free pages can be released. Otherwise `KEPT_PAGES` plus twice the number of used pages
+        are kept for new log entries and the next snapshot.
         """
         pages, free = schema.read_page_counts(self._connection)
         return free if self.is_full else free - 2 * (pages - free) - disk_space.KEPT_PAGES
 
     def checkpoint(self) -> None:
-        """Merge the write-ahead log into the main file if the log has reached its size limit.
+        """Merge SQLite's write-ahead log into the main file if the write-ahead log has reached its size limit.
 
         This never waits for a lock, because the database has no other readers.
         """
@@ -216,7 +221,7 @@ class Database:
             self._wal_bytes = 0
 
     def restore_reserve(self) -> None:
-        """Reallocate the disk reserve if the disk was full and now has enough space. Raises `OSError`."""
+        """Recreate the reserve file if the disk was full and has enough space again. Raises `OSError`."""
         self.is_full = self.is_full and not self._reserve.refill()
 
     def measure_space(self) -> DiskSpace:
@@ -240,9 +245,10 @@ class Database:
             self._connection.close()
 
     def _check_directory(self, member: MemberId) -> DurablePosition | None:
-        """Check the volume's permissions, watermark and owner without modifying any file.
+        """Check, without modifying any file, that this process can access the volume and that it belongs to `member`.
 
-        Return the watermark, or `None` if there is no watermark file. Raises `VolumeUnusable`.
+        Return the last write position from the watermark file, or `None` if that file is missing. Raises
+        `VolumeUnusable`.
         """
         check_access(self._directory)
         watermark = integrity.read_watermark(self._directory)
@@ -262,7 +268,7 @@ class Database:
         return watermark
 
     def _migrate(self) -> None:
-        """Migrate a volume from an earlier format. A damaged volume is left unchanged and raises `VolumeUnusable`."""
+        """Migrate the volume if it has an earlier format. Raises `VolumeUnusable` if the volume is damaged."""
         try:
             self._with_reserve(lambda: migrate(self._connection, self._path, self._recorded_position))
         except DamagedRecord as damage:
@@ -272,10 +278,10 @@ class Database:
         integrity.rename_earlier_watermark(self._directory)
 
     def _create(self, member: MemberId, watermark: DurablePosition | None) -> DurablePosition:
-        """Initialize a blank volume for this member, with a new incarnation.
+        """Initialize a blank volume for `member`, and give it a new random ID (its incarnation).
 
-        A crash during this call leaves the volume either blank (without any table) or complete, because the tables and
-        their first rows are written in one transaction, and the directory is synced before that transaction.
+        After a crash during this call, the volume is either still blank or complete. The directory is synced first, and
+        the tables and their first rows are then written in one transaction.
         """
         if watermark is not None and watermark.batch > 0:
             self._raise_data_lost(watermark, "the database has no tables")
@@ -300,7 +306,10 @@ class Database:
             self._wal_bytes += _PAGE_BYTES + sum(len(field) for field in fields if isinstance(field, bytes))
 
     def _with_reserve(self, work: Callable[[], object]) -> None:
-        """Call `work`. If the disk is full, release the reserve and retry once, unless the error was a failed sync."""
+        """Call `work`. If it fails because the disk is full, delete the reserve file to free space and retry once.
+
+        There is no retry after a failed sync, or if the reserve file is already gone.
+        """
         try:
             work()
         except (sqlite3.Error, OSError) as error:
@@ -329,7 +338,9 @@ class Database:
         if code == sqlite3.SQLITE_BUSY:
             raise VolumeLocked(f"{self._path} is locked by another process; stop that process first") from error
         if is_disk_full(error, self._directory):
-            raise VolumeUnusable(f"volume {self._directory} is full: free some space, then restart") from error
+            raise VolumeUnusable(
+                f"cannot open volume {self._directory}: the disk is full; free some space, then restart"
+            ) from error
         if code == sqlite3.SQLITE_NOTADB:
             raise VolumeUnusable(
                 f"{self._path} is not a database; move the file elsewhere, or use another directory"
@@ -348,9 +359,9 @@ class Database:
 
     def _raise_data_lost(self, watermark: DurablePosition, found: str) -> NoReturn:
         raise VolumeUnusable(
-            f"{self._path} has lost data that was on stable storage: write batch {watermark.batch} with last log "
-            f"index {watermark.last_index} was saved, but {found}. The database may have been replaced by an older "
-            f"copy, or its -wal file may have been deleted. Put the missing files back, or {_ADVICE}"
+            f"{self._path} has lost data: it had been written up to transaction {watermark.batch} (log index "
+            f"{watermark.last_index}), but {found}. The database may have been replaced by an older copy, or its -wal "
+            f"file may have been deleted. Put the missing files back, or {_ADVICE}"
         )
 
 
@@ -359,7 +370,7 @@ def _moves_log_base(write: Write) -> bool:
 
 
 def _transactions(writes: Sequence[Write]) -> Iterator[Sequence[Write]]:
-    """Split `writes` into transactions. A write that finalizes a snapshot or compacts the log gets its own."""
+    """Group `writes` into transactions. A write that finalizes a snapshot or compacts the log is always alone."""
     group: list[Write] = []
     for write in writes:
         if _moves_log_base(write) and group:
@@ -374,5 +385,8 @@ def _transactions(writes: Sequence[Write]) -> Iterator[Sequence[Write]]:
 
 
 def checkpoint_bytes(incarnation: Incarnation) -> int:
-    """Return the size of the write-ahead log, in bytes, at which the volume with this incarnation checkpoints."""
+    """Return the size of the write-ahead log, in bytes, that triggers a checkpoint on one particular volume.
+
+    The size is derived from the volume's random ID (`incarnation`), so that members checkpoint at different times.
+    """
     return CHECKPOINT_BYTES // 2 + crc32(incarnation.encode()) % CHECKPOINT_BYTES

@@ -1,4 +1,4 @@
-"""Disk space of a volume: a reserve for a full disk, and the pace at which obsolete rows are deleted.
+"""Manages the disk space of a volume: it reserves space for emergencies, and paces the deletion of obsolete rows.
 
 On a full disk, a volume could neither record votes nor shrink through compaction. A *reserve* file therefore
 preallocates some blocks. When a write finds no space, the reserve is deleted and the write is retried once. The volume
@@ -33,38 +33,49 @@ RESERVE_BYTES = 1 << 20
 
 STEP_ROWS = 64
 STEP_BYTES = 1 << 18
-"""One deletion step covers rows until it reaches `STEP_ROWS` rows or this many bytes."""
+"""Size in bytes after which one cleanup step stops deleting obsolete rows. It also stops after `STEP_ROWS` rows."""
 
 IDLE_S = 0.02
-"""Seconds without a write after which a deletion step is due."""
+"""Seconds that the storage thread must be idle before it deletes the next portion of obsolete rows."""
 
 STEP_PAGES = 64
-"""Number of free pages that one step returns to the file system. For each, SQLite may have to move a page in use."""
+"""Maximum number of free database pages that one cleanup step releases to the file system.
+
+The number is small because SQLite may have to move a used page for each released one.
+"""
 
 KEPT_PAGES = 1 << 13
-"""Number of free pages (32 MiB) that are kept for new log entries, unless the disk is full."""
+"""Number of free database pages (32 MiB) to keep for new log entries instead of releasing them to the file system.
+
+No pages are kept while the disk is full.
+"""
 
 _BATCHES_PER_STEP = STEP_ROWS // 4
 _BYTES_PER_STEP = STEP_BYTES // 2
-"""One deletion step is due per `_BATCHES_PER_STEP` committed batches, or per this many committed bytes.
+"""Number of committed bytes after which the next portion of obsolete rows is deleted.
 
-A batch adds at most one row to the log, so deletion outpaces writing.
+A deletion is also due after `_BATCHES_PER_STEP` commits. A commit adds at most one row to the log, so rows are deleted
+faster than they are written.
 """
 
 _DISK_FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
 _FAILED_SYNCS = frozenset({sqlite3.SQLITE_IOERR_FSYNC, sqlite3.SQLITE_IOERR_DIR_FSYNC})
 _FAILED_WRITES = _FAILED_SYNCS | {sqlite3.SQLITE_IOERR_WRITE, sqlite3.SQLITE_IOERR_TRUNCATE}
 _PROBE_FILE = "raftq.probe-wal"
-"""Name of the probe file. It has the suffix of the write-ahead log, so that rules based on file names match both."""
+"""Name of the temporary file that is written to test whether the disk is full.
+
+It ends in `-wal`, so that rules based on file names treat it like SQLite's write-ahead log.
+"""
 _CANNOT_ALLOCATE = frozenset({errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS})
-"""Errors of file systems that do not support `fallocate`."""
+"""The `errno` values with which a file system reports that it does not support `fallocate`."""
 _ZEROS = bytes(1 << 16)
 
 
 def is_disk_full(error: BaseException, directory: Path) -> bool:
-    """Return whether `error` was caused by a lack of space in `directory`, which does not damage the volume.
+    """Return whether `error` was caused by a lack of disk space in `directory`.
 
-    If SQLite only reports a failed write or sync, this writes a probe file to find out.
+    SQLite sometimes reports only that a write or sync failed. This function then writes a small test file to find out
+    whether the disk is full.
     """
     if isinstance(error, sqlite3.Error):
         code = getattr(error, "sqlite_errorcode", None)
@@ -78,7 +89,7 @@ def is_failed_sync(error: BaseException) -> bool:
 
 
 def _has_space(directory: Path) -> bool:
-    """Write and sync a small probe file. Return `False` only if that fails for lack of space."""
+    """Write a 64 KiB test file in `directory`. Return `False` if that fails for lack of space, otherwise `True`."""
     path = directory / _PROBE_FILE
     try:
         with path.open("wb", buffering=0) as probe:
@@ -92,14 +103,14 @@ def _has_space(directory: Path) -> bool:
 
 
 class DiskReserve:
-    """A file that reserves `size_bytes` of disk space. A size of 0 disables the reserve."""
+    """A placeholder file that can be deleted to free space when the disk is full. Size 0 disables it."""
 
     def __init__(self, directory: Path, size_bytes: int) -> None:
         self._path = directory / RESERVE_FILE
         self.size_bytes = size_bytes
 
     def fill(self) -> bool:
-        """Reserve the space. Returns `False` if there is not enough; raises `OSError` for any other failure."""
+        """Allocate the reserve file. Return `False` if the disk lacks the space; other failures raise `OSError`."""
         held = self._held_bytes
         if held == self.size_bytes:
             return True
@@ -115,7 +126,7 @@ class DiskReserve:
         return True
 
     def refill(self) -> bool:
-        """Reserve the space again after `release` if at least twice its size is free. Return whether it is reserved."""
+        """Recreate the deleted reserve file if at least twice its size is free. Return whether that succeeded."""
         return free_bytes(self._path.parent) >= 2 * self.size_bytes and self.fill()
 
     def release(self) -> bool:
@@ -165,14 +176,14 @@ def used_bytes(directory: Path) -> int:
 
 
 class GarbagePace:
-    """Paces the deletion of obsolete rows by counting the batches and bytes committed since the last deletion."""
+    """Decides how often to delete obsolete rows, based on the number and size of recent commits."""
 
     def __init__(self) -> None:
         self._batches = 0
         self._size_bytes = 0
 
     def steps_due(self, batch_bytes: int) -> int:
-        """Count one more batch, and return how many steps of deletion are due now."""
+        """Record a commit of `batch_bytes` bytes, and return how many portions of obsolete rows to delete now."""
         self._batches += 1
         self._size_bytes += batch_bytes
         due = max(self._batches // _BATCHES_PER_STEP, self._size_bytes // _BYTES_PER_STEP)
@@ -183,9 +194,10 @@ class GarbagePace:
 
 
 def last_key_of_steps(steps: int, rows: Iterable[tuple[int, int]]) -> int | None:
-    """Return the key of the last row to delete in the next `steps` deletion steps, or `None` if `rows` is empty.
+    """Choose how many obsolete rows to delete next, and return the key of the last one.
 
-    `rows` yields the key and the size in bytes of at most `steps * STEP_ROWS` obsolete rows, ordered by key.
+    Rows are taken until their total size reaches `steps * STEP_BYTES`. `rows` yields the key and the size in bytes of
+    at most `steps * STEP_ROWS` obsolete rows, ordered by key. Return `None` if it is empty.
     """
     last: int | None = None
     size = 0

@@ -1,8 +1,9 @@
-"""Integrity of a volume: checksums of its records, and a watermark that detects the loss of its latest writes.
+"""Detects damaged and lost data on a volume, with row checksums and a separate file that records the latest write.
 
-The checksum of each run of log entries (see `log_table.py`) continues the checksum of the previous run. A run that is
-modified, missing, moved or left over from an earlier log therefore breaks the chain at its position. The chain starts
-from the volume's incarnation, so records from another volume do not match. CRC-32 detects disk errors, not tampering.
+Log entries that were written together are stored in one row (see `log_table.py`). The checksum of each such row
+continues the checksum of the previous row. A row that is modified, missing, moved or left over from an earlier log
+therefore breaks the chain. The chain starts from the volume's random ID (its incarnation), so rows from another volume
+do not match. CRC-32 detects disk errors, not tampering.
 
 SQLite does not notice if its write-ahead log was removed, or if the database was replaced by an older copy. Every
 transaction that changes the log or one of the four single-row tables therefore has a batch number, which is stored in
@@ -37,7 +38,7 @@ from raftq_k8s.storage.volume import VolumeUnusable
 
 Checksum = NewType("Checksum", int)
 BatchNumber = NewType("BatchNumber", int)
-"""Sequence number of a transaction on a volume. It starts at 1 and never decreases."""
+"""Sequence number of a transaction that changes the Raft state on a volume. It starts at 1 and only increases."""
 
 WATERMARK_FILE = "raftq.watermark"
 EARLIER_WATERMARK_FILE = "raftq.mark"
@@ -52,7 +53,7 @@ _MAGIC = b"raftqmk1"
 _FIELDS = Struct("<8sQQI")
 _SLOT_CHECKSUM = Struct("<I")
 _SLOT_BYTES = 512
-"""Size of a watermark slot. It equals one disk sector, which the disk writes as a unit."""
+"""Size in bytes of each of the two slots in the watermark file. It is one disk sector, written as a unit."""
 
 
 def initial_checksum(incarnation: Incarnation) -> Checksum:
@@ -65,7 +66,10 @@ def run_checksum(first: Index, batch: BatchNumber, summary: bytes, run: bytes, p
 
 
 def base_checksum(base: Index, term: Term, previous: Checksum) -> Checksum:
-    """Return the checksum with which the chain continues after the whole log is discarded and restarts at `base`."""
+    """Return the initial checksum for a log that is discarded completely and restarts after index `base`.
+
+    The checksum of the first new log row continues from this value.
+    """
     return Checksum(crc32(_BASE.pack(base, term), previous))
 
 
@@ -75,12 +79,12 @@ def chunk_checksum(snapshot_id: int, offset: int, data: bytes) -> Checksum:
 
 
 def row_checksum(table: str, *fields: str | int | bytes | None) -> Checksum:
-    """Return the checksum of the row of a single-row table."""
+    """Return the checksum of a row in one of the tables that have exactly one row, such as `hard_state`."""
     return Checksum(crc32(_encoder.encode((table, *fields))))
 
 
 class DurablePosition(msgspec.Struct, frozen=True, gc=False):
-    """How far a volume was written: its last batch, its last log index, and the checksum of the run that ends there."""
+    """How far a volume has been written: its last transaction number, its last log index, and the log's checksum."""
 
     batch: BatchNumber
     last_index: Index
@@ -91,21 +95,21 @@ EMPTY_POSITION = DurablePosition(BatchNumber(0), NO_INDEX, Checksum(0))
 
 
 def describe_loss(found: DurablePosition, watermark: DurablePosition) -> str | None:
-    """Describe the data loss if the position `found` falls short of `watermark` or contradicts it.
+    """Compare the database's last write (`found`) with the last write that the watermark file has recorded.
 
-    Return a clause for an error message, or `None` if nothing was lost.
+    If the database has lost data, return a description for use in an error message. Otherwise return `None`.
     """
     if found.batch < watermark.batch:
-        return f"the database only reaches batch {found.batch} and index {found.last_index}"
+        return f"the database now ends at transaction {found.batch} (log index {found.last_index})"
     if found.batch == watermark.batch and found != watermark:
-        return f"the database contains a different log, whose last index is {found.last_index}"
+        return f"the database now contains a different Raft log that ends at index {found.last_index}"
     return None
 
 
 def read_watermark(directory: Path) -> DurablePosition | None:
-    """Return the latest valid watermark, or `None` if there is no watermark file.
+    """Return the last write position that the watermark file has recorded, or `None` if the file does not exist.
 
-    Raises `VolumeUnusable` if both slots of the file are damaged.
+    The file has two slots, and the newer valid one is used. Raises `VolumeUnusable` if both are damaged.
     """
     path = directory / WATERMARK_FILE
     if not path.exists():
@@ -124,7 +128,7 @@ def read_watermark(directory: Path) -> DurablePosition | None:
 
 
 def create_watermark(directory: Path) -> None:
-    """Atomically write the watermark of an empty volume. The caller syncs the directory."""
+    """Atomically create the watermark file of a new, empty volume. The caller must sync the directory afterwards."""
     new = directory / f"{WATERMARK_FILE}.new"
     with new.open("wb") as file:
         file.write(_encode(EMPTY_POSITION) * 2)
@@ -135,7 +139,7 @@ def create_watermark(directory: Path) -> None:
 
 
 def rename_earlier_watermark(directory: Path) -> None:
-    """Rename the watermark file of a migrated volume to its current name. The caller syncs the directory."""
+    """Rename the watermark file from its name in volume format 1, if necessary. The caller must sync the directory."""
     if not (directory / WATERMARK_FILE).exists():
         (directory / EARLIER_WATERMARK_FILE).replace(directory / WATERMARK_FILE)
 
@@ -148,10 +152,13 @@ class WatermarkFile:
         self._older_slot = int(second is None or (first is not None and first.batch > second.batch))
 
     def advance(self, position: DurablePosition) -> None:
-        """Overwrite the older slot with `position`, which must already be on stable storage. Raises `OSError`."""
+        """Record `position` in the watermark file, by overwriting the older of the file's two slots.
+
+        The database must already be on stable storage up to `position`. Raises `OSError`.
+        """
         written = os.pwrite(self._file, _encode(position), self._older_slot * _SLOT_BYTES)
         if written != _SLOT_BYTES:
-            raise OSError(f"only {written} of {_SLOT_BYTES} bytes were written to the watermark file")
+            raise OSError(f"cannot update {WATERMARK_FILE}: only {written} of {_SLOT_BYTES} bytes were written")
         self._older_slot = 1 - self._older_slot
 
     def sync(self) -> None:

@@ -1,12 +1,12 @@
-"""The Raft log on disk.
+"""Stores the Raft log in the SQLite table `entries`.
 
-Entries that were written together are stored in one row, called a *run*, so that a batch needs one small statement.
-Each run has a summary with its last index, the first index of each term in it, and its configuration entries. At
-startup, the checksum of every run is verified but only the tail of the log is decoded, which bounds memory use.
+Entries that were written together are stored in one row, called a *run*, so that a write needs only one statement. Each
+run has a summary with its last index, the first index of each term in it, and its configuration entries. At startup,
+the checksum of every run is verified, but only the newest entries are decoded. This bounds memory use.
 
-Compaction advances the base of the log, and the rows are deleted later. Runs that lie entirely before the base are
-garbage; the run that contains the base is kept whole. The checksum chain begins after the garbage (see
-`schema.LogStart`).
+Compaction only advances the index after which the log begins (its *base*). The rows before the base are deleted later,
+and a row that contains entries on both sides of the base is kept whole. The checksum chain begins with the first row
+that is kept (see `schema.LogStart`).
 """
 
 import sqlite3
@@ -30,7 +30,10 @@ _decode_run = msgspec.msgpack.Decoder(list[Entry]).decode
 
 
 class RunSummary(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The facts about a run that are needed at startup, stored separately so that the run need not be decoded."""
+    """Summary of one row of log entries: its last index, where its terms start, and its membership changes.
+
+    It is stored separately from the entries, so that startup need not decode them.
+    """
 
     last: Index
     term_starts: tuple[TermStart, ...]
@@ -41,13 +44,16 @@ _decode_summary = msgspec.msgpack.Decoder(RunSummary).decode
 
 
 class RestoredLog(msgspec.Struct):
-    """The tail of a log, and the terms and configurations of the part before it."""
+    """The Raft log as read at startup: the newest entries (`tail`), and a summary of the older ones.
+
+    The summary consists of the first index of each term and the membership changes.
+    """
 
     tail: list[Entry]
     term_starts: tuple[TermStart, ...]
     configurations: tuple[Entry, ...]
     batch: BatchNumber
-    """Number of the batch that wrote the last run."""
+    """Sequence number of the transaction that wrote the last row of the log, or 0 if the log has no rows."""
 
 
 def initial_log_start(incarnation: Incarnation) -> LogStart:
@@ -55,10 +61,10 @@ def initial_log_start(incarnation: Incarnation) -> LogStart:
 
 
 class LogTable:
-    """Reads the `entries` table and builds the SQL statements that change it.
+    """Reads the Raft log from the `entries` table, and builds the SQL statements that change it.
 
-    The caller executes the statements in its own transaction. Until that transaction commits, the state of this object
-    is ahead of the disk. Call `read` before any other method.
+    The caller executes the statements in its own transaction. This object reflects a change as soon as it has returned
+    the statements, even before they are committed. Call `read` before any other method.
     """
 
     def __init__(self, connection: sqlite3.Connection, start: LogStart) -> None:
@@ -66,15 +72,15 @@ class LogTable:
         self.start = start
         self.last_index = start.rows_after
         self.checksum = start.previous_checksum
-        """Checksum of the run that ends at `last_index`."""
+        """Checksum of the last log row. The checksum of the next row continues from this value."""
         self.has_garbage = True
         self._cached_run: list[Entry] = []
-        """The most recently loaded run. It is cached because the next `load` usually continues in the same run."""
+        """The entries of the most recently loaded row, cached because the next `load` usually continues there."""
 
     def read(self, tail_bytes: int) -> RestoredLog:
-        """Verify every run, and decode the last runs that fit in `tail_bytes` (at least one).
+        """Verify the checksums of the whole log, and return its newest entries with a summary of the older ones.
 
-        Raises `DamagedRecord`.
+        The newest rows are decoded up to a total of `tail_bytes`, and the last row always is. Raises `DamagedRecord`.
         """
         base = self.start.base
         batch = BatchNumber(0)
@@ -107,7 +113,10 @@ class LogTable:
         )
 
     def _verified(self, first: Index, encoded: bytes, run: bytes, batch: BatchNumber, found: Checksum) -> RunSummary:
-        """Verify the run that follows `last_index`, advance past it, and return its summary. Raises `DamagedRecord`."""
+        """Verify the checksum of the next log row, and return the row's summary. Raises `DamagedRecord`.
+
+        This advances `last_index` and `checksum` to the end of the row.
+        """
         try:
             expected = integrity.run_checksum(first, batch, encoded, run, self.checksum)
             summary = _decode_summary(encoded)
@@ -126,7 +135,10 @@ class LogTable:
                 raise _damaged_after(self.start.base) from None
 
     def load(self, first: Index, last: Index, max_bytes: int) -> tuple[Entry, ...]:
-        """Return the entries from `first` to `last`, as specified by `Volume.load`. Raises `DamagedRecord`."""
+        """Return the entries from `first` through `last`, as many as fit in `max_bytes` but at least one.
+
+        The result is empty if `first` is not in the log. Raises `DamagedRecord`.
+        """
         if not self.start.base < first <= self.last_index:
             return ()
         return entries_within(self._from(first, last), max_bytes)
@@ -153,7 +165,7 @@ class LogTable:
             yield from entries[max(0, first - begin) : last + 1 - begin]
 
     def append(self, logs: Sequence[Sequence[Entry]], batch: BatchNumber) -> list[Statement]:
-        """Return the statements that store the consecutive writes in `logs` as one run.
+        """Return the SQL statements that append the lists of entries in `logs` to the log, as a single row.
 
         Existing entries from the first written index onwards are replaced. Raises `ValueError` if a write would leave a
         gap in the log.
@@ -175,7 +187,11 @@ class LogTable:
         return statements
 
     def compact(self, compaction: Compaction) -> list[Statement]:
-        """Advance the base of the log, and return any statements needed for that. The caller persists `start`."""
+        """Discard the log up to `compaction.index`, and return the SQL statements that this requires, if any.
+
+        The discarded rows are deleted later by `delete_garbage`. The caller must store the updated `self.start` in the
+        same transaction.
+        """
         index = compaction.index
         self.has_garbage = True
         if compaction.keep_rest and self.start.rows_after < self.last_index and index <= self.last_index:
@@ -190,7 +206,10 @@ class LogTable:
         return [("DELETE FROM entries WHERE first > ?", (index,))]
 
     def delete_garbage(self, steps: int) -> Statement | None:
-        """Return a statement that deletes obsolete runs for `steps` deletion steps, or `None` if there are none."""
+        """Return an SQL statement that deletes some of the compacted log rows, or `None` if none are left.
+
+        `steps` multiplies the limits `STEP_ROWS` and `STEP_BYTES` of `disk_space.py`.
+        """
         if not self.has_garbage:
             return None
         last = disk_space.last_key_of_steps(
@@ -210,7 +229,7 @@ class LogTable:
         return row
 
     def _checksum_before(self, first: Index) -> Checksum:
-        """Return the checksum of the run that precedes the run starting at `first`."""
+        """Return the checksum of the previous log row, given the index `first` at which a row begins."""
         if first == self.start.rows_after + 1:
             return self.start.previous_checksum
         row: tuple[Checksum] = self._connection.execute(
@@ -225,14 +244,20 @@ def _summary_of(run: Sequence[Entry]) -> RunSummary:
 
 
 def _term_starts_after(base: Index, starts: list[TermStart]) -> tuple[TermStart, ...]:
-    """Trim `starts` to the part of the log after `base`. The term in effect at `base + 1` then starts at that index."""
+    """Return the first index of each term in the log after index `base`, given `starts` for the uncompacted log.
+
+    A term that spans `base` is reported as starting at `base + 1`.
+    """
     passed = [start for start in starts if start.index <= base + 1]
     kept = [start for start in starts if start.index > base + 1]
     return tuple([replace(start, index=Index(base + 1)) for start in passed[-1:]] + kept)
 
 
 def _joined(base: Index, last: Index, logs: Sequence[Sequence[Entry]]) -> list[Entry]:
-    """Merge several writes to a log that ends at `last` into one run. Later writes replace entries of earlier ones."""
+    """Merge consecutive log writes into one list of entries. Where they overlap, the later write wins.
+
+    `base` and `last` are the bounds of the existing log. Raises `ValueError` if a write would leave a gap.
+    """
     run: list[Entry] = []
     for entries in logs:
         first = entries[0].index

@@ -1,4 +1,4 @@
-"""Keeps the former import path of `MemoryVolume` working. The class is now in `volume.py`."""
+"""Deprecated import path of `MemoryVolume`. Import the class from `raftq_k8s.storage.volume` instead."""
 
 from raftq_k8s.renamed import keep_earlier_names
 

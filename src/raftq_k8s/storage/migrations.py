@@ -28,7 +28,7 @@ from raftq_k8s.storage.integrity import DurablePosition, describe_loss
 
 
 class DataLost(Exception):
-    """The volume lacks data that its watermark records as written. The message states where the volume's data stops."""
+    """The database lacks writes that the watermark file shows were completed. The message describes the difference."""
 
 
 def migrate(connection: sqlite3.Connection, path: Path, watermark: DurablePosition) -> None:
@@ -61,7 +61,7 @@ def take_steps(connection: sqlite3.Connection) -> None:
 
 
 class _HardStateWithProcesses(msgspec.Struct, frozen=True, array_like=True):
-    """Row of `hard_state` in format 1."""
+    """The row of the `hard_state` table in volume format 1, which also contained the peers' known processes."""
 
     term: Term
     vote: MemberId | None

@@ -1,9 +1,9 @@
 """Inspects, copies and archives volumes that no process has open.
 
-Opening a database merges whatever a crash left in its write-ahead log, so an inspection reads a copy of the files.
-While the files are copied, the original is held with a shared (reader's) lock. The copy is refused if a process has the
-volume open, because a volume that is read while it is being written appears damaged. Startup stops at the first
-problem, whereas an inspection continues and reports all problems.
+An inspection reads a copy of the files, because opening a database after a crash modifies it. A shared lock is held on
+the original while it is copied. The copy is refused if a process has the volume open, because a copy that is made
+during a write would appear damaged. An inspection reports all problems that it finds, whereas startup stops at the
+first one.
 
 A discarded volume is not deleted but moved to the `archive` directory. Its files are moved one by one, so the
 destination is first recorded in a journal file. If a crash interrupts the move, the next startup completes it before
@@ -39,17 +39,17 @@ ARCHIVE_FOLDER = "archive"
 
 _FILES = (DATABASE_FILE, DATABASE_FILE + "-wal", WATERMARK_FILE, EARLIER_WATERMARK_FILE)
 _JOURNAL = "raftq.archiving"
-"""Name of the journal file, which records the destination while a volume is being moved to the archive."""
+"""Name of the file that records the destination of an archive move, so that it can be completed after a crash."""
 
 _LOCK_START, _LOCK_BYTES = (1 << 30) + 2, 510
-"""Byte range that readers lock, in SQLite's file format."""
+"""Offset and length of the byte range that SQLite locks in a database file to take a shared (read) lock."""
 
 
 class VolumeReport(msgspec.Struct, kw_only=True):
-    """The result of inspecting a volume. Indices and terms describe the part that could be read."""
+    """The result of inspecting a volume. If the volume is damaged, the fields describe the part that could be read."""
 
     problems: list[str] = msgspec.field(default_factory=list)
-    """The problems found, each described in one clause. A node does not start on a volume that has any."""
+    """A short description of each problem that was found. A member does not start on a volume that has problems."""
     blank: bool = False
     """Whether the volume has never been used."""
     format: int | None = None
@@ -64,16 +64,16 @@ class VolumeReport(msgspec.Struct, kw_only=True):
     term: Term | None = None
     vote: MemberId | None = None
     base_index: Index = NO_INDEX
-    """Index after which the log begins."""
+    """Index of the last log entry that compaction has removed. The log starts with the next entry."""
     last_index: Index = NO_INDEX
-    """Last index of the log, or of its undamaged part."""
+    """Index of the last log entry. If the log is damaged, this is the last entry before the damage."""
     last_term: Term = NO_TERM
     snapshot_index: Index | None = None
     snapshot_bytes: int | None = None
     membership: Membership | None = None
-    """Latest configuration in the log, committed or not."""
+    """The voters and learners according to the latest membership change, even if it is not committed."""
     files: dict[str, int] = msgspec.field(default_factory=dict)
-    """Sizes in bytes by file name."""
+    """Size in bytes of each of the volume's files, by file name."""
 
     @property
     def sound(self) -> bool:
@@ -81,7 +81,7 @@ class VolumeReport(msgspec.Struct, kw_only=True):
 
 
 def inspect_volume(directory: Path) -> VolumeReport:
-    """Verify every record of a volume, and return a report that lists any damage.
+    """Verify all data on a volume, and return a report that lists any damage. The volume is not modified.
 
     Raises `VolumeUnusable` if the directory does not exist, the files cannot be copied and read, a process has the
     volume open, or the database belongs to another program or has a newer format.
@@ -95,7 +95,7 @@ def inspect_volume(directory: Path) -> VolumeReport:
 
 
 def owner_of_volume(directory: Path) -> VolumeOwner | None:
-    """Return the identity stored in a volume, or `None` if the volume is blank or unreadable. Modifies no file."""
+    """Return the identity stored in a volume, or `None` if it is blank or unreadable. No file is modified."""
     path = directory / DATABASE_FILE
     try:
         with closing(sqlite3.connect(f"{path.resolve().as_uri()}?mode=ro&immutable=1", uri=True)) as connection:
@@ -148,7 +148,7 @@ def _inspect_copy(copy: Path, directory: Path, report: VolumeReport) -> None:
         report.blank = watermark is None or watermark.batch == 0
         if not report.blank:
             report.problems.append(
-                f"{DATABASE_FILE} is missing, although {WATERMARK_FILE} shows that data was written to it"
+                f"{DATABASE_FILE} is missing, although {WATERMARK_FILE} shows that the volume had a database"
             )
         return
     try:
@@ -207,8 +207,8 @@ def _inspect_tables(connection: sqlite3.Connection, report: VolumeReport, waterm
             end = DurablePosition(max(log.batch, *batches), log_table.last_index, log_table.checksum)
             if (loss := integrity.describe_loss(end, watermark)) is not None:
                 report.problems.append(
-                    f"the volume has lost data that was on stable storage: write batch {watermark.batch} with last "
-                    f"log index {watermark.last_index} was saved, but {loss}"
+                    f"the volume has lost data: it had been written up to transaction {watermark.batch} (log index "
+                    f"{watermark.last_index}), but {loss}"
                 )
     with _collecting_problems(report):
         for (complaint,) in connection.execute("PRAGMA quick_check(3)"):
@@ -234,7 +234,7 @@ def _inspect_log(
 
 @contextmanager
 def _collecting_problems(report: VolumeReport) -> Iterator[None]:
-    """Record damage found in the block as a problem in `report`, and continue after the block."""
+    """Catch a database damage error in the `with` block, and add it to `report.problems` instead of raising it."""
     try:
         yield
     except DamagedRecord as damage:
@@ -244,22 +244,23 @@ def _collecting_problems(report: VolumeReport) -> Iterator[None]:
 
 
 def _describe_damage(error: Exception) -> str:
-    """Return the problem description for an error that indicates a damaged database.
+    """Return the text for `VolumeReport.problems` that describes a database error.
 
-    Any other error concerns the temporary copy rather than the volume, and raises `VolumeUnusable`.
+    Raises `VolumeUnusable` if the error does not indicate damage. The fault then lies with the temporary copy that is
+    being inspected, not with the volume.
     """
     if not schema.is_damage(error):
         raise VolumeUnusable(
-            f"the temporary copy of the volume in {gettempdir()} cannot be read ({error}); set TMPDIR to a directory "
-            "with more free space"
+            f"cannot inspect the volume: its temporary copy in {gettempdir()} cannot be read ({error}); set TMPDIR to "
+            "a directory with more free space"
         )
     return f"{DATABASE_FILE} cannot be read ({error})"
 
 
 def archive_volume(directory: Path, name: str) -> Path:
-    """Move a volume's files to the archive, leaving a blank volume. Return their new directory.
+    """Move a volume's files to a new folder in its `archive` directory, and return that folder.
 
-    Raises `VolumeUnusable`.
+    The volume is blank afterwards. Raises `VolumeUnusable`.
     """
     with _archiving(directory):
         return _finish_move(directory, _start_move(directory, name))
@@ -277,9 +278,9 @@ def finish_archiving(directory: Path) -> Path | None:
 
 
 def copy_to_archive(directory: Path, name: str) -> Path:
-    """Copy a volume to the archive, and return the directory of the copy.
+    """Copy a volume's files to a new folder in its `archive` directory, and return that folder.
 
-    Raises `VolumeUnusable` on failure, in which case the volume is unchanged.
+    Raises `VolumeUnusable` if the copy fails. The original files are never modified.
     """
     with _archiving(directory):
         files = _existing_files(directory)
@@ -322,7 +323,7 @@ def _finish_move(directory: Path, folder_name: str) -> Path:
 
 
 def _make_folder(folder: Path) -> None:
-    """Create a folder in the archive, and the archive itself, unless they exist."""
+    """Create `folder` and its parent, the `archive` directory, if they do not exist."""
     for each in (folder.parent, folder):
         if not each.exists():
             each.mkdir()

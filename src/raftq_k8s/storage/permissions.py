@@ -1,9 +1,9 @@
-"""File permissions of a volume: only the owner and the directory's group may access its files.
+"""Sets and checks the permissions of a volume's files. Only their owner and their group may access them.
 
-In a pod, that group is `fsGroup`, so a pod with a different user and the same group can take over the volume.
-Kubernetes does not ensure this: with `fsGroupChangePolicy: OnRootMismatch`, it corrects the files only if the directory
-itself has the wrong group. Every file and directory is therefore made accessible to the group when it is created,
-regardless of the umask.
+In a pod, that group is `fsGroup`. Group access lets a pod that runs as a different user take over the volume.
+Kubernetes does not always grant it: with `fsGroupChangePolicy: OnRootMismatch`, it corrects the files only if the
+directory itself has the wrong group. Every file and directory is therefore made accessible to the group when it is
+created, regardless of the umask.
 
 Missing permissions cause misleading symptoms: SQLite reports an I/O error, which suggests a broken disk, and a file
 that was left for the next startup appears to be missing. Permissions are therefore checked before anything is opened,
@@ -19,13 +19,14 @@ from raftq_k8s.storage.volume import VolumeUnusable
 
 
 class VolumeAccessDenied(VolumeUnusable):
-    """This process may not read and write the volume. Nothing is damaged: change the owner or the mode of the files."""
+    """This process lacks permission to read or write the volume. Change the owner or the mode of its files."""
 
 
 def share_with_group(path: Path) -> None:
-    """Set the mode of a new file to 0660, or of a new directory to 0770 while keeping its setgid bit.
+    """Give the owner and the group read and write access to a new file or directory, and deny access to others.
 
-    A failure to set the mode is ignored, because some file systems do not support modes.
+    A file gets mode 0660. A directory gets mode 0770 and keeps its setgid bit. A failure is ignored, because some file
+    systems do not support modes.
     """
     mode = path.stat().st_mode
     with suppress(OSError):
@@ -54,16 +55,16 @@ def check_access(directory: Path) -> None:
 
 
 def denial(path: Path) -> VolumeUnusable:
-    """Return the error to raise for an existing file or directory that this process cannot read and write."""
+    """Build the error that explains why this process cannot access `path`: a read-only mount or missing permissions."""
     if os.statvfs(path).f_flag & os.ST_RDONLY:
         return VolumeUnusable(
-            f"{path} is on a file system that is mounted read-only; mount it read-write. If it was mounted "
-            "read-write, the kernel has remounted it because of errors; in that case, check the disk"
+            f"cannot write to {path}: its file system is read-only. Mount it read-write. If you already did, check the "
+            "disk, because the kernel makes a file system read-only after disk errors"
         )
     found = path.stat()
     groups = ", ".join(map(str, sorted({os.getegid(), *os.getgroups()})))
     return VolumeAccessDenied(
-        f"{path} belongs to user {found.st_uid} and group {found.st_gid} with mode {stat.S_IMODE(found.st_mode):o}, "
-        f"which denies access to this process (user {os.geteuid()}, group {groups}). Nothing is damaged. Change the "
-        "owner with chown -R or, in a pod, set fsGroup and fsGroupChangePolicy: Always"
+        f"cannot access {path}: it belongs to user {found.st_uid} and group {found.st_gid} with mode "
+        f"{stat.S_IMODE(found.st_mode):o}, but this process runs as user {os.geteuid()} with group {groups}. Nothing "
+        "is damaged. Change the owner with chown -R or, in a pod, set fsGroup and fsGroupChangePolicy: Always"
     )

@@ -1,4 +1,4 @@
-"""A volume kept in the application's own store, which persists and restores a node's whole state as one value.
+"""A `Volume` that stores a node's whole state as one value in storage that the application provides.
 
 The application supplies two coroutine functions, `persist` and `restore`. The value is JSON-compatible. Its fields
 `term`, `votedFor` and `data` are for human readers, and `raft` holds everything that a node must not forget. Every
@@ -42,7 +42,7 @@ class RaftPersistentData(TypedDict):
     term: int
     votedFor: str | None
     data: Any
-    """The replicated document, as far as this node had applied the log when the value was persisted."""
+    """A copy of the replicated document at the time of the write. It may lack entries that were not applied yet."""
     raft: dict[str, Any]
 
 
@@ -53,7 +53,7 @@ GetAppliedData: TypeAlias = Callable[[], tuple[Index, Any]]
 
 
 class _PersistedState(msgspec.Struct, frozen=True, rename="camel"):
-    """The content of the `raft` field, without its checksum. Bytes are encoded as base64."""
+    """A node's Raft state as stored in the `raft` field of `RaftPersistentData`, except for the checksum."""
 
     format: int
     member: MemberId
@@ -68,11 +68,11 @@ class _PersistedState(msgspec.Struct, frozen=True, rename="camel"):
     snapshot: SnapshotMetadata | None
     snapshot_data: bytes
     data_index: Index
-    """Log index up to which `data` is applied."""
+    """Index of the last log entry that is reflected in `RaftPersistentData["data"]`."""
 
 
 class _PersistedStateFormat1(msgspec.Struct, frozen=True, rename="camel"):
-    """The content of the `raft` field in format 1, in which the known processes are part of the hard state."""
+    """The legacy layout (format 1) of `_PersistedState`. It stored the peers' known processes inside `hard_state`."""
 
     format: int
     member: MemberId
@@ -107,10 +107,10 @@ class _PersistedStateFormat1(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class PersistAgentVolume:
-    """A `Volume` that calls `persist` and `restore` on `loop`.
+    """A `Volume` that stores the node's state through the application's `persist` and `restore` coroutines.
 
-    `write`, `load` and `read_snapshot` must be called on that loop. `open` and `close` block, so they must be called on
-    another thread.
+    The coroutines run on the event loop `loop`. Call `write`, `load` and `read_snapshot` on that loop. Call `open` and
+    `close` on another thread, because they block.
     """
 
     location = "the persist agent"
@@ -153,7 +153,8 @@ class PersistAgentVolume:
             state = _decode(found)
             if state.member != self._member:
                 raise VolumeUnusable(
-                    f"the persist agent restored the state of {state.member} instead of the state of {self._member}"
+                    f"cannot start {self._member}: the persist agent returned the saved state of another member, "
+                    f"{state.member}"
                 )
             self._state, self._data = _volume_state(state), (state.data_index, found["data"])
         restored = self._state.open(TAIL_BYTES)
@@ -255,7 +256,10 @@ class PersistAgentVolume:
         )
 
     def _not_open(self) -> WriteFailed:
-        return WriteFailed(f"the persist agent's storage for {self._member} is not open; open it before you write")
+        return WriteFailed(
+            f"cannot write the state of {self._member}: the persist agent's storage has not been opened, or has "
+            "been closed"
+        )
 
 
 def _completed(result: _T) -> "Future[_T]":
@@ -272,8 +276,8 @@ def _decode(found: RaftPersistentData) -> _PersistedState:
     try:
         if (version := found["raft"]["format"]) > FORMAT_VERSION:
             raise VolumeUnusable(
-                f"the restored state has format {version}, but this is {release()}, which reads formats up to "
-                f"{FORMAT_VERSION}; run the raftq version that persisted the state"
+                f"cannot restore the saved state: it has format {version}, but this raftq version, {release()}, "
+                f"supports only formats up to {FORMAT_VERSION}; run the version that saved the state"
             )
         if version == 1:
             earlier = msgspec.convert(found["raft"], _PersistedStateFormat1)

@@ -1,8 +1,7 @@
-"""Schema of the database file: format, tables, and metadata.
+"""The tables of a volume's SQLite database, and the functions that read and write its metadata.
 
-The format version is stored in SQLite's `user_version`, and the table `latest_release` records which raftq release last
-opened the volume. Both stay readable however a later format changes the other tables. `migrations.py` reads earlier
-formats.
+The format version is stored in SQLite's `user_version`. The table `latest_release` records which raftq version last
+opened the volume. Later formats must keep both readable. `migrations.py` reads earlier formats.
 
 Four tables hold the Raft state in a single row each: `identity` (member, incarnation, generation, bootstrap record),
 `hard_state` (term, vote), `known_processes` (the latest process of each peer) and `log_base` (where the log begins, and
@@ -33,13 +32,16 @@ DATABASE_FILE = "raftq.sqlite"
 FORMAT_VERSION = 2
 
 _APPLICATION_ID = 0x52465451
-"""`RFTQ`: identifies the file as a raftq database."""
+"""Value of SQLite's `application_id` that marks a file as a raftq database. It spells `RFTQ` in ASCII."""
 
 Statement: TypeAlias = tuple[str, tuple[str | int | bytes | None, ...]]
 """SQL and its parameters, to be executed in a transaction."""
 
 READ_ERRORS = (sqlite3.Error, UnicodeDecodeError)
-"""Exceptions that reading can raise. `UnicodeDecodeError` occurs if SQLite's error message quotes a damaged name."""
+"""The exceptions that reading a database can raise.
+
+`UnicodeDecodeError` is included because SQLite's error message may quote corrupt bytes from the file.
+"""
 
 _DAMAGE = frozenset({sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR})
 """SQLite result codes that indicate a damaged file or a missing table."""
@@ -77,11 +79,11 @@ _T = TypeVar("_T")
 
 
 class DamagedRecord(Exception):
-    """A record does not match its checksum. The message identifies the record, for example `its log after index 7`."""
+    """Stored data does not match its checksum. The message identifies the data, for example `the log after index 7`."""
 
 
 class VolumeOwner(msgspec.Struct, frozen=True):
-    """Row of `identity`."""
+    """The identity stored in a volume: its member, its random ID, how often it was opened, and its cluster."""
 
     member: MemberId
     incarnation: Incarnation
@@ -90,10 +92,11 @@ class VolumeOwner(msgspec.Struct, frozen=True):
 
 
 class LogStart(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The position after which the log begins, and the position after which its valid rows begin.
+    """Where the log starts, both for Raft (`base`) and in the `entries` table (`rows_after`).
 
-    Compaction advances `base` immediately and deletes rows later. The first valid row begins after index `rows_after`,
-    which is at most `base`, and the checksum of that row continues from `previous_checksum`.
+    The two can differ, because a row holds several entries and compaction keeps a row whole. The log consists of the
+    entries after index `base`. The first row that is still needed begins after index `rows_after`, which is at most
+    `base`. The checksum of that row continues from `previous_checksum`.
     """
 
     base: Index
@@ -110,7 +113,7 @@ class StoredSnapshot(msgspec.Struct, frozen=True, array_like=True):
 
 
 class LogBase(msgspec.Struct, frozen=True, array_like=True):
-    """Row of `log_base`."""
+    """Content of the `log_base` table: where the log starts, and the snapshot that covers the earlier entries."""
 
     start: LogStart
     snapshot: StoredSnapshot | None
@@ -124,11 +127,11 @@ _decode_log_base = msgspec.msgpack.Decoder(LogBase).decode
 
 
 def check_owner_without_opening(path: Path, member: MemberId) -> None:
-    """Raise `VolumeUnusable` if the database belongs to another member, without modifying the file.
+    """Raise `VolumeUnusable` if the database belongs to another member. The check does not modify any file.
 
-    Opening a database for writing merges whatever a crash left in its write-ahead log. This function therefore reads
-    only the main file, which has held the owner since the volume was initialized. Read errors are ignored here, because
-    they are reported when the database is opened.
+    Opening the database normally could modify it, because SQLite would merge a write-ahead log left by a crash. This
+    function reads only the main file, which always contains the owner. Read errors are ignored here, because they are
+    reported when the database is opened.
     """
     try:
         with closing(sqlite3.connect(f"{path.resolve().as_uri()}?mode=ro&immutable=1", uri=True)) as connection:
@@ -145,7 +148,7 @@ def is_damage(error: Exception) -> bool:
 
 
 def connect(path: Path) -> sqlite3.Connection:
-    """Open the file and lock it for this process. Creates an empty database if there is no file."""
+    """Open the SQLite database at `path`, and lock it exclusively for this process. Create it if it does not exist."""
     is_new = not path.exists() or path.stat().st_size == 0
     connection = sqlite3.connect(path, timeout=0, isolation_level=None)
     try:
@@ -182,7 +185,7 @@ def set_durability(connection: sqlite3.Connection, path: Path) -> None:
 
 
 def create_tables(connection: sqlite3.Connection, owner: VolumeOwner, base: LogBase, batch: BatchNumber) -> None:
-    """Create the tables and their single rows in one transaction."""
+    """Create the tables of a new volume and write their initial rows, all in one transaction."""
     connection.execute("BEGIN IMMEDIATE")
     for table in TABLES:
         connection.execute(table)
@@ -211,9 +214,9 @@ def is_blank(connection: sqlite3.Connection, path: Path) -> bool:
     if (found := read_format(connection)) > FORMAT_VERSION:
         writer = read_latest_release(connection) or "a later release"
         raise VolumeUnusable(
-            f"{path} has format {found} and was written by {writer}, but this is {release()}, which reads formats up "
-            f"to {FORMAT_VERSION}. Run {writer}, or move all files out of the volume and restart this member, so that "
-            "it rejoins the cluster with an empty volume"
+            f"cannot open {path}: it has format {found}, but this raftq version, {release()}, supports only formats up "
+            f"to {FORMAT_VERSION}. Run the version that wrote it ({writer}). Alternatively, move all files out of the "
+            "volume and restart this member, so that it rejoins the cluster with an empty volume"
         )
     return False
 
@@ -224,7 +227,7 @@ def read_format(connection: sqlite3.Connection) -> int:
 
 
 def read_latest_release(connection: sqlite3.Connection) -> str | None:
-    """Return the raftq release that last opened the volume, or `None` if none is recorded (0.1.0 recorded none)."""
+    """Return the raftq version that last opened the volume, or `None` if none is recorded, as in version 0.1.0."""
     try:
         row = connection.execute("SELECT release FROM latest_release").fetchone()
     except sqlite3.OperationalError:  # no such table
@@ -233,7 +236,7 @@ def read_latest_release(connection: sqlite3.Connection) -> str | None:
 
 
 def write_latest_release() -> tuple[Statement, Statement]:
-    """Return the statements that record this raftq release in the volume, creating the table if it is missing."""
+    """Return the SQL statements that record the running raftq version as the last one to open the volume."""
     return (
         ("CREATE TABLE IF NOT EXISTS latest_release (one INTEGER PRIMARY KEY CHECK (one = 1), release TEXT)", ()),
         ("INSERT OR REPLACE INTO latest_release VALUES (1, ?)", (release(),)),
@@ -306,7 +309,10 @@ def write_log_base(base: LogBase, batch: BatchNumber) -> Statement:
 
 
 def read_owner(connection: sqlite3.Connection, version: int = FORMAT_VERSION) -> tuple[VolumeOwner, BatchNumber]:
-    """Return the `identity` row and its batch number. `version` is the volume's format. Raises `DamagedRecord`."""
+    """Return the identity stored in the volume, and the sequence number of the transaction that wrote it.
+
+    `version` is the volume's format version. Raises `DamagedRecord`.
+    """
     record = "birth" if version == 1 else "bootstrap_record"
     query = f"SELECT member, incarnation, generation, {record}, batch, checksum FROM identity"
     return read_single_row(connection, query, _decode_owner, "the record of the member's identity", "identity", version)
@@ -324,16 +330,16 @@ def read_known_processes(connection: sqlite3.Connection) -> tuple[tuple[KnownPro
 
 def read_log_base(connection: sqlite3.Connection, table: str = "log_base") -> tuple[LogBase, BatchNumber]:
     query = f"SELECT state, batch, checksum FROM {table}"
-    return read_single_row(connection, query, _decode_log_base, "the record of where the log begins", table)
+    return read_single_row(connection, query, _decode_log_base, "the stored start position of the Raft log", table)
 
 
 def read_single_row(
     connection: sqlite3.Connection, query: str, decode: Callable[..., _T], part: str, table: str, *prefix: int
 ) -> tuple[_T, BatchNumber]:
-    """Return the decoded row of a single-row table, and its batch number.
+    """Read and verify a table that has exactly one row. Return the decoded row and its transaction's sequence number.
 
-    `prefix` holds additional values that the checksum covers. Raises `DamagedRecord`, with `part` as its message,
-    unless the table has exactly one row and that row is valid.
+    `prefix` holds additional values that the checksum covers. Raises `DamagedRecord` if the row is missing, duplicated
+    or invalid. `part` describes the row in that error.
     """
     rows = connection.execute(query).fetchall()
     if len(rows) != 1:

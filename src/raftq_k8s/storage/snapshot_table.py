@@ -1,7 +1,7 @@
-"""Snapshots on disk, stored in the chunks in which they were received.
+"""Stores snapshots in the SQLite table `snapshot_chunks`, with one row per chunk.
 
 The table holds the current snapshot and at most one incomplete snapshot, each under its own ID. Chunks with any other
-ID are garbage. After a restart, the chunks of an incomplete snapshot are garbage too.
+ID are obsolete and are deleted gradually. After a restart, the chunks of an incomplete snapshot are obsolete too.
 """
 
 import sqlite3
@@ -27,10 +27,10 @@ class _IncompleteSnapshot(msgspec.Struct):
 
 
 class SnapshotTable:
-    """Reads the `snapshot_chunks` table and builds the SQL statements that change it.
+    """Reads snapshots from the `snapshot_chunks` table, and builds the SQL statements that change it.
 
-    The caller executes the statements in its own transaction. Until that transaction commits, the state of this object
-    is ahead of the disk. Call `verify` before any other method.
+    The caller executes the statements in its own transaction. This object reflects a change as soon as it has returned
+    the statements, even before they are committed. Call `verify` before any other method.
     """
 
     def __init__(self, connection: sqlite3.Connection, current: StoredSnapshot | None) -> None:
@@ -76,9 +76,10 @@ class SnapshotTable:
         return [(insert, (*key, data, integrity.chunk_checksum(*key, data)))]
 
     def finalize(self, metadata: SnapshotMetadata) -> None:
-        """Make the incomplete snapshot the current one. The caller persists `current`.
+        """Make the snapshot whose chunks were just added the current snapshot.
 
-        Raises `ValueError` if the chunks do not match `metadata`, or if the current snapshot is newer.
+        The caller must store the updated `self.current` in the database. Raises `ValueError` if the chunks do not match
+        `metadata`, or if the current snapshot is newer.
         """
         incomplete = self._incomplete or _IncompleteSnapshot(NO_INDEX, _NO_ID)
         check_snapshot_complete(metadata, incomplete.index, incomplete.size, incomplete.checksum)
@@ -87,7 +88,10 @@ class SnapshotTable:
         self.has_garbage = True
 
     def read(self, index: Index, offset: int, max_bytes: int) -> bytes | None:
-        """Return part of the snapshot at `index`, as specified by `Volume.read_snapshot`. Raises `DamagedRecord`."""
+        """Return up to `max_bytes` bytes of the snapshot at log index `index`, starting at `offset`.
+
+        Return `None` if that is not the current snapshot. Raises `DamagedRecord`.
+        """
         if self.current is None or self.current.metadata.index != index:
             return None
         snapshot_id = self.current.snapshot_id
@@ -103,7 +107,10 @@ class SnapshotTable:
         return bytes(read)
 
     def delete_garbage(self, steps: int) -> Statement | None:
-        """Return a statement that deletes obsolete chunks for `steps` deletion steps, or `None` if there are none."""
+        """Return an SQL statement that deletes some of the obsolete snapshot chunks, or `None` if none are left.
+
+        `steps` multiplies the limits `STEP_ROWS` and `STEP_BYTES` of `disk_space.py`.
+        """
         if not self.has_garbage:
             return None
         alive = (

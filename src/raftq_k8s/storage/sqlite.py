@@ -24,12 +24,16 @@ from raftq_k8s.storage.volume import PLENTY_BYTES, DiskFull, DiskSpace, VolumeUn
 
 MAX_BATCH_WRITES = 256
 MAX_BATCH_BYTES = 4 << 20
-"""A batch is complete once it reaches `MAX_BATCH_WRITES` writes or this many bytes. This bounds a write's wait."""
+"""Size in bytes at which no more queued writes are added to a commit. `MAX_BATCH_WRITES` limits their number.
+
+The limits keep a write from waiting for a very large commit.
+"""
 
 SPACE_CHECK_S = 1.0
-"""Interval in seconds at which an idle volume measures its free space while less than `PLENTY_BYTES` is free.
+"""Seconds between checks of the free disk space while the volume is idle.
 
-A full volume also tries to reallocate its disk reserve at this interval.
+These checks run only while less than `PLENTY_BYTES` is free. If the disk is full, each check also tries to recreate the
+reserve file.
 """
 
 SPACE_CHECK_BYTES = 1 << 18
@@ -53,24 +57,29 @@ _T = TypeVar("_T")
 class _WorkBatch(msgspec.Struct):
     writes: list[_PendingWrite]
     read: _PendingLoad | None = None
-    """Read to execute after the writes."""
+    """A read to execute after this batch's writes, or `None` if there is none."""
     closing: bool = False
-    """Whether this is the last batch."""
+    """Whether the volume is closed after this batch."""
     size_bytes: int = 0
 
     @property
     def is_idle(self) -> bool:
-        """Whether the batch has neither writes nor a read, as when waiting for the queue timed out."""
+        """Whether the batch contains no work. This happens, for example, when waiting for work has timed out."""
         return not self.writes and self.read is None
 
 
 class SqliteVolume:
-    """A `Volume` in a directory. Do not call `open` and `close` concurrently; the other methods are thread-safe."""
+    """A `Volume` that stores a member's state in an SQLite database in a directory.
+
+    Do not call `open` and `close` concurrently. The other methods are thread-safe.
+    """
 
     def __init__(self, directory: Path, member: MemberId, reserve_bytes: int = RESERVE_BYTES) -> None:
-        """Create a volume that will reserve `reserve_bytes` of disk space for votes and compaction on a full disk.
+        """Create a volume for `member` in `directory`, without opening it.
 
-        If `reserve_bytes` is 0, the first write that finds no space fails, and so do all later writes.
+        The volume sets aside `reserve_bytes` of disk space, so that the member can still vote and compact its log when
+        the disk is full. If `reserve_bytes` is 0, the first write that finds no space fails, and so do all later
+        writes.
         """
         self.location = str(directory)
         self._directory = directory
@@ -78,7 +87,7 @@ class SqliteVolume:
         self._reserve_bytes = reserve_bytes
         self._space = DiskSpace()
         self._unmeasured_bytes = 0
-        """Number of bytes written since `_space` was measured."""
+        """Number of bytes written since the free disk space was last measured."""
         self._space_changed: Callable[[DiskSpace], None] = lambda space: None
         self._lock = threading.Lock()
         """Lock held while adding to the queue, so that nothing is queued after the request to close."""
@@ -122,7 +131,9 @@ class SqliteVolume:
             if self._queue is not None:
                 self._queue.put(item)
                 return
-        item.future.set_exception(WriteFailed(f"volume {self._directory} is not open: open it first"))
+        item.future.set_exception(
+            WriteFailed(f"cannot read or write volume {self._directory}: it has not been opened, or has been closed")
+        )
 
     def watch_disk_space(self, changed: Callable[[DiskSpace], None]) -> None:
         self._space_changed = changed
@@ -181,13 +192,20 @@ class SqliteVolume:
                 failure = failure or self._attempt(lambda: self._maintain(database, pace, batch))  # noqa: B023
 
     def _wait_timeout_s(self, database: Database) -> float | None:
-        """Return how many seconds to wait for work before maintenance is due, or `None` to wait indefinitely."""
+        """Return how many seconds the storage thread may wait for work before cleanup or a disk space check is due.
+
+        Return `None` if it may wait indefinitely.
+        """
         if database.has_garbage:
             return IDLE_S
         return SPACE_CHECK_S if self._space.free_bytes < PLENTY_BYTES else None
 
     def _maintain(self, database: Database, pace: GarbagePace, batch: _WorkBatch) -> None:
-        """Refill the reserve, checkpoint and delete garbage after a batch, each in bounded steps."""
+        """Do the maintenance that is due after a batch of writes, or after an idle period.
+
+        This may recreate the reserve file, checkpoint the database, delete some obsolete rows and measure the free
+        space.
+        """
         if database.is_full:
             database.restore_reserve()
         database.checkpoint()
@@ -240,9 +258,10 @@ def _failure(directory: Path, error: Exception) -> WriteFailed:
 
 
 def _next_batch(queue: _Queue, timeout_s: float | None) -> _WorkBatch:
-    """Wait for work, and take the queued writes up to the next read or the batch limits.
+    """Wait for work, and return the queued writes that will be committed together.
 
-    Return an empty batch if nothing arrives within `timeout_s` seconds.
+    The batch ends at the next queued read, at a request to close, or when it reaches its size limits. It is empty if
+    nothing arrives within `timeout_s` seconds.
     """
     batch = _WorkBatch([])
     try:

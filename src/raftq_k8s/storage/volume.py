@@ -1,4 +1,4 @@
-"""Stable storage of one member: the interface `Volume`, its errors, and the reference implementation in memory.
+"""`Volume`, the interface to a member's stable storage, with its errors and an in-memory implementation.
 
 `VolumeState` holds the content of a volume as plain data, and defines the effect of each write. `MemoryVolume`, the
 PersistAgent adapter and the simulator's disks use it, and the SQLite volume is tested against it.
@@ -22,13 +22,13 @@ from raftq_k8s.renamed import keep_earlier_names
 _T = TypeVar("_T")
 
 TAIL_BYTES = 4 << 20
-"""Size in bytes of the tail of the log that `open` returns. Earlier entries are read with `load`."""
+"""Approximate size, in bytes, of the newest log entries that `Volume.open` returns. Use `load` for older entries."""
 
 
 class VolumeUnusable(Exception):
-    """The volume cannot be opened, or its content cannot be trusted.
+    """The volume cannot be opened, or its content cannot be trusted. The message explains what to do.
 
-    A volume that is refused is left unchanged. The message explains what to do.
+    raftq does not repair or delete such a volume.
     """
 
 
@@ -41,29 +41,29 @@ class WriteFailed(Exception):
 
 
 class DiskFull(WriteFailed):
-    """The disk is full and the reserve is used up. Nothing is damaged: free some space, then restart."""
+    """The disk is full, and even the reserved space is used up. Nothing is damaged: free some space, then restart."""
 
 
 PLENTY_BYTES = 1 << 30
-"""Upper limit for the sizes in `DiskSpace`. It is more than a volume needs, so larger amounts are not reported."""
+"""Largest size, in bytes, that `DiskSpace` reports (1 GiB). Any larger amount of space is reported as this value."""
 
 
 class DiskSpace(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The disk space available to a volume.
 
-    A snapshot must fit in `free_bytes` to be written now. `limit_bytes` determines whether the next snapshot can fit
+    `free_bytes` decides whether a snapshot can be written now. `limit_bytes` decides whether the next snapshot will fit
     once obsolete data has been deleted.
     """
 
     is_full: bool = False
-    """Whether the disk is full. The volume then uses its reserve, which covers votes and compaction only."""
+    """Whether the disk is full. The member then relies on its reserved space for votes, deletions and compaction."""
     free_bytes: int = PLENTY_BYTES
-    """Bytes available for new data, excluding the reserve.
+    """Bytes available for new data, not counting the space that is reserved for a full disk.
 
-    On a full disk, half of the reserve is included, so that a small snapshot can be written to free up space.
+    Once the disk is full, half of the reserved space is counted, so that a small snapshot can still be written.
     """
     limit_bytes: int = PLENTY_BYTES
-    """Size in bytes that the content can reach once all obsolete data has been deleted."""
+    """Total capacity of the volume in bytes: `free_bytes` plus the space that the database currently uses."""
 
 
 class Volume(Protocol):
@@ -73,9 +73,10 @@ class Volume(Protocol):
     """Description of the volume's location, for use in messages. It is usually a directory."""
 
     def open(self) -> Restored:
-        """Lock the volume, increment and sync its generation, and return its content. Blocks.
+        """Lock the volume and return its content. The call blocks, and raises `VolumeUnusable` on failure.
 
-        The first `open` of a blank volume generates a random incarnation. Raises `VolumeUnusable`.
+        Each call increments the volume's generation on stable storage. The first call on a blank volume also gives it a
+        random ID (its incarnation).
         """
 
     def write(self, write: Write) -> "Future[None]":
@@ -94,10 +95,11 @@ class Volume(Protocol):
         """
 
     def read_snapshot(self, index: Index, offset: int, max_bytes: int) -> "Future[bytes | None]":
-        """Read `max_bytes` bytes of the snapshot at `index`, starting at `offset`.
+        """Read up to `max_bytes` bytes of the snapshot at log index `index`, starting at `offset`.
 
-        The result is shorter only at the end of the snapshot, and is `None` if that snapshot no longer exists. The read
-        sees every write queued before it. The future may complete on another thread, and fails like that of `load`.
+        The result is shorter than `max_bytes` only at the end of the snapshot. It is `None` if that snapshot no longer
+        exists. The read sees every write queued before it. The future may complete on another thread, and can fail with
+        the same errors as in `load`.
         """
 
     def watch_disk_space(self, changed: Callable[[DiskSpace], None]) -> None:
@@ -108,7 +110,10 @@ class Volume(Protocol):
 
 
 class VolumeState:
-    """The content of a volume, initially blank. Writes that a correct Raft core never requests raise `ValueError`."""
+    """The content of a volume as plain data in memory. It is initially blank.
+
+    `apply` raises `ValueError` for an invalid write, such as one that would leave a gap in the log.
+    """
 
     def __init__(self, member: MemberId, incarnation: Incarnation) -> None:
         self.member = member
@@ -120,7 +125,7 @@ class VolumeState:
         self.base: Index = NO_INDEX
         self.base_term: Term = NO_TERM
         self.entries: list[Entry] = []
-        """Entries after `base`."""
+        """The log entries that have not been compacted, starting at index `base + 1`."""
         self.snapshot: SnapshotMetadata | None = None
         self.snapshot_data = b""
         self._incomplete: tuple[Index, bytearray] | None = None
@@ -131,7 +136,7 @@ class VolumeState:
 
     @property
     def incomplete_snapshot(self) -> tuple[Index, int] | None:
-        """Index and current size in bytes of the snapshot that is being received."""
+        """Log index and bytes written so far of the snapshot that is not finalized yet, or `None` if there is none."""
         return (self._incomplete[0], len(self._incomplete[1])) if self._incomplete is not None else None
 
     def term_at(self, index: Index) -> Term | None:
@@ -141,7 +146,11 @@ class VolumeState:
         return self.entries[index - self.base - 1].term if self.base < index <= self.last_index else None
 
     def open(self, tail_bytes: int) -> Restored:
-        """Increment the generation, discard any incomplete snapshot, and return the state that a node starts from."""
+        """Return the state from which a node starts, as `Volume.open` does.
+
+        This increments the generation (the number of times the volume has been opened) and discards any incomplete
+        snapshot.
+        """
         self._incomplete = None
         self.generation = Generation(self.generation + 1)
         tail = len(self.entries) - len(entries_within(reversed(self.entries), tail_bytes))
@@ -234,20 +243,23 @@ def term_starts(entries: Sequence[Entry]) -> tuple[TermStart, ...]:
 
 
 def check_contiguous(entries: Sequence[Entry], base: Index, last: Index) -> None:
-    """Raise `ValueError` if writing `entries` to a log from `base` to `last` would leave a gap."""
+    """Raise `ValueError` unless `entries` can be written to the log without leaving a gap.
+
+    The log begins after index `base` and ends at index `last`.
+    """
     first = entries[0].index
     if not base < first <= last + 1 or any(entry.index != at for at, entry in enumerate(entries, first)):
         raise ValueError(
-            f"entries {first} to {entries[-1].index} would leave a gap in the log, which begins after index {base} "
-            f"and ends at index {last}"
+            f"cannot write log entries {first} to {entries[-1].index}: they must be consecutive and start between "
+            f"index {base + 1} and index {last + 1}"
         )
 
 
 def check_snapshot_complete(metadata: SnapshotMetadata, index: Index, size: int, checksum: int) -> None:
     if (metadata.index, metadata.size, metadata.checksum) != (index, size, checksum):
         raise ValueError(
-            f"the snapshot at index {metadata.index} ({metadata.size} bytes) is not complete: the volume has received "
-            f"{size} bytes of a snapshot at index {index}"
+            f"cannot finalize the snapshot at index {metadata.index} ({metadata.size} bytes): the stored chunks (index "
+            f"{index}, {size} bytes) differ in index, size or checksum"
         )
 
 
@@ -262,21 +274,21 @@ def check_compaction(compaction: Compaction, base: Index, snapshot: SnapshotMeta
     covered = snapshot.index if snapshot is not None else NO_INDEX
     if not base <= compaction.index <= covered:
         raise ValueError(
-            f"the log cannot be compacted up to index {compaction.index}: it begins after index {base}, and the "
-            f"snapshot covers it up to index {covered}"
+            f"cannot compact the log up to index {compaction.index}: the index must be between {base} (already "
+            f"compacted) and {covered} (covered by the snapshot)"
         )
 
 
 class MemoryVolume:
-    """An in-memory volume for tests. Its content lasts as long as the object, and its futures are already complete.
+    """A `Volume` that keeps its content in memory only, for tests and trials.
 
-    Opening it again without closing it simulates a crash.
+    All operations complete immediately. Opening the volume again without closing it simulates a crash.
     """
 
     location = "memory"
 
     def __init__(self, member: MemberId, incarnation: Incarnation | None = None, tail_bytes: int = TAIL_BYTES) -> None:
-        """Create a blank volume. If `incarnation` is `None`, a random one is generated."""
+        """Create a blank volume. `incarnation` is the volume's ID; if it is `None`, a random one is generated."""
         drawn = Incarnation(secrets.token_hex(8)) if incarnation is None else incarnation
         self._state = VolumeState(member, drawn)
         self._tail_bytes = tail_bytes
@@ -306,7 +318,9 @@ class MemoryVolume:
         if self._open:
             future.set_result(work())
         else:
-            future.set_exception(WriteFailed("this volume is not open: open it before you write"))
+            future.set_exception(
+                WriteFailed("cannot read or write this volume: it has not been opened, or has been closed")
+            )
         return future
 
 
