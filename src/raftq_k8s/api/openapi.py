@@ -522,8 +522,8 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
         _body(_struct(ElectionMoveRequest), required=False),
     ),
     ("POST", "/v1/elections/{name}/release"): Operation(
-        "Confirm that a singleton started with `--on-outage keep` has stopped, so that a standby can start. If it is "
-        "still running, two instances will run",
+        "Let a standby replace a singleton that was started with `--on-outage keep`. First make sure that the program "
+        "has stopped, or two instances will run",
         {200: _response(_object(released=_TEXT)), **_REDIRECTED},
         {404: "the election does not exist", **_REFUSED},
         (_ELECTION,),
