@@ -155,7 +155,7 @@ async def resume(client: Client, as_json: bool) -> None:
 
 _RECOVER_CONSEQUENCE = """This agent will become the only member of a new cluster, with the data it has now.
  Committed writes that it has not received will be lost. Make sure that the other members are
- stopped. They can rejoin later, but only after their volumes have been archived or emptied."""
+ stopped or have empty volumes. They can rejoin later, but not with their old data."""
 _JOIN_CONSEQUENCE = """This agent will archive the contents of its volume and join the cluster with an empty volume.
  Data that exists only on this volume will not be copied to that cluster."""
 

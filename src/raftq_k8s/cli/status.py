@@ -130,6 +130,8 @@ def _title(view: ClusterView) -> RenderableType:
 def _tolerance(view: ClusterView) -> tuple[str, str]:
     if view.tolerates < 0:
         return "no quorum: writes unavailable", "bold red"
+    if view.leader is None:  # voters that respond may have lost their volumes, so their number proves no tolerance
+        return "writes unavailable", "bold red"
     if view.tolerates == 0:
         return "tolerates 0 failures", "yellow" if view.voters > 1 else ""
     return f"tolerates {_count(view.tolerates, 'failure')}", ""

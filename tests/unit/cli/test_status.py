@@ -183,3 +183,8 @@ def test_client_receives_every_field_of_the_health_report():
     sent = status("raftq-0", health=HealthReport(False, True, ("raftq-1",), "paused"))
     received = msgspec.json.decode(msgspec.json.encode(sent), type=AgentStatus)
     assert msgspec.convert(received, StatusReport, from_attributes=True).health == sent.health
+
+
+def test_no_failure_tolerance_is_claimed_without_a_leader():
+    assert "tolerates" in title(picture())
+    assert "tolerates" not in title(picture(leader=None, leaderless_ms=12_000.0))
