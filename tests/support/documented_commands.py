@@ -64,6 +64,7 @@ NEED_A_CLUSTER = (
     ("docs/releasing.md", "gh attestation"),
     ("docs/route-to-leader.md", ""),
     ("docs/runbooks/", "kubectl"),
+    ("docs/security.md", "OLD="),
     ("docs/security.md", "TOKEN="),
     ("docs/security.md", "helm upgrade"),
     ("docs/security.md", "kubectl"),
