@@ -203,7 +203,7 @@ def test_unusable_kubeconfig_is_named(api, capsys, snapshot):
 
 def test_commands_without_a_cluster_refuse_its_options(api, capsys):
     assert run(["-n", "shop", "certs", "pki"]) == 2
-    assert re.search("--namespace.*certs.*raftq certs --help", capsys.readouterr().err)
+    assert re.search("certs.*--namespace.*raftq certs --help", capsys.readouterr().err)
 
 
 def test_leader_service_is_printed_and_created_with_the_ports_of_its_source(api, capsys):

@@ -187,4 +187,4 @@ def test_client_receives_every_field_of_the_health_report():
 
 def test_no_failure_tolerance_is_claimed_without_a_leader():
     assert "tolerates" in title(picture())
-    assert "tolerates" not in title(picture(leader=None, leaderless_ms=12_000.0))
+    assert "tolerates" not in title(picture(own={}, leader=None, leaderless_ms=12_000.0))
