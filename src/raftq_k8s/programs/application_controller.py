@@ -97,13 +97,13 @@ class SidecarController:
         self._application_stopped = asyncio.Event()
         self._lease_released = asyncio.Event()
         self._promoted_changed = asyncio.Event()
-        """Event that is set, and replaced by a new one, whenever `promoted_in` changes."""
+        """Event that is set and then replaced whenever the application starts or stops serving as the leader."""
         self._promoted_in: Term | None = None
         self._stopping = True
         self._told_to_stop = False
         self._announced: tuple[MemberId | None, Term] = (None, NO_TERM)
         self._waits_in = NO_TERM
-        """Latest term in which the warning about waiting after a recovery or restore was logged."""
+        """Latest term in which this leader warned that an application from before a recovery may still be running."""
         self._tried: dict[MemberId, Term] = {}
         """Latest term in which each member was the leader or was asked to take over. Used to choose a successor."""
         self._start_task: asyncio.Task[None] | None = None
@@ -211,8 +211,8 @@ class SidecarController:
                 await self._lease_released.wait()
         except TimeoutError:
             log.warning(
-                "could not record in the Raft log that the application has stopped, so the next leader will wait for "
-                "the application lease to expire"
+                "could not record in the Raft log that the application has stopped, so the next leader may have to "
+                "wait for the application lease to expire"
             )
 
     @contextlib.asynccontextmanager
@@ -308,12 +308,12 @@ class SidecarController:
             self._waits_in = raft.term
             log.warning(
                 "this cluster was recovered or restored, and the application of the earlier cluster may still be "
-                "running: waiting up to %g s before starting the application",
+                "running: waiting %g s (or application_stop_timeout_ms, if longer) before starting the application",
                 LONGEST_LEASE / 1000,
             )
 
     async def _commit(self, command: ApplicationStarting | ApplicationStopped) -> bool:
-        """Try to commit the command, and return whether the outcome is known.
+        """Submit `command` to the Raft log. Return `False` if it is unknown whether the command was committed.
 
         `True` does not mean success: it is also returned if the command was certainly not committed.
         """
@@ -334,11 +334,9 @@ class SidecarController:
             successor = await self._node.transfer_leadership(
                 self._choose_successor(term), _TRANSFER_TIMEOUT_S, cause=TransferCause.APPLICATION_UNHEALTHY
             )
-            log.info("transferred leadership to %s, because the application has failed on this member", successor)
+            log.info("transferred leadership to %s, because this member cannot run the application", successor)
         except (NotLeader, NotStarted, TransferFailed, InvalidTransferTarget) as error:
-            log.warning(
-                "the application has failed on this member, but the leadership could not be transferred: %s", error
-            )
+            log.warning("this member cannot run the application, and could not transfer the leadership: %s", error)
             if self._lease.needs_new_term(term):
                 self._node.observe_term(Term(term + 1))
         self._lease.transfer_ended(self._clock())

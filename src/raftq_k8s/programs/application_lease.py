@@ -171,14 +171,14 @@ class ApplicationLease:
         self._led_term: Term = NO_TERM
         """Latest term in which this node was seen to be the leader."""
         self._elected_at: Instant = -math.inf
-        """Time at which this node was first seen to be the leader of `_led_term`."""
+        """Time at which this member noticed that it had become the leader."""
         self._released_term: Term = NO_TERM
-        """Latest term for which a release of the lease had an unknown outcome, and may still be committed."""
+        """Latest term in which an attempt to release the application lease had an unknown outcome."""
         self.suspended = False
         """Set this to `True` to stop the application and keep it stopped."""
         self._unhealthy_since: Instant = math.inf
         self._should_move = False
-        """Whether another member should lead, because the application failed to start, stop or stay healthy here."""
+        """Whether this member should give up the leadership because its application has failed."""
         self._retry_at: Instant = -math.inf
         self._failures = 0
 
@@ -297,7 +297,7 @@ class ApplicationLease:
         self._unhealthy_since = math.inf
 
     def interrupted(self) -> None:
-        """Record that the controller was interrupted. Unless the application was stopped, its state is now unknown."""
+        """Record that the application controller has stopped, so a running application is now in an unknown state."""
         if not isinstance(self.phase, NotRunning):
             self.phase = MaybeRunning()
 
@@ -307,7 +307,7 @@ class ApplicationLease:
         self._back_off(now)
 
     def needs_new_term(self, term: Term) -> bool:
-        """Return whether a new Raft term is needed before the application may start again.
+        """Return whether the application must not be started again in `term`.
 
         This is the case if a release of the lease in `term` had an unknown outcome, because it may still be committed.
         """

@@ -29,7 +29,7 @@ _ROUND_S: Final = 0.2
 _READS: Final = 10
 """Maximum number of pods to read from the Kubernetes API in one check for crashed singletons."""
 _SHARE: Final = 0.1
-"""Back-off factor for reading a singleton's pod: after 20 seconds without renewals, the pod is read every 2 seconds."""
+"""Delay between two reads of a singleton's pod, as a fraction of the time since it stopped renewing its lease."""
 _LONGEST_S: Final = 10.0
 """Maximum seconds between two reads of a pod, and maximum back-off after a failed read."""
 _FORBIDDEN_S: Final = 60.0
@@ -55,7 +55,7 @@ class CrashedPrograms:
         self._elections = elections
         self._loop = ControlLoop(log)
         self._silences: dict[int, Silence] = {}
-        """Schedule of pod reads for each singleton that has stopped renewing its lease, by fencing token."""
+        """For each singleton that may have crashed, when to read its pod next. The keys are fencing tokens."""
         self._forbidden: dict[str, float] = {}
         """Namespaces in which the agents lack permission to read pods, with the time of the next attempt."""
 
@@ -96,7 +96,7 @@ class CrashedPrograms:
             if namespace not in self._forbidden:
                 log.info(
                     "the agents lack the RBAC permission to get pods in namespace %s, so a singleton there that "
-                    "crashes repeatedly is replaced only after its lease expires",
+                    "crashes repeatedly may not be replaced until its lease expires",
                     namespace,
                 )
             self._forbidden[namespace] = loop_time() + _FORBIDDEN_S

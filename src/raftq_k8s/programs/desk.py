@@ -24,6 +24,7 @@ candidates. The simulator and the tests drive the same coordinator with simulate
     rules, but an operator may have to confirm its exit (`release`).
 """
 
+import math
 from collections.abc import Iterable, Mapping
 from typing import Final, TypeAlias
 
@@ -64,7 +65,10 @@ class Candidate(msgspec.Struct, frozen=True):
     key_digest: bytes
     """SHA-256 digest of the candidate's random key."""
     container: str
-    """Identity of the candidate's container. Empty if a container restart would not prove that the program exited."""
+    """Identity of the candidate's container, used to recognize container restarts.
+
+    Empty if a restart would not prove that the program has exited.
+    """
     pod: str
     stops_within_ms: int
 
@@ -86,9 +90,10 @@ class Invitation(msgspec.Struct, frozen=True):
 
 
 class PreviousStart(msgspec.Struct, frozen=True):
-    """Tells a candidate that its container held the election before it restarted, with this fencing token.
+    """Tells a candidate that the singleton was running in its container before that container restarted.
 
-    The restart proves that the earlier program has exited, so the candidate must report that exit.
+    `token` is the fencing token of that earlier run. The restart proves that the earlier program has exited, so the
+    candidate must report that exit.
     """
 
     token: int
@@ -99,7 +104,7 @@ class Renewed(msgspec.Struct, frozen=True):
 
     lease_ms: Milliseconds
     is_first: bool
-    """Whether the current Raft leader has renewed this fencing token for the first time."""
+    """Whether this is the first renewal that the current Raft leader has granted to this holder."""
     stop: bool = False
     """Whether the program should stop, because another candidate is to take over."""
 
@@ -147,7 +152,7 @@ class Leadership(msgspec.Struct, frozen=True):
     latest_token: int = 0
     """Highest fencing token that this member has proposed in `term`."""
     may_lack_start: bool = False
-    """Whether a singleton of an earlier cluster may still have been running when this member became the leader."""
+    """Whether a singleton from before a recovery, restore or reinstallation could be running when `term` began."""
 
 
 class Election(msgspec.Struct, frozen=True):
@@ -160,7 +165,7 @@ class Election(msgspec.Struct, frozen=True):
     It is 0 if the leader has since proposed recording that program's exit, and `None` if it has proposed nothing.
     """
     is_starting: bool = False
-    """Whether a log entry that chooses a new holder has been proposed, and its outcome is still awaited."""
+    """Whether the Raft leader has chosen a candidate and is waiting for that choice to be committed."""
     invited_at: Instant = NEVER
     """Time at which the most recently chosen candidate was first sent its fencing token, or `NEVER`."""
     in_vain: int = 0
@@ -191,7 +196,10 @@ class Desk:
         self.elections: dict[str, Election] = {}
 
     def look(self, raft: RaftView) -> None:
-        """Reset the in-memory election state if this member has just become the leader. Keep waiting candidates."""
+        """Reset the in-memory state of all singleton elections if this member has just become the Raft leader.
+
+        The waiting candidates are kept.
+        """
         if raft.leads and raft.term != self.leadership.term:
             self.leadership = Leadership(raft.term, raft.now, may_lack_start=raft.may_lack_start)
             self.elections = {
@@ -237,9 +245,9 @@ class Desk:
             self._change(name, waiting=left)
 
     def answers(self, raft: RaftView, table: ElectionTable, name: str) -> Mapping[bytes, Invitation | PreviousStart]:
-        """Return the responses that are ready for waiting candidates, by key digest.
+        """Return the responses for waiting candidates that have been chosen, or must report an exit after a restart.
 
-        Those candidates are removed from the waiting list.
+        The keys of the result are the candidates' key digests. Those candidates are removed from the waiting list.
         """
         keys = {each.candidate.key_digest: each.candidate for each in self._of(name).waiting}
         found = {key: known for key, each in keys.items() if (known := self._find_start(table, name, each)) is not None}
@@ -249,7 +257,10 @@ class Desk:
         return found
 
     def _note_invitation(self, raft: RaftView, name: str, known: Invitation | PreviousStart) -> None:
-        """Record when the chosen candidate was first notified, so that repeated requests do not extend its deadline."""
+        """Record when the candidate was first told that it has been chosen to run the singleton.
+
+        Repeated requests therefore do not extend the time that it has to begin renewing its lease.
+        """
         if isinstance(known, Invitation) and self._of(name).invited_at == NEVER:
             self._change(name, invited_at=raft.now)
 
@@ -297,18 +308,19 @@ class Desk:
         return Proposal(ElectionStarting(name, token, raft.term, *where, time_of_day), raft.term)
 
     def settled(self, name: str, start: Proposal) -> None:
-        """Record that a proposal from `next_start` is no longer pending, whatever its outcome."""
+        """Record that the attempt to commit a singleton's new holder has finished, successfully or not."""
         if start.term == self.leadership.term:
             self._change(name, is_starting=False)
 
     def may_start_at(
         self, raft: RaftView, table: ElectionTable, name: str, next_lease: Milliseconds = USUAL_LEASE
     ) -> Instant:
-        """Return the earliest time at which a new holder may be chosen, unless a renewal or an exit comes first.
+        """Return the earliest time at which a standby may be chosen to run the singleton `name`.
 
-        `next_lease` is the lease duration of the new holder. A new cluster first waits in case a program of an unknown
-        earlier cluster is still running. That wait lasts `next_lease`, or the default lease if `next_lease` is shorter
-        than the default or never expires.
+        A lease renewal postpones this time, and a recorded exit may bring it forward. `next_lease` is the lease
+        duration of the new holder. A new cluster first waits in case a program of an unknown earlier cluster is still
+        running. That wait lasts `next_lease`, or the default lease if `next_lease` is shorter than the default or never
+        expires.
         """
         elected_at, forgotten = self.leadership.elected_at, NEVER
         if self.leadership.may_lack_start:
@@ -323,7 +335,7 @@ class Desk:
         return max(forgotten, ended, election.invited_at + patience)
 
     def _grants(self, name: str, holder: ElectionStarting) -> bool:
-        """Return whether this leader may renew the lease of `holder`.
+        """Return whether this Raft leader may renew the lease of the singleton's current holder.
 
         It must not once it has proposed another holder or this holder's exit (rule 3 in `lease.py`).
         """
@@ -386,7 +398,7 @@ class Desk:
         return name in table.holders and not is_wanted and self.may_start_at(raft, table, name) <= raft.now
 
     def forget(self, raft: RaftView, table: ElectionTable, name: str) -> Proposal | None:
-        """Clean up an election that has no waiting candidates.
+        """Clean up a singleton's election if it is no longer in use.
 
         If the holder's lease has expired and this member is the leader, return a proposal that records the program's
         exit. Otherwise return `None`. If there is no holder, discard the election's in-memory state.
@@ -423,7 +435,10 @@ class Desk:
         return holder.token
 
     def has_moved(self, table: ElectionTable, name: str, token: int) -> bool:
-        """Return whether the holder with the fencing token `token` has been replaced by one that renews its lease."""
+        """Return whether a requested move of the singleton is complete.
+
+        It is complete when the new holder has renewed its lease. `token` is the fencing token from before the move.
+        """
         holder = table.holders.get(name)
         return holder is not None and holder.token != token and self._of(name).move is None
 
@@ -444,9 +459,9 @@ class Desk:
         silent_ms = self.silent_ms(raft, name)
         if silent_ms < USUAL_LEASE:
             raise Refused(
-                f"cannot release the election yet, because {holder.pod} may still be running the program. The last "
-                f"lease renewal or Raft leader change was {silent_ms / 1000:.0f} s ago, and must be at least "
-                f"{USUAL_LEASE / 1000:.0f} s ago"
+                f"cannot release the election yet, because {holder.pod} may still be running the program. If it has "
+                f"stopped, try again in {math.ceil((USUAL_LEASE - silent_ms) / 1000)} s: a release requires "
+                f"{USUAL_LEASE / 1000:.0f} s without a lease renewal or a change of Raft leader"
             )
         return self._propose_end(raft, holder)
 

@@ -70,10 +70,10 @@ class _Requests:
         self.candidates: dict[bytes, asyncio.Future[Invitation | PreviousStart]] = {}
         """Pending answers to `join` requests, by the digest of the candidate's key."""
         self.changed = asyncio.Event()
-        """Event that wakes `_serve` after a change to the candidates, the holder or the Raft leadership."""
+        """Event that wakes the election's background task when the candidates, the holder or the Raft leader change."""
         self.serving: asyncio.Task[None] | None = None
         self.held: set[asyncio.Future[None]] = set()
-        """Futures on which delayed `renew` and `move` requests wait. Completing one wakes its request early."""
+        """Futures of the waiting `renew` and `move` requests. Completing a future ends the wait of its request."""
 
 
 class Elections:
@@ -261,7 +261,7 @@ class Elections:
             self._desk.settled(name, start)
 
     async def _await_start(self, start: Proposal) -> None:
-        """Keep waiting for a proposed program start after its commit has timed out, for up to 10 more seconds.
+        """Wait up to 10 more seconds for the Raft log entry that starts a singleton, after its commit has timed out.
 
         The entry may still be committed if a disk is slow. A new proposal would only replace this one, and would take
         just as long to commit.
@@ -276,7 +276,7 @@ class Elections:
         return raft.leads and raft.term == term
 
     async def _end_start_of_nobody(self, name: str) -> None:
-        """Remove a newly chosen holder from the Raft log if it disconnected before it learned that it was chosen.
+        """Undo the choice of a candidate that disconnected before it was told to run the singleton.
 
         Otherwise the next leader would wait for that holder's lease to expire or, with `--on-outage keep`, for an
         operator.

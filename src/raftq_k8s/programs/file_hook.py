@@ -47,9 +47,9 @@ class FileHook(Hook):
         self._path = path
         self._on_expired = on_expired
         self._valid_until: Instant = min(self._previous_valid_until(), boottime() + stop_timeout)
-        """Latest lease expiry time ever written to the file. The application may be running until then."""
+        """Highest lease expiry time ever written to the file. The application may act as the leader until then."""
         self._serves_until: Instant = -math.inf
-        """Expiry time of the lease that the file currently contains."""
+        """Expiry time of the application lease that was most recently written to the file."""
         self._has_written = False
         self._other_writer: MemberId | None = None
         self._writer = ThreadPoolExecutor(1, "file-hook")

@@ -240,12 +240,15 @@ class HttpHook(Hook):
                 self.claim.promoted()
 
     def stopped(self) -> None:
-        """Record that the application has stopped, whether this agent process or a previous one started it."""
+        """Record the application's report that it has stopped.
+
+        A previous agent process may have started it.
+        """
         self._stopped.set()
 
 
 class HttpPromotionHook(HttpHook):
-    """The HTTP hook of an agent under `raftq run`: the application only needs to report `promoted`.
+    """The HTTP hook for an application under `raftq run`, which reports only that it is ready to serve (`promoted`).
 
     No `stopped` report is needed, because `raftq run` sees the application exit.
     """

@@ -84,9 +84,10 @@ class RaftView(msgspec.Struct, frozen=True):
 
     @property
     def may_lack_start(self) -> bool:
-        """Whether a program of an earlier cluster may still be running without appearing in the Raft log.
+        """Whether a program that was started before a recovery, restore or reinstallation may still be running.
 
-        This is assumed until this cluster has started a program of its own (rule 6).
+        The Raft log of the new cluster would have no record of it. This is assumed until this cluster has started a
+        program of its own (rule 6).
         """
         return self.latest_start < self.first_term
 
@@ -118,7 +119,7 @@ def view_raft(now: Instant, status: NodeStatus, record: BootstrapRecord | None, 
 
 
 def granted_until(raft: RaftView, vote_refusal_period: Milliseconds, lease: Milliseconds) -> Instant:
-    """Return the expiry time of a lease that is granted now.
+    """Return the time until which a program may run if the Raft leader renews its lease now.
 
     The program may run until then, even if this member loses its leadership (rule 2). `vote_refusal_period` is how long
     a voter may refuse to elect a new leader after hearing from the current one.
@@ -128,10 +129,12 @@ def granted_until(raft: RaftView, vote_refusal_period: Milliseconds, lease: Mill
 
 
 def ends_at(lease: Milliseconds, elected_at: Instant, granted_at: Instant = NEVER) -> Instant:
-    """Return the time at which a program's lease has certainly expired, so that the next program may start (rule 4).
+    """Return the time at which a program's lease has certainly expired, so that the next program may start.
 
     `elected_at` is when this leader was elected, or `NEVER` if this leader itself allowed the program to start.
     `granted_at` is when this leader last renewed the lease.
+
+    This implements rule 4 of this module.
     """
     return max(elected_at, granted_at) + lease
 
@@ -139,9 +142,9 @@ def ends_at(lease: Milliseconds, elected_at: Instant, granted_at: Instant = NEVE
 def forgotten_until(
     raft: RaftView, elected_at: Instant, longest: Milliseconds, in_new_cluster: Milliseconds
 ) -> Instant:
-    """Return the time until which a leader must wait for programs of an earlier cluster to stop (rule 6).
+    """Return the time until which a leader must not start programs, in case an earlier cluster still runs them.
 
     The wait begins at `elected_at`, when this leader was elected. It lasts `longest` in a recovered or restored
-    cluster, and `in_new_cluster` otherwise.
+    cluster, and `in_new_cluster` otherwise (rule 6).
     """
     return elected_at + (longest if raft.first_term > FIRST_TERM else in_new_cluster)

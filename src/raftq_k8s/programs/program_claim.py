@@ -38,9 +38,12 @@ class Program(msgspec.Struct, frozen=True):
     key: Annotated[str, msgspec.Meta(max_length=64, pattern=_PLAIN)] = ""
     """Random key that is new for each start of the program. Empty if the program sends no key."""
     container: Annotated[str, msgspec.Meta(max_length=256, pattern=_PLAIN)] = ""
-    """Identity of the program's container. Empty if a container restart would not prove that the program exited."""
+    """Identity of the program's container, used to recognize container restarts.
+
+    Empty if a restart would not prove that the program has exited.
+    """
     instance: Instant = 0.0
-    """Time since boot at which the sender started, in milliseconds. It orders the restarts of one container."""
+    """Start time of the sending process in milliseconds since boot. A restarted container has a higher value."""
 
     def replaces(self, former: "Program") -> bool:
         """Return whether this program runs in the container of `former` after a restart, so `former` has exited."""
@@ -81,7 +84,7 @@ class ProgramClaim:
         return True
 
     def told(self, lease: Lease) -> None:
-        """Record the lease that is being sent to the program that is allowed to run."""
+        """Remember the lease deadlines that the agent is sending to the running program."""
         self._told = lease
 
     def promoted(self) -> None:
@@ -95,14 +98,14 @@ class ProgramClaim:
         return program.key == ("" if self._program is None else self._program.key)
 
     def is_replaced_by(self, program: Program) -> bool:
-        """Return whether `program` comes from the chosen program's container after a restart of that container."""
+        """Return whether the running program's container has restarted, as shown by a request from `program`."""
         return self._program is not None and program.replaces(self._program)
 
     def is_silent(self, now: Instant) -> bool:
-        """Return whether the program has stopped polling the agent, and must be treated as failed (rule 3).
+        """Return whether the program has stopped polling the agent, and must be treated as failed.
 
         If no program has been chosen yet, return whether all waiting programs have stopped polling. A program without a
-        key never counts as failed.
+        key never counts as failed (rule 3).
         """
         if self._program is None and self._key_seen_at is not None:
             return now >= max(self._key_seen_at, self._wanted_since) + _KEYS_REMEMBERED

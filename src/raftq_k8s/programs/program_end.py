@@ -16,7 +16,7 @@ from raftq_k8s.state.commands import ElectionStarting
 
 
 def prove_end(start: ElectionStarting, pod: PodRecord) -> Terminated:
-    """Return the kubelet's record that the container of the holder `start` has terminated.
+    """Find proof in the pod's status that a singleton's container has terminated, and return that terminated state.
 
     `pod` is the pod that currently has the name `start.pod`. Raise `Unproven` if the program may still be running.
     """

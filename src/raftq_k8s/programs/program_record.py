@@ -1,8 +1,9 @@
-"""Records in the Raft log which program may run, so that its lease can be released even after its agent has died.
+"""Records in the Raft log which program holds the application lease.
 
-`raftq run --server` and its agent are separate processes. If the agent is killed, the program keeps running until its
-lease expires, and the next agent process knows nothing about it. The program's full identity is therefore written to
-the log before the program is told to run. Two kinds of request prove to any later agent that the program has exited:
+Another agent can then release the lease, even if the agent that granted it has died. `raftq run --server` and its agent
+are separate processes. If the agent is killed, the program keeps running until its lease expires, and the next agent
+process knows nothing about it. The program's full identity is therefore written to the log before the program is told
+to run. Two kinds of request prove to any later agent that the program has exited:
 
 - a `stopped` report with the program's key, which belongs to that start alone;
 - any request from the next instance of the program's container.
@@ -35,7 +36,7 @@ _TIMEOUT_S: Final = 0.8
 
 class ProgramRecord:
     def __init__(self, node: Raftq, agent: str, stops_within_ms: int) -> None:
-        """Initialize the object.
+        """Create the helper that records in the Raft log which program holds the application lease.
 
         `agent` is this agent's name as the holder of the application lease in the Raft log.
         """
@@ -53,15 +54,16 @@ class ProgramRecord:
         return self._node.state.application == holder and self._node.status().term == term
 
     def is_about(self, program: Program) -> bool:
-        """Return whether the Raft log records `program`, identified by its key, as the holder of the lease."""
+        """Return whether `program` holds the application lease according to the Raft log."""
         named = _program_of(self._node.state.application)
         return named is not None and named.key == program.key
 
     async def release(self, asks: Program, *, has_stopped: bool) -> bool:
-        """Release the application lease of an earlier term, if a request from `asks` proves that its program exited.
+        """Release the application lease if a request proves that the program of an earlier term has exited.
 
-        `has_stopped` is whether the request is an exit report. Return whether the lease was released. Raise `NoLeader`,
-        `NotStarted`, `Overloaded` or `OutcomeUnknown` if that is unknown; the program must then repeat its report.
+        `asks` is the program that sent the request. `has_stopped` is whether the request is an exit report. Return
+        whether the lease was released. Raise `NoLeader`, `NotStarted`, `Overloaded` or `OutcomeUnknown` if that is
+        unknown; the program must then repeat its report.
         """
         if not (has_stopped and asks.key) and not _proves_end(asks, self._node.state.application, has_stopped):
             return False

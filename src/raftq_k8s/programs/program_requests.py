@@ -28,7 +28,7 @@ _HELD_S: Final = 0.5
 
 
 class Application(Protocol):
-    """The part of `SidecarController` that provides the application's state and receives reports about it."""
+    """The methods of the application controller that the `/v1/application` handler needs."""
 
     def state(self) -> ApplicationState: ...
 
@@ -92,7 +92,7 @@ class ProgramRequests:
         return leads and not self._lease.suspended and not self._record.is_about(program)
 
     async def _accept_proof(self, program: Program) -> None:
-        """Record that the previous program has exited if `program` comes from the same container after a restart.
+        """If the request comes from a restarted container, record that the program from before the restart has exited.
 
         This works even if an earlier agent process started the previous program.
         """
@@ -105,7 +105,7 @@ class ProgramRequests:
                 await self._record.release(program, has_stopped=False)
 
     async def _answer_now(self, program: Program, *, has_stopped: bool = False) -> ApplicationState:
-        """Return the response for `program` without waiting for the application to be started.
+        """Return the response that tells `program` whether to run, without the delay that `answer` may add.
 
         Pass `has_stopped` if the request is an exit report, so that the program is not told to run again.
         """
@@ -139,7 +139,8 @@ class ProgramRequests:
         has_ended = state == "stopped" and claim is not None and program.key != "" and claim.belongs_to(program)
         if term != now.term and not has_ended:
             raise ReportRejected(
-                f"cannot accept a report for term {term}, because the application's current term is {now.term}"
+                f"cannot accept a report for term {term}, because the application is not running in that term (its "
+                f"current term: {now.term or 'none'})"
             )
         if state == "promoted":
             if now.wanted != "running":
@@ -162,7 +163,7 @@ class ProgramRequests:
 
 
 async def _wait_until_begun(hook: HttpHook) -> None:
-    """Wait until `hook.start` has been called, but for at most `_HELD_S` seconds."""
+    """Wait up to 0.5 seconds until the agent has decided to start the application."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(_HELD_S):
             await hook.started.wait()

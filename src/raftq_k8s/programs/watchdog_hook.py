@@ -1,4 +1,4 @@
-"""The hook of an agent under `raftq run`.
+"""Hook through which an agent starts and stops the COMMAND of `raftq run`.
 
 It tells the watchdog process (`run/watchdog.py`) to start and stop COMMAND.
 """

@@ -74,7 +74,9 @@ class Names:
                 if self.is_urgent or known == host:
                     raise
         elif self.is_urgent:
-            raise OSError("the host name has not been resolved yet, and this request is too urgent to wait for DNS")
+            raise OSError(
+                "its IP address is unknown, and raftq run does not wait for DNS while it runs the program or exits"
+            )
         connected = socket.create_connection((host, port), _CONNECT_S)
         self._known[host] = connected.getpeername()[0]
         return connected
@@ -138,14 +140,14 @@ class Agents:
         self._address = given[0]
         """Address of the agent that is currently in use."""
         self._asked: set[Address] = set()
-        """Addresses that have failed so far in the current pass through the agents."""
+        """Addresses of the agents that have already been tried since the last success. Cleared when all have failed."""
         self._has_followed_hint = False
-        """Whether a follower's redirect to the leader has been followed in the current pass through the agents."""
+        """Whether this client has already followed a redirect to the Raft leader while trying the agents in turn."""
         self._connection: _Connection | None = None
 
     @property
     def begins_round(self) -> bool:
-        """Whether the next request begins a new pass through the agents: the last one succeeded, or all have failed."""
+        """Whether no agent has been tried since the last request succeeded or the list of agents was exhausted."""
         return not self._asked
 
     def send(self, request: Request, *, urgent: bool) -> socket.socket:
@@ -201,7 +203,10 @@ class Agents:
         return answer
 
     def unavailable(self, reason: object, leader: Address | None = None) -> AgentUnavailable:
-        """Abandon the request, switch to the leader or the next agent, and return the error to raise."""
+        """Close the connection after a failed request, select another agent, and return an `AgentUnavailable` to raise.
+
+        `leader` is the address of the Raft leader, if the failed agent reported it.
+        """
         host, port = self._address
         if isinstance(reason, socket.gaierror):
             reason = f"{reason.strerror}. If the agents are in another namespace, use http://SERVICE.NAMESPACE:{port}"
@@ -218,7 +223,7 @@ class Agents:
         return AgentUnavailable(f"request to the agent at {host}:{port} failed: {reason}")
 
     def _refused(self, reason: str, status: int | None = None) -> RequestRefused:
-        """Abandon the request, switch to the next agent, and return the error to raise.
+        """Close the connection after a rejected request, select the next agent, and return a `RequestRefused` to raise.
 
         Another agent may accept the request, for example because it has the keys to verify the service account token.
         """

@@ -34,7 +34,10 @@ _NAMESPACE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
 _RETRY_MS = (50.0, 100.0, 200.0, 500.0, 1000.0)
 """Back-off delays in milliseconds after all agents have failed to respond. The last delay repeats."""
 _QUIET_ROUNDS = 3
-"""Number of times that all agents may fail before an error is logged. Some failures are normal in a Raft election."""
+"""Number of times that a request may fail on every agent before an error is logged.
+
+Some failures are normal during a Raft election.
+"""
 _CONFLICT = 409
 _REPORT_MS = 5000.0
 """Milliseconds for which `raftq run` keeps trying to report the program's exit before it exits itself.
@@ -42,7 +45,7 @@ _REPORT_MS = 5000.0
 Without the report, a standby has to wait for other proof of the exit, or for the lease to expire.
 """
 _KEEPS_REPORT_MS = 600_000.0
-"""Milliseconds for which `raftq run --on-outage keep` keeps trying to report the program's exit before it exits.
+"""Milliseconds for which `raftq run --on-outage keep` retries reporting the program's exit before it gives up.
 
 The time is long because without the report, a standby may have to wait for an operator. In a terminating pod, the
 kubelet usually kills the process much earlier.
@@ -53,7 +56,7 @@ _REPORTS_ON = (
     "elections release so that a standby can start"
 )
 _SHORT_MS = 10_000.0
-"""Run time in milliseconds below which a program's exit is logged with a hint on why it may have failed to start."""
+"""A program that exits within this many milliseconds of its start gets a troubleshooting hint in the log."""
 _WHY_IT_ENDED = {
     0: "The program must stay in the foreground: when it exits, its background processes are killed. If it is meant to "
     "finish, use a CronJob instead",
@@ -75,7 +78,10 @@ class RunCandidate:
         health_check: HealthCheck | None = None,
         termination_log: TerminationLog | None = None,
     ) -> None:
-        """Create the candidate. Pass `termination_log` only if the program cannot outlive this container."""
+        """Create the main loop of a `raftq run --election` candidate.
+
+        Pass `termination_log` only if the program cannot outlive this container.
+        """
         self._wrapper = wrapper
         self._agents = agents
         self._watchdog = watchdog
@@ -228,7 +234,7 @@ class RunCandidate:
         return self._program_runs or self._is_ending
 
     def _change(self, change: Callable[[], None]) -> None:
-        """Call `change` to update the election state, and then tell the watchdog whether to run the program.
+        """Apply `change` to the wrapper's state, and then tell the watchdog whether to run the program.
 
         Also update the termination log and the health checker, and cancel the pending request if it is obsolete.
         """

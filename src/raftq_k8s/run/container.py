@@ -52,7 +52,9 @@ def container_of_watchdog() -> str | None:
 
 
 def claim_container() -> str:
-    """Lock this container against a second instance, and return its identity: `POD-UID/CONTAINER/NETWORK-NAMESPACE`.
+    """Return an ID for this container (`POD-UID/CONTAINER/NETWORK-NAMESPACE`), or an empty string if it has none.
+
+    Also take a lock, by which a second running instance of the same container can detect this one.
 
     Return an empty string unless this process is PID 1 of a container that a kubelet started, and no other instance of
     that container is running.

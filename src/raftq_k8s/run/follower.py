@@ -32,7 +32,10 @@ from raftq_k8s.text_input import trim
 
 _POLL_INTERVAL_S = 0.25
 _RETRY_INTERVAL_S = 0.05
-"""Seconds between polls while the agent refuses connections. It is short so that exit reports arrive quickly."""
+"""Seconds between attempts to reach an agent that refuses connections.
+
+The interval is short so that a restarted agent gets the exit report quickly.
+"""
 _TIMEOUT_S = 1.0
 _AFTER_REPORT_S = 0.01
 
@@ -85,7 +88,8 @@ class ApplicationClient:
                 raise AgentUnavailable(f"{content.get('detail', response.status)} ({SET_TOKEN})")
             if response.status == 404:
                 raise AgentUnavailable(
-                    "the agent is not configured to manage an application: set its application_mode to exclusive"
+                    "the agent is not configured to manage an application: set its application_mode to exclusive and "
+                    "its application_status_source to put"
                 )
             if response.status == 409:
                 raise ReportRefused(str(content.get("detail", response.status)))
@@ -227,7 +231,10 @@ class RunFollower:
         self._watchdog.send(json.dumps(order).encode())
 
     def _receive_reports(self, duration_s: float) -> int | None:
-        """Handle the watchdog's reports for up to `duration_s`. Return an exit code if this process should exit."""
+        """Process messages from the watchdog for up to `duration_s` seconds.
+
+        Return an exit code if `raftq run` should exit, and `None` otherwise.
+        """
         until = time.monotonic() + duration_s
         while (remaining_s := until - time.monotonic()) > 0:
             if not select.select([self._watchdog], [], [], remaining_s)[0]:

@@ -11,27 +11,32 @@ import os
 import re
 
 VARIABLE = "_RAFTQ_IMAGE_VARIABLES"
-"""Environment variable that carries variables such as `LD_PRELOAD`, as JSON, until they are set for COMMAND.
+"""Environment variable in which `raftq run` stores COMMAND's variables, such as `LD_PRELOAD`, as JSON.
 
 Only the subprocess that talks to the agents gets this variable.
 """
 _HIDDEN = (b"LD", b"MALL", b"GLIB")
-"""Name prefixes of the environment variables that the launcher in `/raftq` renames to hide them from glibc."""
+"""Name prefixes of the environment variables, such as `LD_PRELOAD`, that could disturb the bundled interpreter.
+
+The launcher in `/raftq` renames these variables to hide them from glibc.
+"""
 _DISTURBING = re.compile(
     r"GLIBC_TUNABLES|MALLOC_\w+|LD_(ASSUME_KERNEL|AUDIT|BIND_NO[TW]|DEBUG|DEBUG_OUTPUT|DYNAMIC_WEAK|HWCAP_MASK|"
     r"LIBRARY_PATH|ORIGIN_PATH|POINTER_GUARD|PREFER_MAP_32BIT_EXEC|PRELOAD|PROFILE|PROFILE_OUTPUT|SHOW_AUXV|"
     r"TRACE_LOADED_OBJECTS|USE_LOAD_BIAS|VERBOSE|WARN)"
 )
-"""Matches the names of the environment variables that glibc reads (see ld.so(8) and mallopt(3)).
+"""Matches the names of the environment variables that glibc reads, such as `LD_PRELOAD`.
 
-Only these are passed on a command line, because other hidden variables may contain secrets.
+See ld.so(8) and mallopt(3). Only these are passed on a command line, because other hidden variables may contain
+secrets.
 """
 
 
 def take_hidden() -> dict[str, str]:
-    """Recover the environment variables that the launcher in `/raftq` renamed to hide them from glibc.
+    """Recover environment variables such as `LD_PRELOAD`, which were renamed to protect the bundled interpreter.
 
-    Return those that glibc reads, such as `LD_PRELOAD`. Restore the others to this process's environment.
+    The launcher in `/raftq` renames them before Python starts. Return those that glibc reads, such as `LD_PRELOAD`.
+    Restore the others to this process's environment.
     """
     disturbing: dict[str, str] = {}
     for hidden in list(os.environb):
@@ -44,5 +49,5 @@ def take_hidden() -> dict[str, str]:
 
 
 def variables_for_command() -> dict[str, str]:
-    """Return the image's glibc variables, such as `LD_PRELOAD`, which only COMMAND must get."""
+    """Return the environment variables, such as `LD_PRELOAD`, that are set for COMMAND but not for `raftq run`."""
     return dict(json.loads(os.environ.get(VARIABLE) or "{}"))

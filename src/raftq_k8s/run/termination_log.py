@@ -1,4 +1,4 @@
-"""Marks the container's termination log, so that the pod's status shows which run of a singleton exited with it.
+"""Writes a marker to the container's termination log, so that the agents can tell that a singleton has exited.
 
 When a container exits, for whatever reason, the kubelet copies this file into the pod's status. The Raft log identifies
 a start by the digest of its key. The file contains the same digest from before the program starts until the agents know
@@ -38,7 +38,7 @@ class TerminationLog:
         """The line that this process last wrote, or tried to write, to the file."""
 
     def name_start(self, key: str | None) -> None:
-        """Write a line with the digest of `key` to the termination log, or remove that line if `key` is `None`.
+        """Write a marker for the program's current run to the termination log, or remove the marker if `key` is `None`.
 
         Errors are ignored. The agents then rely on other proof of the program's exit, or on the expiry of its lease.
         """

@@ -76,7 +76,8 @@ _WENT_TO_BACKGROUND = (
 )
 _WAS_KILLED = (
     "did not stop in time, and was killed together with all of its child processes. On SIGTERM it must stop its "
-    "children and start no new ones. If it needs more time, see --stop-timeout in raftq run --help"
+    "children and start no new ones. If it needs more time to shut down, increase --stop-timeout (with --election) "
+    "or application_stop_timeout_ms (without --election)"
 )
 
 
@@ -113,9 +114,9 @@ class Watchdog:
         self._tree = ProcessTree(command)
         self._name = command[0]
         self._command_exit: int | None = None
-        """Exit code of COMMAND, which is kept here until all of its descendants have exited too."""
+        """Exit code of COMMAND while the watchdog waits for its remaining child processes. `None` at other times."""
         self._advice: str | None = None
-        """Warning to log when COMMAND has exited, if it had to be killed or left background processes behind."""
+        """Pending warning that COMMAND had to be killed or left background processes behind."""
         self._controller_exit: int | None = None
         self._signals: list[int] = []
         self._ignored = {number for number in _FORWARDED_SIGNALS if signal.getsignal(number) == signal.SIG_IGN}

@@ -34,7 +34,10 @@ class Order(NamedTuple):
     extends: bool = False
     """Whether this stop request may postpone the time at which COMMAND is killed."""
     stop_timeout_ms: float = math.inf
-    """Milliseconds that COMMAND gets to stop if the sender of this request exits. `kill_at` still applies."""
+    """Milliseconds that COMMAND gets to shut down if the process that renews its lease exits.
+
+    `kill_at` still applies.
+    """
     start_by: float = math.inf
     """Deadline for starting COMMAND. If the watchdog handles the request later, it does not start COMMAND."""
 

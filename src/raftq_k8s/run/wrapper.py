@@ -24,7 +24,7 @@ KEEPS_MS = 10**12
 A standby must wait for proof that the program has exited, or for an operator (`raftq elections release`).
 """
 _KEEPS_PACE_MS = 10_000
-"""Lease duration in milliseconds that determines the request intervals with `--on-outage keep`."""
+"""Substitute lease duration, in milliseconds, from which request intervals are calculated with `--on-outage keep`."""
 _LOST_MS = 1000.0
 """Milliseconds that a program gets to stop after the agents have refused to renew its lease."""
 _REPORT_SHARE = 0.1
@@ -38,7 +38,7 @@ _RENEWALS = 10
 _STOP_SHARE = 0.3
 """Fraction of the lease duration that the program gets for a graceful shutdown if renewals fail."""
 _LATE_SHARE = 0.7
-"""Remaining fraction of the lease below which renewals ask for an immediate response instead of a long poll."""
+"""If less than this fraction of the lease remains, the wrapper renews it immediately instead of by long polling."""
 
 
 class Request(NamedTuple):
@@ -78,9 +78,9 @@ class Wrapper:
         self._environment = dict(environment or {})
         self._keys = (f"{key}-{number}" for number in count())
         self._key = next(self._keys)
-        """Secret key that identifies the program's current run to the agents, or its next run if it is not running."""
+        """Secret key that authenticates lease renewals and exit reports. Each run of the program gets a new key."""
         self._token: int | None = None
-        """Fencing token, from when this candidate is chosen until its program has exited. `None` at other times."""
+        """Fencing token that the agents gave this candidate, or `None` while it is a standby."""
         self._unreported: list[dict[str, Any]] = []
         """Request bodies of the exit reports that the agents have not acknowledged yet."""
         self._start = 0
@@ -177,7 +177,7 @@ class Wrapper:
     # ----------------------------------------------------------------------------------------------------------- orders
 
     def order(self) -> dict[str, Any] | None:
-        """Return the message that tells the watchdog to run or stop the program, or `None` if there is no program.
+        """Return the instruction that tells the watchdog to run or stop the program, or `None` while nothing runs.
 
         Send this message after each change of state.
         """
@@ -210,7 +210,7 @@ class Wrapper:
             self.ended()
 
     def ends_start(self, report: Mapping[str, Any]) -> bool:
-        """Return whether a report from the watchdog shows that all processes of the program's current run have exited.
+        """Return whether the watchdog's `report` says that the program and all of its child processes have exited.
 
         A late report about an earlier run does not count.
         """
@@ -232,7 +232,7 @@ class Wrapper:
 
     @property
     def unreported_key(self) -> str | None:
-        """Key of the program run whose exit the agents have yet to acknowledge, or `None` if there is no such run.
+        """Secret key of the current or last run of the program, or `None` once the agents know that the run has exited.
 
         The key is available from the moment this candidate is chosen, before the program starts.
         """
