@@ -69,9 +69,7 @@ class StatusReport(NodeStatus, frozen=True):
 
 class _MemberReport(MemberStatus, frozen=True, kw_only=True):
     last_seen_ms: Milliseconds | None = None
-    """Milliseconds since the leader last heard from the member. It has a default, because the first 0.1.0 release does
-    not send this field.
-    """
+    """Milliseconds since the leader last heard from the member. The first 0.1.0 release does not send this field."""
 
 
 class _MemberReports(msgspec.Struct, frozen=True):
@@ -89,7 +87,10 @@ class Answer(NamedTuple):
     """When the report was received, in seconds on the event loop's clock."""
     status: StatusReport
     members: Sequence[MemberStatus]
-    """The member list as the reporting member sees it. It is empty unless that member is the leader or this agent."""
+    """Status of all members, as seen by the member that sent this report.
+
+    It is filled in only in the reports of the leader and of this agent itself.
+    """
     failovers: Sequence[Failover]
 
 
@@ -128,8 +129,8 @@ class MemberView(msgspec.Struct, frozen=True):
     """Host at which other members reach this member."""
     http_address: str | None
     slow_sync_ms: Milliseconds
-    """Duration in milliseconds of the member's last disk write that was slow enough to delay elections. 0 if there was
-    none in the last minute.
+    """Duration in milliseconds of the member's most recent slow disk write, or 0 if there was none in the last minute.
+    A write counts as slow if it could delay a Raft election.
     """
     volume_full: bool
     term: int | None
@@ -181,8 +182,8 @@ class ClusterView(msgspec.Struct, frozen=True):
     """Number of additional voters that can fail without losing the quorum, or -1 if the quorum is already lost."""
     paused: str | None
     label: LabelReport | None
-    """State of the leader label as the leader reports it, or as the responding member does if the leader is
-    unavailable. `None` if pods are not labelled.
+    """State of the leader label, or `None` if pods are not labelled. The leader reports it. If the leader is
+    unavailable, the responding member's own report is used.
     """
     members: tuple[MemberView, ...]
     last_failover: Failover | None

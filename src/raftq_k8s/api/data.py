@@ -100,7 +100,10 @@ class DataApi:
         return SmallResponse(200, headers, value)
 
     async def delete_key(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Delete a key. Respond with 404 if it does not exist, even when a client retries a delete that succeeded."""
+        """Delete a key, or respond with 404 if it does not exist.
+
+        A client that retries a successful delete without `Idempotency-Key` also gets 404.
+        """
         key = key_of(request)
         redirect_if_asked(self._raftq, request)
         return await self._write(request, key, commands.DeleteKey(key))
@@ -253,7 +256,10 @@ def write_conditions(request: web.BaseRequest, key: str | None) -> tuple[command
 
 
 def is_unchanged(request: web.BaseRequest, revision: int) -> bool:
-    """Return whether `If-None-Match` matches `revision`. Raise `Problem` (412) if `If-Match` does not match it."""
+    """Return whether the client already has this `revision`, according to its `If-None-Match` header.
+
+    Raise `Problem` (412) if the request has an `If-Match` header that does not match `revision`.
+    """
     headers = request.headers
     if hdrs.IF_MATCH in headers and not _lists_revision(request, hdrs.IF_MATCH, revision, weak=False):
         raise problems.precondition_failed(

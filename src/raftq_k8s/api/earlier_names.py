@@ -26,11 +26,14 @@ PROBLEM_KINDS: Final[Mapping[str, str]] = MappingProxyType(
 )
 """Maps the current name of an error type (the last part of `type`) to its deprecated name."""
 FRAME_KINDS: Final[Mapping[str, str]] = MappingProxyType({"tls-dialed": "tls-dialled"})
-"""Maps a `kind` label value of `raftq_invalid_frames_total` to its spelling in the deprecated `raftq_bad_frames_total`.
+"""Maps current values of the metric label `kind` to deprecated ones.
+
+`raftq_invalid_frames_total` uses the current values, and `raftq_bad_frames_total` uses the deprecated ones.
 """
 OUTCOMES: Final[Mapping[str, str]] = MappingProxyType({"rejected": "refused"})
-"""Maps the current name of a write outcome to its deprecated name. `/v1/status` reports both names. Metrics use only
-the current one, so that a sum does not count a write twice.
+"""Maps the current name of a write outcome to its deprecated name.
+
+`/v1/status` reports both names. Metrics use only the current one, so that a sum does not count a write twice.
 """
 
 

@@ -35,8 +35,9 @@ from raftq_k8s.run.wrapper import ELECTION_NAME, KEEPS_MS
 
 SHORTEST_LEASE: Final = 5000
 _ABOUT_POD_TOKEN: Final = {"token_kind": "pod"}
-"""Extra field for error responses. It tells `raftq run` that the pod's service account token is at fault, and not the
-API token.
+"""Field that marks an error response as being about the pod's service account token rather than the API token.
+
+The wrapper (`raftq run`) reads this field.
 
 Wrappers of the second 0.2.0 release ignore this field and look for the word "pod" in `detail` instead, so the
 `detail` of these problems must contain that word.
@@ -53,8 +54,10 @@ class _Whereabouts(msgspec.Struct, frozen=True, kw_only=True):
     """The request fields that identify the pod and container of a `raftq run --election` process."""
 
     container: _Place = ""
-    """The caller's container, as `POD-UID/NAME`. The caller leaves it empty if its program could survive a restart of
-    the container.
+    """The caller's container, as `POD-UID/NAME`.
+
+    A restart of this container is taken as proof that the program has exited. The caller therefore leaves the field
+    empty if its program could survive such a restart.
     """
     pod: _Place = ""
     """Name of the caller's pod or machine. It is ignored if the request has a service account token, which contains the
@@ -84,12 +87,14 @@ class JoinAnswer(msgspec.Struct, frozen=True):
     namespace: str
     """Namespace of the candidate's pod. Empty outside of Kubernetes."""
     token: int | None = None
-    """Fencing token granted to the candidate. The candidate must send one successful renewal with it before starting
-    the program. `None` if no token was granted, in which case the candidate must join again.
+    """Fencing token granted to the candidate, or `None` if the candidate must keep waiting and join again.
+
+    The candidate must renew its lease successfully with this token before it starts the program.
     """
     previous: int | None = None
-    """Fencing token of a program that ran in this container before the container restarted. If it is set, the candidate
-    must report that program as stopped, and then join again.
+    """Fencing token of the program that ran in this container before the container restarted, if any.
+
+    If it is set, the candidate must report that program as stopped, and then join again.
     """
     problem: str | None = None
     """Description of a configuration problem and its remedy, for the waiting candidate to log. `None` if there is no
@@ -117,8 +122,9 @@ class RenewAnswer(msgspec.Struct, frozen=True):
 class StopReport(_Whereabouts, frozen=True, kw_only=True):
     token: Annotated[int, msgspec.Meta(ge=1)]
     key: _Key | None = None
-    """Secret key of the candidate that ran the program. A restarted container no longer has that key, so it omits this
-    field and is identified by `container` instead.
+    """Secret key of the candidate that ran the program.
+
+    A restarted container no longer has that key, so it omits this field and is identified by `container` instead.
     """
 
 
@@ -175,7 +181,9 @@ class ElectionApi:
     # ------------------------------------------------------------------------------------------------------- candidates
 
     async def join(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Add a candidate to a singleton's election. Respond as soon as it may start, or after `hold_ms`."""
+        """Add a candidate to a singleton's election. Respond when it may start its program, or after `hold_ms` at the
+        latest.
+        """
         asked = await self._joins.read(request)
         if LONGEST_LEASE < asked.stops_within_ms < KEEPS_MS:
             detail = (
@@ -372,8 +380,8 @@ def _named(request: web.BaseRequest, namespace: str) -> str:
     name = path_parameter(request)
     if ELECTION_NAME.fullmatch(name) is None:
         detail = (
-            f"{name[:100]!r} is not a valid election name: use letters, digits, dots and dashes, and start and end "
-            "with a letter or digit; nothing was done"
+            f"{name[:100]!r} is not a valid election name: use at most 253 letters, digits, dots, dashes and "
+            "underscores, and start and end with a letter or digit; nothing was done"
         )
         raise Problem(422, "bad-name", "Invalid election name", detail)
     return full_name(namespace, name)

@@ -49,8 +49,9 @@ CLIENTS_PER_TURN = 8
 CATCH_UP_EVENTS = 64
 """Number of past events sent in one batch to a client that resumes."""
 MAX_UNREAD_BYTES = 32 << 20
-"""Limit on the bytes buffered for slow clients of one `Broadcast`. It is divided equally among the clients, but each
-may buffer at least `MIN_SHARE_BYTES`.
+"""Total number of bytes that one `Broadcast` may buffer for its slow clients.
+
+It is divided equally among the clients, but each may buffer at least `MIN_SHARE_BYTES`.
 """
 MIN_SHARE_BYTES = 16 << 10
 
@@ -188,7 +189,7 @@ class Broadcast:
             await self.send(self._keep_alive)
 
     async def _run(self, feed: Feed) -> None:
-        """Run `feed`, which produces events. When it returns or fails, make all clients reconnect."""
+        """Run the coroutine function `feed`, and close all client streams when it returns or fails."""
         try:
             await feed()
         except Exception:
@@ -256,7 +257,10 @@ class EventApi:
         catch_up: Callable[[EventStream], Awaitable[None]],
         headers: dict[str, str],
     ) -> web.StreamResponse:
-        """Serve one stream until it finishes. `catch_up` sends past events before the stream joins the broadcast."""
+        """Send server-sent events to one client until its stream closes.
+
+        First `catch_up` sends the initial events, and then `broadcast` sends new ones.
+        """
         if stream.is_head:
             return web.Response(headers=_HEADERS | headers)
         if len(self) >= self._max_streams:
@@ -360,7 +364,7 @@ class Revision(NamedTuple):
 
 
 def _new_events(revisions: Sequence[Revision], applied_index: Index) -> Callable[[EventStream], bytes]:
-    """Return a function that encodes the events that a given stream has not received yet.
+    """Return a function that takes a client's stream and encodes the `revisions` that the client has not received yet.
 
     The function also advances the stream's position to `applied_index`. `revisions` must hold all new changes up to
     that index. Streams with the same position and prefix share the encoded bytes.
@@ -383,7 +387,7 @@ def encode_events(revisions: Iterable[Revision], position: int, prefix: str) -> 
 
 
 def _position(position: int) -> bytes:
-    """Encode a message that only sets the client's last event ID to the revision `position`."""
+    """Encode a server-sent event without data, which tells the client to resume after the revision `position`."""
     return b":\nid: %d\n\n" % position
 
 

@@ -399,8 +399,9 @@ class RequestStatistics:
         self.counts: Counter[tuple[str, str, int]] = Counter()
         """Number of requests by route, method and status code."""
         self.durations = {access: histograms.Histogram(_REQUEST_BUCKETS_S) for access in Access}
-        """Histograms of request durations, one for each `Access` category. One for each route would make scrapes too
-        slow.
+        """Histograms of request durations, one for each `Access` category.
+
+        A histogram for each route would make scrapes too slow.
         """
 
     def observe(self, route: Route | None, response: web.StreamResponse, seconds: float) -> None:
@@ -632,12 +633,12 @@ def _part_metrics(parts: AgentParts) -> Iterator[Metric]:
 
 
 def _metric(name: str, value: float) -> Metric:
-    """Build the counter or gauge `name` from `METRICS`, for a metric without labels."""
+    """Build the Prometheus counter or gauge `name` with a single value and no labels."""
     return _metrics(name, {(): value})
 
 
 def _metrics(name: str, values: Mapping[Any, float]) -> Metric:
-    """Build the counter or gauge `name` from `METRICS`.
+    """Build the Prometheus counter or gauge `name`, as it is declared in `METRICS`.
 
     Each key of `values` is a tuple of label values, or a single value if the metric has one label.
     """
@@ -663,7 +664,7 @@ def _histogram(name: str, durations: histograms.Histogram) -> Metric:
 
 
 def _histograms(name: str, durations: Mapping[Any, histograms.Histogram]) -> Metric:
-    """Build the histogram `name` from `METRICS`. Each key of `durations` is a tuple of label values."""
+    """Build the Prometheus histogram `name`. `durations` maps each tuple of label values to its measurements."""
     declared = METRICS[name]
     family = HistogramMetricFamily(name, declared.help, labels=declared.labels, unit=declared.unit)
     for key, histogram in durations.items():

@@ -77,7 +77,7 @@ class AgentParts(NamedTuple):
     """Returns the failovers that this member remembers, including those from before its process last started."""
 
     def health(self, status: NodeStatus) -> HealthReport:
-        """Return the readiness of this agent's pod and the health of its application. `status` is the agent's own."""
+        """Return the readiness of this agent's pod and the health of its application, given this agent's `status`."""
         readiness = None if self.pods is None else self.pods.readiness
         pod = None if readiness is None else readiness.health(status.member)
         blocked = None if self.handover is None else self.handover.blocked

@@ -22,8 +22,7 @@ HANDOVERS_HEADER: Final = "X-Raftq-Handovers"
 class PeerHealth(NamedTuple):
     application_healthy: bool = True
     may_lead: bool = True
-    """Whether the member is willing to become the leader. False if it has the setting `nofailover` or is shutting down.
-    """
+    """Whether the member is willing to become the leader. False if it has the setting `nofailover` or is draining."""
     handover_ages_s: tuple[float, ...] = ()
     """Seconds since each recent occasion on which the member handed over its leadership."""
 

@@ -132,7 +132,7 @@ def from_error(error: Exception) -> Problem:
             detail = "too many requests are already waiting to be processed: retry later; nothing was done"
             return Problem(429, "overloaded", "Overloaded", detail, headers=RETRY_AFTER)
         case errors.TooLarge():
-            detail = "the value exceeds the maximum size of a message between members; nothing was done"
+            detail = "the write is too large to replicate: send less data in each request; nothing was done"
             return Problem(413, "value-too-large", "Value too large", detail)
         case errors.VolumeFull():
             detail = (
@@ -141,7 +141,7 @@ def from_error(error: Exception) -> Problem:
             )
             return Problem(507, "volume-full", "Volume full", detail)
         case errors.OutcomeUnknown():
-            detail = "the write was submitted, but it is unknown whether it took effect: read the data before you retry"
+            detail = "the change was submitted, but it is unknown whether it took effect: check before you retry"
             return Problem(504, "outcome-unknown", "Outcome unknown", detail, members={"outcome": "unknown"})
         case errors.TooManySessions():
             return Problem(429, "too-many-sessions", "Too many sessions", str(error), headers=RETRY_AFTER)
@@ -163,8 +163,9 @@ def from_document_rejection(
             command, commands.FinishUpload
         ) and condition == len(command.conditions):
             detail = (
-                f"cannot finish the upload: {command.keys} keys were expected, but it has {found} (another upload may "
-                "have started, or the session may have expired); upload the document again; nothing changed"
+                f"cannot finish the upload: the request expects {command.keys} keys, but the upload has {found} (the "
+                "count may be wrong, or another session's upload may have replaced this one); check the count, and "
+                "upload the document again; nothing changed"
             )
             return Problem(409, "upload-incomplete", "Upload incomplete", detail, members={"revision": revision})
         case commands.DocumentNotObject(revision):

@@ -30,7 +30,9 @@ _REPORT_AFTER_MS: Milliseconds = 10_000.0
 """Milliseconds without a leader after which this member logs a warning that lists the unreachable voters."""
 _CHECK_INTERVAL_S = 5.0
 _LISTS = 3
-"""Number of consecutive pod lists that must show no leader before this member concludes that no other pod leads."""
+"""Number of consecutive queries to the Kubernetes API that must find no leader pod before this member assumes that
+there is none.
+"""
 
 _log = logging.getLogger(__name__)
 
@@ -40,7 +42,11 @@ ListReadyLeaders: TypeAlias = Callable[[], Awaitable[tuple[str, ...]]]
 
 class Readiness:
     def __init__(self, raftq: Raftq, list_ready_leaders: ListReadyLeaders | None = None) -> None:
-        """Create the readiness check. Without `list_ready_leaders`, it assumes that no other pod is the leader."""
+        """Create the readiness check.
+
+        `list_ready_leaders` queries Kubernetes for Ready pods with the leader label. Without it, the check assumes that
+        no other pod is the leader.
+        """
         self._raftq = raftq
         self._list_ready_leaders = list_ready_leaders
         self._lists: deque[tuple[str, ...]] = deque([()] if list_ready_leaders is None else [], _LISTS)
@@ -52,7 +58,10 @@ class Readiness:
     def unready_reason(self) -> str | None:
         """Return a sentence that explains why this member is not ready, or `None` if it is ready."""
         if self.is_draining:
-            return "this member is draining because it is shutting down"
+            return (
+                "this member is draining because it is shutting down or raftq drain was run; to undo raftq drain, "
+                "restart the agent"
+            )
         if self._raftq.failure.done():
             return "this member has failed, and its process is about to exit"
         ready_leaders = next((each for each in self._lists if each), ()) if self._lists else None
@@ -65,7 +74,7 @@ class Readiness:
             await asyncio.sleep(_CHECK_INTERVAL_S)
 
     async def check(self) -> None:
-        """Log warnings about the cluster, and refresh the data that readiness depends on.
+        """Log warnings if the cluster has no leader or is split, and check whether another pod has the leader label.
 
         Peers that belong to another cluster are always logged. After 10 seconds without a leader, the unreachable
         voters are logged too. After 45 seconds, a member that has not caught up also lists the pods with the leader
@@ -95,8 +104,8 @@ class Readiness:
 
 
 OTHER_CLUSTERS_ADVICE = (
-    "two separate clusters are serving different data: choose the cluster to keep, and restart the other cluster's "
-    "members with empty volumes (see docs/recovery.md)"
+    "two separate clusters exist, and their data may differ: choose the cluster to keep, and restart the other "
+    "cluster's members with empty volumes (see docs/recovery.md)"
 )
 
 
@@ -123,8 +132,8 @@ def unready_reason(status: NodeStatus, ready_leaders: tuple[str, ...] | None) ->
     problem = f"no leader for {status.leaderless_ms / 1000:.0f} s: {_describe_connections(status)}"
     if status.leaderless_ms < READY_WITHOUT_LEADER_MS:
         return (
-            f"{problem}; this member will become ready anyway once it has had no leader for "
-            f"{READY_WITHOUT_LEADER_MS / 1000:.0f} s in total, unless another pod is the leader"
+            f"{problem}; after {READY_WITHOUT_LEADER_MS / 1000:.0f} s without a leader, this member becomes ready "
+            "anyway, unless another pod is the leader"
         )
     if ready_leaders is None:
         return f"{problem}; waiting for the Kubernetes API to report whether another pod is the leader"

@@ -51,9 +51,10 @@ SHUTDOWN_GRACE_S = 3.0
 BACKLOG = 1024
 _READS = frozenset({hdrs.METH_GET, hdrs.METH_HEAD})
 _SERVED_BEYOND_LIMIT = frozenset({Access.PROBE, Access.CANDIDATE})
-"""The categories of route that are still served on connections beyond the connection limit. `CANDIDATE` is included
-because a singleton stops if it cannot renew its lease. Standbys cannot use up these connections, because the join
-handler turns them away before the limit is reached.
+"""The types of route that are still served when the connection limit is exceeded.
+
+`CANDIDATE` is included because a singleton stops if it cannot renew its lease. Standbys cannot use up the extra
+connections, because the join handler rejects them before the limit is reached.
 """
 
 log = logging.getLogger(__name__)
@@ -235,7 +236,7 @@ class HttpApi:
 
 
 def _is_well_formed(request: web.BaseRequest) -> bool:
-    """Return false for two kinds of malformed request that aiohttp's parser accepts.
+    """Return whether the request is well-formed HTTP. This catches two invalid cases that aiohttp's parser accepts.
 
     One is HTTP/0.9. The other is a request with an `Upgrade` header and an unknown transfer encoding, for which the
     length of the body cannot be determined.

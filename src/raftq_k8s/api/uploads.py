@@ -30,7 +30,10 @@ class FinishRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class UploadApi:
     def __init__(self, raftq: Raftq, bodies: BodyReader, writer: DocumentWriter, timeout_s: float) -> None:
-        """Create the handlers. `timeout_s` limits the wait for the cluster version upgrade that uploads require."""
+        """Create the handlers.
+
+        Uploads may first need an upgrade of the cluster version. `timeout_s` limits the wait for that upgrade.
+        """
         self._raftq = raftq
         self._bodies = bodies
         self._writer = writer
@@ -65,7 +68,7 @@ class UploadApi:
         return json_response({"revision": result.revision}, headers=self._writer.leader_header())
 
     async def _prepare(self, request: web.BaseRequest) -> None:
-        """Upgrade the cluster version to `UPLOAD_VERSION` if it is lower.
+        """Enable uploads by raising the cluster version to `UPLOAD_VERSION`, if it is still lower.
 
         Only the leader can upgrade the version, so other nodes raise `Redirect` in that case. Raise `Problem` if the
         upgrade is not possible.

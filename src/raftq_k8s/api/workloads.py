@@ -62,7 +62,7 @@ class WorkloadApi:
         if self._raftq.leadership().role == "leader":
             return self._elections.list(), None
         if not (leader := self._raftq.status().leader_http):
-            return (), "the cluster has no leader"
+            return (), "this agent knows of no Raft leader"
         try:
             async with open_session() as session:
                 found = await get_json(session, f"http://{leader}/v1/elections", headers, ElectionList)

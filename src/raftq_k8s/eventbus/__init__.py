@@ -1,1 +1,1 @@
-"""The event bus between a node and its application: events, their delivery, and peer messages sent as events."""
+"""The event bus through which an embedded node communicates with its application and, optionally, with its peers."""

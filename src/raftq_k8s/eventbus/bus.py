@@ -1,4 +1,4 @@
-"""The event bus: events, their messages, and how they are delivered without delaying the node.
+"""The event bus through which a node and its application notify each other. A slow listener never delays the node.
 
 Each listener has its own queues, one per destination if the event has destinations. A queue delivers one message at a
 time, and is bounded: if a listener is too slow, the oldest messages are dropped. For `roleChanged`, only the latest
@@ -104,7 +104,7 @@ awaited, so it may wait for I/O."""
 Unsubscribe: TypeAlias = Callable[[], None]
 
 _DELIVERY_TIMEOUTS = 5
-"""Time limit for delivering a message to a listener, as a multiple of the message's own timeout."""
+"""Multiplier for a message's timeout. A listener call that takes longer than the product is cancelled."""
 
 _QUEUE_LIMITS = {RaftEvent.ROLE_CHANGED: 1, RaftEvent.LOG: 1000}
 _MESSAGE_QUEUE_LIMIT = 64

@@ -1,4 +1,4 @@
-"""Codec of the event bus: a node's messages as the JSON-compatible dicts that the application carries.
+"""Converts messages between nodes to and from JSON-compatible dicts, which the application delivers.
 
 Four events carry peer messages, and each has its own fields. Every message uses one of these events:
 
@@ -42,10 +42,12 @@ class HandshakeRequest(msgspec.Struct, frozen=True, array_like=True, tag="hello?
 
 class HandshakeResponse(msgspec.Struct, frozen=True, array_like=True, tag="hello!"):
     hello: Hello
-    """Hello of the responding node."""
+    """The responding node's own handshake data, including its identity."""
     process: Identity
-    """The process that this response accepts or rejects. A restarted node uses it to ignore responses that were meant
-    for its previous process."""
+    """Identity of the process that sent the handshake which this response accepts or rejects.
+
+    A restarted node uses it to ignore responses that were meant for its previous process.
+    """
     rejection: Rejection | None
 
 
@@ -115,7 +117,7 @@ def decode(event: RaftEvent, payload: object) -> tuple[Identity, MemberId, Event
 
 
 def _event_of(sender: MemberId, message: EventBusMessage) -> tuple[RaftEvent, dict[str, object]]:
-    """Return the event to emit for a peer message, and that event's own fields, such as `voter` and `granted`."""
+    """Return the event that carries this peer message, and the extra fields of that event, such as `voter`."""
     match message:
         case messages.VoteRequest() | HandshakeRequest():
             return RaftEvent.VOTE_REQUEST, {"candidate": sender}

@@ -31,18 +31,23 @@ class _Layout(NamedTuple):
 
     event: RaftEvent
     part: str
-    """Key of the nested dict that holds the message's values, such as `vote`."""
+    """Key under which the first 0.1.0 release nests this message's fields, such as `vote`."""
     values: tuple[str, ...]
-    """Names of the values after source, destination and term, in the order of the current format. A name that starts
-    with `/` is a top-level key instead of a key of the nested dict."""
+    """Field names that the first 0.1.0 release uses for this message type.
+
+    They are listed in the order of the current format, without source, destination and term. A name that starts with
+    `/` is a top-level key instead of a key of the nested dict.
+    """
     defaults: Mapping[str, Any] = {}
-    """Default values by name. A value that equals its default is left out."""
+    """Default value of each optional field. A field that has its default value is omitted from the encoded message."""
     has_term: bool = True
 
 
 _ENTRIES: Final = "/entries"
-"""Placeholder in a layout for the `entries` field of `AppendEntries`. Both formats carry the entries in `data`
-instead."""
+"""Name that stands for the `entries` field of `AppendEntries` in `_Layout.values`.
+
+It is only a placeholder, because both message formats carry the log entries in `data`.
+"""
 
 _LAYOUTS: Final = {
     "vote?": _Layout(
@@ -71,7 +76,7 @@ _LAYOUTS: Final = {
     "forward?": _Layout(RaftEvent.DATA_RESPONSE, "forward", ("ticket", "command"), has_term=False),
     "forward!": _Layout(RaftEvent.SYNC_DATA, "forwarded", ("ticket", "outcome"), has_term=False),
 }
-"""Layout of each message type in the format of the first 0.1.0 release, by the type's current tag."""
+"""Describes how the first 0.1.0 release encodes each message type. The keys are the current type tags."""
 
 _HELLO_VALUES: Final = ("protocolMin", "protocolMax", "birth", "httpAddress", "term", "vote", "lastIndex", "full")
 _HELLO_DEFAULTS: Final[Mapping[str, Any]] = {"term": 0, "vote": None, "lastIndex": 0, "full": False}
@@ -120,7 +125,7 @@ def _process(identity: Sequence[Any]) -> dict[str, Any]:
 
 
 def _hello(hello: Sequence[Any]) -> dict[str, Any]:
-    """Convert an encoded `Hello` to the format of the first 0.1.0 release.
+    """Convert an encoded handshake greeting (`Hello`) to the format of the first 0.1.0 release.
 
     That format omits the type tag, and carries the identity separately in `sender`.
     """

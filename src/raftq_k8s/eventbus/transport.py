@@ -1,4 +1,4 @@
-"""The event bus as a transport.
+"""A transport that sends messages between nodes as events on the event bus.
 
 A node emits its messages as events. The application carries them to the other nodes and dispatches them there.
 
@@ -41,14 +41,18 @@ class _EventBusPeer(msgspec.Struct, eq=False):
     present: bool = True
     last_heard_at: Instant = 0.0
     accepted: Identity | None = None
-    """The peer's process whose handshake this node has accepted, or `None`."""
+    """Identity from the last handshake that this node accepted from the peer. `None` before that, and after the peer is
+    lost.
+    """
     accepts_us: bool = False
     rejection: Rejection | None = None
     reads_only_earlier: bool = False
     """Whether the peer can read only the message format of the first 0.1.0 release."""
     next_hello_earlier: bool = False
-    """Whether the next hello uses the format of the first 0.1.0 release. Hellos alternate between the two formats until
-    the peer is accepted."""
+    """Whether the next handshake request to this peer uses the message format of the first 0.1.0 release.
+
+    Requests alternate between that format and the current one until the peer is accepted.
+    """
 
     @property
     def connected(self) -> bool:
@@ -173,7 +177,7 @@ class EventBusTransport:
             self._receiver.failed(error)
 
     def _add_members(self) -> None:
-        """Add the initial members as peers, whether or not the application has announced them."""
+        """Add the cluster's initial members to the known peers, even if the application has not reported them."""
         if self._receiver is None or (record := self._receiver.hello().bootstrap_record) is None:
             return
         own_name = self._receiver.hello().identity.member
@@ -193,7 +197,9 @@ class EventBusTransport:
             self._send(peer, HandshakeRequest(self._receiver.hello()), earlier)
 
     def _heard(self, process: Identity, earlier: bool) -> None:
-        """Mark a peer as present after a handshake message from it, even if the application reported it as unavailable.
+        """Mark a peer as available, because a handshake message from it has arrived.
+
+        This overrides an earlier report by the application that the peer is unavailable.
 
         The peer's last contact time and message format are not updated if a different process is accepted under that
         name.
@@ -216,7 +222,7 @@ class EventBusTransport:
     def _handshake_finished(
         self, sender: Identity, earlier: bool, respond: bool, result: "asyncio.Future[Rejection | None]"
     ) -> None:
-        """Record that this node has accepted or rejected a process, and answer it if `respond` is true."""
+        """Record the result of a peer's handshake. If `respond` is true, also send that result to the peer."""
         if self._receiver is None or result.cancelled():
             return
         peer = self._peers[sender.member]
@@ -249,7 +255,7 @@ class EventBusTransport:
 
 
 def _half(message: EventBusMessage) -> EventBusMessage | None:
-    """Return a copy of an append or snapshot chunk with only the first half of its entries or data.
+    """Return a copy of a Raft message with only the first half of its log entries or snapshot data.
 
     Return `None` if the message cannot be divided. This is used when an encoded message exceeds the size limit.
     """

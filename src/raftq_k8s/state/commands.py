@@ -1,4 +1,4 @@
-"""The commands in the log, the check that admits a command to the log, and the results of commands.
+"""The commands that are stored in the Raft log, their results, and the validation of new commands.
 
 During an upgrade, the members run different releases, interpreters and libraries, and all of them must interpret a
 command in the same way:
@@ -103,14 +103,16 @@ class UploadKeys(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="up
 
 
 class FinishUpload(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="finish-upload"):
-    """Replace the document by the uploaded one, if the upload has exactly `keys` keys and the conditions hold.
+    """Finish an upload by replacing the document with the uploaded keys.
+
+    The command is rejected unless all `conditions` hold and the number of uploaded keys equals `keys`.
 
     The command is valid only in a session, and requires cluster version `UPLOAD_VERSION` or later.
     """
 
     keys: Count
     conditions: Annotated[tuple[RevisionCondition, ...], msgspec.Meta(max_length=MAX_TRANSACTION_SIZE)]
-    """Conditions on the revision of the whole document that is being replaced. Their `key` is ignored."""
+    """Conditions that the current document's revision must meet. Their `key` field is ignored."""
 
 
 class OpenSession(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="open-session"):
@@ -156,7 +158,10 @@ class ApplicationStarting(msgspec.Struct, frozen=True, array_like=True, gc=False
     term: Count
     holder: Annotated[str, msgspec.Meta(max_length=MAX_REASON_LENGTH)]
     stops_within_ms: Count
-    """Milliseconds that the next leader must wait for this application to stop, unless it is reported as stopped."""
+    """Milliseconds that the application may need to stop.
+
+    The next leader must wait this long, unless the application is reported as stopped.
+    """
 
 
 class ApplicationStopped(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="stopped"):
@@ -166,7 +171,9 @@ class ApplicationStopped(msgspec.Struct, frozen=True, array_like=True, gc=False,
 
 
 class ElectionStarting(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="election-starting"):
-    """Records that the leader of `term` is about to allow a candidate to start a singleton.
+    """Records in the Raft log that a candidate is about to be allowed to start a singleton.
+
+    `term` is the term of the leader that allows the start.
 
     The command may be proposed only in that term, and requires cluster version `ELECTION_VERSION` or later.
     """
@@ -176,8 +183,11 @@ class ElectionStarting(msgspec.Struct, frozen=True, array_like=True, gc=False, t
     """Fencing token of this run of the singleton. It must be higher than all earlier tokens of all singletons."""
     term: Count
     container: Annotated[str, msgspec.Meta(max_length=MAX_REASON_LENGTH)]
-    """Identifies the singleton's container, so that a container restart can prove that the singleton has exited. Empty
-    if a restart would not prove that."""
+    """The container that runs the singleton, as `POD-UID/NAME`.
+
+    A restart of this container proves that the program has exited. The field is empty if a restart would not prove
+    that.
+    """
     pod: Annotated[str, msgspec.Meta(max_length=MAX_REASON_LENGTH)]
     """Name of the singleton's pod, for display."""
     stops_within_ms: Count
@@ -327,7 +337,9 @@ class RevisionMismatch(msgspec.Struct, frozen=True, array_like=True, gc=False, t
 
 
 class Recorded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="recorded"):
-    """Result of a `FlagCommand` or `ElectionCommand`.
+    """Result of a command that pauses or resumes the cluster, or records the start or exit of a program.
+
+    These are the types `FlagCommand` and `ElectionCommand`.
 
     An outdated command is ignored but gets the same result, so read the state to see whether it had an effect.
     """
@@ -363,7 +375,8 @@ class UnknownSession(msgspec.Struct, frozen=True, array_like=True, gc=False, tag
 
 
 class ReplyExpired(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="reply-expired"):
-    """The command was rejected, because its sequence number is older than the replies that the session keeps.
+    """A session command was rejected, because it is too old: the session no longer stores a reply for its sequence
+    number.
 
     `oldest` is the lowest sequence number that is still accepted. An earlier attempt of the same command may have taken
     effect.

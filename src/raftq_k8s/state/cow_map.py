@@ -12,11 +12,13 @@ VersionedValue: TypeAlias = tuple[bytes, int]
 """An encoded value and the revision of its last change."""
 
 SEGMENT_KEYS: Final = 512
-"""Maximum number of keys in one segment of a `CowMap`. A segment is the dict that is copied as a unit on a write."""
+"""Maximum number of keys in each of the small dicts (segments) in which a `CowMap` stores its data."""
 
 INDEX_BUCKETS: Final = 256
-"""Number of hash buckets in the lookup table that maps each key to its segment. Splitting the table keeps each of its
-dicts small enough to grow quickly."""
+"""Number of dicts into which a `CowMap` splits its key index.
+
+The index maps each key to its segment. Splitting it keeps each dict small enough to grow quickly.
+"""
 
 
 class CowMap:
@@ -24,14 +26,20 @@ class CowMap:
 
     def __init__(self, items: Iterable[tuple[str, VersionedValue]] = ()) -> None:
         self._segment_of: tuple[dict[str, int], ...] = tuple({} for _ in range(INDEX_BUCKETS))
-        """Lookup table from each key to the number of its segment, split into buckets by the hash of the key."""
+        """Index that maps each key to the number of the dict in `_segments` that holds it.
+
+        It is split into buckets by the hash of the key.
+        """
         self._length = 0
         self.minimum_revision = 0
-        """Lowest revision that this map reports for any key. Raising it updates all keys in constant time."""
+        """Lower bound for the revisions of all keys. A key with a lower stored revision is reported with this one.
+
+        Raising it updates all keys in constant time.
+        """
         self._segments: dict[int, dict[str, VersionedValue]] = {}
         """The small dicts (segments) that hold the keys, by ascending segment number. Empty ones are removed."""
         self._shared: set[int] = set()
-        """Numbers of the segments that a snapshot also uses. They must be copied before they are changed."""
+        """Numbers of the dicts in `_segments` that are shared with a snapshot, and must be copied before a write."""
         self._last = 0
         for key, value in items:
             self.put(key, value)

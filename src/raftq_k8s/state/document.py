@@ -1,4 +1,4 @@
-"""The JSON document: values by key with the revision of their last change, and the recent changes.
+"""The replicated JSON document and the history of its recent changes. Each key has a value and a revision.
 
 Values stay encoded. An object is stored key by key, any other JSON value as a whole. Text is concatenated without being
 parsed again, so commands must contain valid JSON (`json_text`).
@@ -26,7 +26,7 @@ commands."""
 
 
 _KEY_OVERHEAD_BYTES: Final = 12
-"""Estimated number of bytes that each key needs in a snapshot in addition to its JSON, for its revision and framing."""
+"""Estimated overhead in bytes of each key in a snapshot. It covers the key's revision and the framing."""
 
 
 _FREED_DICTS: Final = 8
@@ -45,7 +45,7 @@ class UnreadableCommand(Exception):
     def __init__(self, index: Index, reason: str) -> None:
         super().__init__(
             f"the command at log index {index} cannot be read ({reason}); it may have been written by a newer raftq "
-            "version"
+            "version, or the volume may be damaged"
         )
         self.index = index
 
@@ -87,7 +87,7 @@ class ChangeHistory:
         self._changes: deque[tuple[Index, str | None, bytes | None]] = deque()
         self._size_bytes = 0
         self.oldest = starts_after
-        """Revision after which all changes are still kept."""
+        """Revision at which the history starts. All later changes are available."""
 
     def add(self, revision: Index, key: str | None, value: bytes | None) -> None:
         changes = self._changes
@@ -138,10 +138,15 @@ class Document:
         self._changed: Index = NO_INDEX
         self.changes = ChangeHistory()
         self._replaced: list[dict[str, Any]] = []
-        """Leftover dicts of old documents that an upload replaced. `free_some` frees them gradually."""
+        """Dicts of former documents that are waiting to be freed.
+
+        They are added when an upload replaces the document, and `free_some` frees them gradually.
+        """
         self.merged_bytes = 0
-        """Running total of the bytes that merge patches have processed. Callers use it to limit the work in one
-        batch."""
+        """Total number of bytes that JSON merge patches have parsed so far.
+
+        The node uses it to limit how much work it does when it applies a batch of log entries.
+        """
 
     def apply(self, index: Index, command: commands.DocumentCommand) -> DocumentResult:
         """Apply a command to the document, and return its result.
@@ -186,7 +191,7 @@ class Document:
         return self._changed
 
     def free_some(self) -> None:
-        """Free some of the memory of old documents that an upload replaced.
+        """Free part of the memory that former documents still occupy after an upload has replaced them.
 
         Freeing a large document in one step would stall the process, so each call frees at most 8 of its dicts.
         """
@@ -225,7 +230,9 @@ class Document:
             self._keys, self._text, self.size_bytes = None, text, len(text)
 
     def restore_key(self, key: str, value: VersionedValue) -> bool:
-        """Add the next key of a snapshot. Return `False` if the key is a duplicate or the document is not an object."""
+        """Add a key that was read from a snapshot. Return `False` if it is a duplicate or the document is not an
+        object.
+        """
         if self._keys is None or self._keys.get(key) is not None:
             return False
         self.size_bytes += self._added_size(key, value[0])

@@ -1,4 +1,4 @@
-"""Translation of command results from the first 0.1.0 release, which used the same fields but other type tags.
+"""Converts command results that the first 0.1.0 release encoded. They differ only in the tags that name their types.
 
 Such results occur in that release's backups, in the snapshots on its volumes, and in messages from its members. The
 current structs can decode them once the tags are replaced. A reader replaces tags only after decoding has failed, so
@@ -34,7 +34,9 @@ TODAYS_REJECTIONS: Final[Mapping[str, str]] = {
 
 
 def retagged(result: list[Any], tags: Mapping[str, str]) -> list[Any]:
-    """Return a copy of a decoded command result with its type tag, the first element, translated through `tags`.
+    """Return a copy of a command result in which the type tag is replaced by its entry in `tags`.
+
+    `result` is a decoded list, and the tag is its first element.
 
     A tag that is not in `tags` is kept.
     """
@@ -43,8 +45,9 @@ def retagged(result: list[Any], tags: Mapping[str, str]) -> list[Any]:
 
 
 def with_todays_replies(frame: bytes) -> bytes:
-    """Convert the session replies in a snapshot frame from the type tags of the first 0.1.0 release to the current
-    ones.
+    """Convert a snapshot frame that the first 0.1.0 release wrote to the current format.
+
+    Only the type tags of the replies that are stored in client sessions change.
 
     A frame without sessions is returned unchanged. Raises `msgspec.DecodeError`.
     """

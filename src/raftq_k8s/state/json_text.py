@@ -1,4 +1,4 @@
-"""JSON as encoded text: validation, size, and merge patches that leave untouched values as they were written.
+"""Validates, measures and patches JSON in its encoded form, so that values keep their original formatting.
 
 **Validation.** Values are stored as their authors sent them: a number of forty digits, `1.10` or `1e2` come back
 unchanged. So text from clients is validated once, before a command is proposed, and values are not parsed again. A byte
@@ -113,8 +113,10 @@ def members_of(text: bytes) -> dict[str, bytes]:
 
 
 MEMBER_BYTES: Final = 128
-"""Extra bytes that each key of a JSON object counts towards the work limit of a merge patch. The number of keys is
-estimated by counting colons."""
+"""Cost in bytes that is charged for each object key when the work of a JSON merge patch is estimated.
+
+The number of keys is estimated by counting colons.
+"""
 
 
 class MergeTooExpensive(Exception):
@@ -122,7 +124,7 @@ class MergeTooExpensive(Exception):
 
 
 class MergePatcher:
-    """Applies the JSON merge patches (RFC 7396) of one command, within a work limit.
+    """Applies JSON merge patches (RFC 7396), and limits the number of bytes that one command may parse.
 
     `max_bytes` limits the total number of bytes parsed, because a merge blocks all other work of the process. A deeply
     nested value is parsed again at each level, so the total can exceed the size of the document.

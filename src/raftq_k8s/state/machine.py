@@ -46,12 +46,17 @@ class ApplicationHolder(msgspec.Struct, frozen=True, array_like=True, gc=False):
     term: int
     holder: str
     stops_within_ms: int
-    """Milliseconds that the next leader must wait for this application to stop, unless it is reported as stopped."""
+    """Milliseconds that the application may need to stop.
+
+    The next leader must wait this long, unless the application is reported as stopped.
+    """
 
 
 UNKNOWN_HOLDER: Final = "unknown"
-"""Placeholder name for the member that runs the application, used after a recovery or a restore. It stays until a
-leader starts the application in the new cluster."""
+"""Placeholder for the name of the member that runs the application, when that member is unknown.
+
+It is set after a recovery or a restore, and stays until a leader starts the application in the new cluster.
+"""
 
 
 class ClusterFlagsSnapshot(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -222,7 +227,7 @@ class StateMachine:
         )
 
     def start_restore(self) -> "SnapshotRestore":
-        """Return a reader for the bytes of a snapshot.
+        """Return a `SnapshotRestore` that decodes a snapshot as its bytes are fed to it.
 
         The state changes only when the reader is passed to `install`.
         """
@@ -246,7 +251,7 @@ class StateMachine:
 SNAPSHOT_FORMAT: Final = 1
 
 _FRAME_BYTES = 1 << 14
-"""Total size in bytes of keys and values at which a snapshot starts a new frame."""
+"""Approximate size in bytes of one batch of keys and values (a frame) in a snapshot."""
 
 _SESSIONS_PER_FRAME = 8
 MAX_ELECTION_BYTES: Final = 4 << 10
@@ -286,7 +291,10 @@ class _ElectionsFrame(msgspec.Struct, frozen=True, array_like=True, gc=False, ta
 
 
 class _UploadFrame(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="upload"):
-    """Snapshot frame that starts the unfinished upload of `session`. All key frames after it belong to that upload."""
+    """Marks the start of an unfinished document upload in a snapshot.
+
+    `session` is the client session that owns the upload. All key frames after this frame belong to the upload.
+    """
 
     session: int
 
@@ -312,7 +320,7 @@ class StateSnapshot:
         elections: ElectionsSnapshot,
         upload: tuple[int, DocumentSnapshot] | None,
     ) -> None:
-        """Combine the parts of the state. `upload` is the session id and the document of an unfinished upload."""
+        """Create the snapshot. If an upload is in progress, `upload` is its session ID and the keys received so far."""
         self._document, self._sessions, self._flags = document, sessions, flags
         self._elections, self._upload = elections, upload
 
@@ -382,8 +390,10 @@ class SnapshotRestore:
         self.upload: Upload | None = None
         """Unfinished upload in the snapshot."""
         self.has_earlier_tags = False
-        """Whether the snapshot contains result tags of the first 0.1.0 release. Some later versions cannot read
-        those."""
+        """Whether the snapshot stores command results in the encoding of the first 0.1.0 release.
+
+        Some later versions cannot read the type tags of that encoding.
+        """
 
     def feed(self, data: bytes) -> None:
         """Decode the next bytes of the snapshot. `data` may have any length.

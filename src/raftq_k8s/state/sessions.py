@@ -75,7 +75,10 @@ class SessionTable:
     def __init__(self, limit: int = MAX_SESSIONS, timeout_ms: int = SESSION_TIMEOUT_MS) -> None:
         self.limit, self.timeout_ms = limit, timeout_ms
         self.log_time = 0
-        """Replicated clock in milliseconds. Only `AdvanceTime` commands move it, so it is the same on all members."""
+        """Time in milliseconds that is used to expire sessions.
+
+        Only `AdvanceTime` commands in the Raft log advance this replicated clock, so it is the same on all members.
+        """
         self._sessions: dict[int, ClientSession] = {}
 
     def __len__(self) -> int:
@@ -138,7 +141,9 @@ class SessionTable:
         return SessionsSnapshot(self.log_time, tuple(self._sessions.values()))
 
     def restore(self, session: ClientSession) -> bool:
-        """Add the next session of a snapshot. Return `False` if it is a duplicate or has too many replies."""
+        """Add a session that was read from a snapshot. Return `False` if it is a duplicate or has too many stored
+        replies.
+        """
         if session.session in self._sessions or len(session.replies) > KEPT_REPLIES:
             return False
         self._sessions[session.session] = session

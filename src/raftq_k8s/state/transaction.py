@@ -10,13 +10,15 @@ from raftq_k8s.state.cow_map import CowMap
 from raftq_k8s.state.json_text import BRACES, MergePatcher, is_object, member_size, members_of
 
 MAX_MERGED_BYTES: Final = 32 << 20
-"""Maximum number of bytes that the merge patches of one command may parse. Each object key counts as `MEMBER_BYTES`
-extra bytes. The limit keeps a leader from missing heartbeats. It is not configurable, because all members must reject
-the same commands."""
+"""Maximum number of bytes that the JSON merge patches of one command may parse.
+
+Each object key counts as `MEMBER_BYTES` extra bytes. The limit keeps a leader from missing heartbeats. It is not
+configurable, because all members must reject the same commands.
+"""
 
 
 class KeyOnNonObject(Exception):
-    """An operation refers to a key, but the document is not an object at that point of the transaction."""
+    """An operation in a transaction refers to a key, but the document is not a JSON object at that point."""
 
 
 class DocumentDraft:

@@ -19,7 +19,8 @@ class Upload:
         self.document = Document(limit_bytes)
 
     def apply(self, index: Index, command: UploadCommand, replaced: Document) -> DocumentResult:
-        """Add keys to the upload, or finish the upload by replacing the contents of the document `replaced`.
+        """Apply an upload command: `UploadKeys` adds keys, and `FinishUpload` moves all keys into the document
+        `replaced`.
 
         `FinishUpload` returns a `RevisionMismatch` if a condition fails or the number of keys is wrong. In the second
         case, `found` is the actual number of keys, and `condition` is the number of conditions.
