@@ -54,11 +54,15 @@ class AuthTimings(msgspec.Struct, frozen=True):
     poll: float = 5.0
     """Interval between two reads of the mounted Secret."""
     write_back: float = 180.0
-    """Seconds that a starting agent waits for other members to restore an emptied Secret, before it generates new
-    values. The other members may need 90 seconds to see the change in their mounts.
+    """Seconds that a starting agent waits for other members to restore an emptied Secret.
+
+    After that, it generates new values. The other members may need 90 seconds to see the change in their mounts.
     """
     check: float = 60.0
-    """Initial interval between API requests while the mounted Secret lacks a value. It doubles up to `rare_check`."""
+    """Seconds between attempts to refill the Secret while its mounted copy lacks a value.
+
+    The interval doubles after each attempt, up to `rare_check`.
+    """
     rare_check: float = 900.0
 
 
@@ -87,8 +91,9 @@ class AuthSecret:
         self._timings = timings
         self._loop = ControlLoop(log)
         self._may_draw_at = float("inf")
-        """Event loop time after which this agent stops waiting for other members to restore the Secret's missing
-        values, and generates new ones.
+        """Deadline, on the event loop's clock, for other members to restore the Secret's missing values.
+
+        After it, this agent generates new values.
         """
 
     async def obtain(self) -> None:
@@ -114,7 +119,7 @@ class AuthSecret:
             await asyncio.sleep(max(requested_s, self._loop.retry_delay(self._timings.retry, self._timings.poll)))
 
     async def run(self) -> None:
-        """Copy changed values to the volume, and refill the Secret if it has been emptied. Run until cancelled."""
+        """Keep the volume's copy of the Secret up to date, and refill the Secret if it is emptied, until cancelled."""
         saved = await asyncio.to_thread(self._copied)
         next_check = loop_time() + self._timings.check
         while True:

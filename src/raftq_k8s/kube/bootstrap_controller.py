@@ -45,8 +45,9 @@ from raftq_k8s.raft.types import NO_TERM, ClusterId, Milliseconds, Term
 log = logging.getLogger(__name__)
 
 _MAX_ROUNDS: Final = 10
-"""Maximum number of times that one update reads the ConfigMap and tries to write it. An update normally needs two
-reads, and one more after each write conflict.
+"""Maximum number of read-and-write attempts for one update of the bootstrap ConfigMap.
+
+An update normally needs two reads, and one more after each write conflict.
 """
 
 
@@ -56,16 +57,19 @@ class BootstrapTimings(msgspec.Struct, frozen=True):
     poll: float = 0.2
     """Interval at which the local node's state is polled while it belongs to no cluster."""
     upkeep: float = 1.0
-    """Seconds between polls of the local node's state once it belongs to a cluster. A change is written to the
-    ConfigMap only after two consecutive polls have shown it. This delay lets a new leader update the routing first.
+    """Seconds between checks of the local Raft node for changes that must be written to the bootstrap ConfigMap.
+
+    The checks start once the node belongs to a cluster. A change is written only after two consecutive checks have
+    shown it. This delay lets a new leader update the routing first.
     """
     lookup: float = 2.0
     """Interval between reads of the ConfigMap while the node belongs to no cluster."""
     check: float = 600.0
     """Interval at which the leader checks the bootstrap record."""
     leaderless_check: float = 60.0
-    """Seconds between reads of the bootstrap record while there is no leader. From these reads, a member learns that an
-    administrator has replaced its cluster through a recovery.
+    """Seconds between reads of the bootstrap ConfigMap while the cluster has no leader.
+
+    From these reads, a member learns that an administrator has replaced its cluster through a recovery.
     """
     retry: float = 1.0
     """Delay after the first failed check of the bootstrap record. It doubles up to `leaderless_check`."""
@@ -108,7 +112,7 @@ class BootstrapController:
         await self._maintain()
 
     async def _bootstrap(self) -> None:
-        """Pass the contents of the ConfigMap to the node until the node belongs to a cluster."""
+        """Poll the bootstrap ConfigMap for the local Raft node until the node has created or joined a cluster."""
         proposed: BootstrapRecord | None = None
         next_lookup = loop_time()
         while self._node.bootstrap_record is None:
@@ -162,7 +166,9 @@ class BootstrapController:
         return parse_config_map(found)
 
     async def _read_earlier(self) -> ConfigMap | None:
-        """Read the ConfigMap `NAME-birth` of the first 0.1.0 release. Return `None` if it is missing or forbidden.
+        """Read the legacy bootstrap ConfigMap `NAME-birth`. Return `None` if it is missing or access is denied.
+
+        Only the first 0.1.0 release created it.
 
         An installation that never ran that version has neither the ConfigMap nor the RBAC permission to read it.
         """

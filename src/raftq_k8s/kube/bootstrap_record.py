@@ -38,7 +38,10 @@ from raftq_k8s.raft.membership import BootstrapRecord, Member
 from raftq_k8s.raft.types import MAX_TERM_JUMP, NO_TERM, ClusterId, Incarnation, MemberId, Term
 
 MAX_PREVIOUS_CLUSTERS: Final = 16
-"""Maximum number of clusters in the ConfigMap's `recovered-from` key. The oldest are dropped first."""
+"""Maximum number of earlier cluster IDs that the bootstrap ConfigMap keeps after recoveries.
+
+They are stored in the key `recovered-from`, and the oldest are dropped first.
+"""
 
 _CLUSTER: Final = "cluster"
 _RECORD: Final = "record"
@@ -46,7 +49,7 @@ _TERM: Final = "term"
 _RECOVERED_FROM: Final = "recovered-from"
 
 _EARLIER_KEYS: Final = {_CLUSTER: "cluster", _RECORD: "birth", _TERM: "term", _RECOVERED_FROM: "former"}
-"""Maps each key of the bootstrap ConfigMap to its name in `NAME-birth`, the ConfigMap of the first 0.1.0 release."""
+"""Maps each key of the bootstrap ConfigMap to the corresponding key in the legacy ConfigMap `NAME-birth`."""
 
 
 class RecoveryRecord(msgspec.Struct, frozen=True):
@@ -75,7 +78,7 @@ class BlankNode(msgspec.Struct, frozen=True):
     """The state of a node that does not belong to a cluster yet."""
 
     proposal: BootstrapRecord | None
-    """The bootstrap record of the new cluster that this node proposes, or `None` if it cannot create a cluster now."""
+    """The new cluster that this node proposes to create, or `None` if it cannot create one now."""
     highest_term: Term = NO_TERM
     """The highest term in the annotations of the agents' pods."""
 
@@ -93,7 +96,7 @@ class ClusterNode(msgspec.Struct, frozen=True):
 
 
 class InformNode(msgspec.Struct, frozen=True):
-    """The decision to write nothing, and to tell the local Raft node what the bootstrap ConfigMap contains."""
+    """The decision to pass the result of reading the bootstrap ConfigMap to the local Raft node."""
 
     lookup: RecordLookup
 
@@ -120,7 +123,7 @@ class ReportProblem(msgspec.Struct, frozen=True):
 
 
 class UpToDate(msgspec.Struct, frozen=True):
-    """The decision that this node has nothing to write or report."""
+    """The decision that this node does not need to update the bootstrap ConfigMap."""
 
 
 def decide_bootstrap(found: BootstrapConfigMap, node: BlankNode) -> InformNode | RecordWrite:

@@ -52,8 +52,9 @@ class TimeLimits:
         self._timeouts: Counter[RequestKey] = Counter()
         """The number of consecutive timeouts of each request."""
         self._running: set[asyncio.Timeout] = set()
-        """The timers of the requests in flight. `start_again` clears this set, so that older requests cannot lengthen
-        the timeouts that it has just reset.
+        """The timeout timers of the requests in flight.
+
+        `start_again` clears this set, so that older requests cannot lengthen the timeouts that it has just reset.
         """
 
     def limit_s(self, request: RequestKey) -> float:
@@ -79,7 +80,9 @@ class TimeLimits:
         del self._timeouts[request]
 
     def start_again(self) -> None:
-        """Reset all timeouts to their initial value, and limit the requests in flight to that much more time.
+        """Reset all request timeouts to the initial value, which is 2 seconds by default.
+
+        Requests that are already in flight get at most that long to finish.
 
         Call this when the member's role changes.
         """

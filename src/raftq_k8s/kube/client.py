@@ -41,8 +41,10 @@ _METADATA_LIST: Final = "application/json;as=PartialObjectMetadataList;g=meta.k8
 _REVIEW: Final = {"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview"}
 
 KEEP_ALIVE_S: Final = 80.0
-"""Seconds after which the client closes an idle connection. It is longer than the interval between pod checks, so that
-a new leader already has an open connection. It is shorter than the API server's idle timeout of 90 seconds.
+"""Seconds after which the client closes an idle connection.
+
+This is longer than the interval between pod checks, so that a new leader already has an open connection. It is shorter
+than the API server's idle timeout of 90 seconds.
 """
 
 if sys.platform == "darwin":
@@ -50,8 +52,11 @@ if sys.platform == "darwin":
 else:
     KEEP_IDLE: Final = socket.TCP_KEEPIDLE
 _PROBES: Final = {KEEP_IDLE: 8, socket.TCP_KEEPINTVL: 2, socket.TCP_KEEPCNT: 2}
-"""TCP keep-alive options. The kernel probes an idle connection after 8 seconds, and closes it 4 seconds later if the
-API server is gone. Otherwise, a new leader would wait for a response on a dead connection."""
+"""TCP keep-alive options for connections to the API server.
+
+The kernel probes an idle connection after 8 seconds, and closes it 4 seconds later if the API server is gone.
+Otherwise, a new leader would wait for a response on a dead connection.
+"""
 
 _Decoded = TypeVar("_Decoded")
 

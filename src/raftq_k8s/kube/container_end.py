@@ -26,12 +26,15 @@ import msgspec
 from raftq_k8s.kube.client import ObjectMeta
 
 _OVER: Final = ("PodCompleted", "PodFailed")
-"""Values of `reason` in a pod's `Ready` condition that show that the kubelet has terminated the pod. Only the kubelet
-writes them, and it records the containers' final states in the same update.
+"""The reasons in a pod's `Ready` condition that mean that the kubelet has terminated the pod.
+
+Only the kubelet writes them, and it records the containers' final states in the same update.
 """
 _SEEN: Final = ("Completed", "Error", "OOMKilled")
-"""Values of a terminated container's `reason` that show that the container runtime actually saw it exit. Other reasons,
-such as `ContainerStatusUnknown`, do not prove an exit.
+"""The termination reasons that prove that a container has exited.
+
+The container runtime reports them only if it saw the exit. Other reasons, such as `ContainerStatusUnknown`, are not
+proof.
 """
 _LOST_EXIT_CODE: Final = 255
 

@@ -68,8 +68,9 @@ from raftq_k8s.raft.types import MemberId, Term
 log = logging.getLogger(__name__)
 
 _MAX_ROUNDS: Final = 10
-"""Maximum number of read-or-write steps in one reconciliation. If they are not enough, the controller retries after a
-delay.
+"""Maximum number of attempts to update the EndpointSlices in one reconciliation.
+
+If they are not enough, the controller retries after a delay.
 """
 
 # --------------------------------------------------------------------------------------------------------------- rules
@@ -96,13 +97,13 @@ class OwnRoute(msgspec.Struct, frozen=True):
 
 
 class Serving(msgspec.Struct, frozen=True):
-    """Role in the direct route: this member is the leader, and should publish its address."""
+    """The state of a leader that should publish its pod's address in the EndpointSlices."""
 
     leader: LeaderAnnotations
 
 
 class Promoting(msgspec.Struct, frozen=True):
-    """Role in the direct route: this member is the leader, but its application is not yet serving as the leader.
+    """The state of a newly elected leader whose application is not ready for the leader's traffic yet.
 
     The EndpointSlices stay empty in the meantime.
     """
@@ -111,10 +112,13 @@ class Promoting(msgspec.Struct, frozen=True):
 
 
 class Following(msgspec.Struct, frozen=True):
-    """Role in the direct route: this member is not the leader, and may only remove addresses."""
+    """The state of a member that is not the leader. It may only remove addresses from the EndpointSlices."""
 
     withdrawn: frozenset[Uid] = frozenset()
-    """UIDs of the pods whose addresses this member should remove now, instead of leaving that to the next leader."""
+    """UIDs of the pods whose addresses this member should remove from the EndpointSlices.
+
+    The address of any other pod stays until the next leader replaces it.
+    """
 
 
 RouteRole: TypeAlias = Serving | Promoting | Following
@@ -187,12 +191,14 @@ class RouteTimings(RetryDelays, frozen=True):
 
     rejected_cap: float = 60.0
     leaderless: float = 5.0
-    """Seconds without a known leader after which a member removes its own address, or that of a deleted pod, from the
-    direct route.
+    """Seconds without a known leader after which a member removes a stale address from the EndpointSlices.
+
+    A member removes only its own address or that of a deleted pod.
     """
     recheck: float = 6.0
-    """Seconds after a change of leader at which the EndpointSlices are read again. This finds stale addresses, and
-    refreshes the cached slices so that the next leader can write without reading first.
+    """Seconds to wait after a change of leader before reading the EndpointSlices again.
+
+    This finds stale addresses, and refreshes the cached slices so that the next leader can write without reading first.
     """
     check: float = 600.0
     """Interval between checks of the EndpointSlices while nothing changes."""
@@ -223,14 +229,14 @@ class DirectRouteController:
         self._slices: dict[str, EndpointSlice] | None = None
         """The EndpointSlices by name, as the API last returned them, or `None` if they must be read again."""
         self._leadership: tuple[RouteRole, MemberId | None] | None = None
-        """The last observed pair of this member's role and the known leader. It is used to detect changes."""
+        """This member's role and the leader's name as last observed, used to detect changes."""
         self._may_be_routed = True
         """Whether an EndpointSlice may contain this pod's address, according to the latest API responses."""
         self._releasing = False
         self._lock = asyncio.Lock()
         self._loop = ControlLoop(log)
         self.pending = False
-        """Whether the EndpointSlices may not yet reflect the current Raft leadership."""
+        """Whether the EndpointSlices still need to be checked or updated, for example after a change of leader."""
 
     async def run(self) -> None:
         """Keep the direct route up to date until cancelled."""
@@ -264,7 +270,10 @@ class DirectRouteController:
             self._loop.wake()
 
     def _role(self, absent: Iterable[Uid] = ()) -> RouteRole:
-        """Return this member's role for the direct route. `absent` lists the pods that no longer exist."""
+        """Return whether this member should publish its address, wait for its application, or only remove addresses.
+
+        `absent` lists the pods that no longer exist.
+        """
         leading = serving_role(self._node, None)
         if isinstance(leading, Leading) and not self._releasing:
             promoted = self._application is None or self._application.promoted_in() == leading.term

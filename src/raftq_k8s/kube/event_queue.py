@@ -23,7 +23,7 @@ class _Event(NamedTuple):
 
 class EventQueue:
     def __init__(self, about: str) -> None:
-        """Create an empty queue. `about` completes the warning "cannot create a Kubernetes Event about ..."."""
+        """Create an empty queue. `about` names the topic of the Events in the warning about a failed request."""
         self._about = about
         self._waiting: asyncio.Queue[_Event] = asyncio.Queue(_MAX_WAITING)
         self._loop = ControlLoop(log)

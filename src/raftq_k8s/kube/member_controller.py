@@ -39,8 +39,9 @@ class MemberTimings(msgspec.Struct, frozen=True):
     retry: float = 0.5
     """Delay between attempts of `complete_scaling` to read the StatefulSet while the Kubernetes API is busy."""
     complete: float = 15.0
-    """Maximum seconds that a shutdown waits in `complete_scaling`. The wait matters because the cluster may lose its
-    quorum if a member exits before it has been removed.
+    """Maximum seconds that an agent delays its exit so that a scale-down can finish.
+
+    The wait matters because the cluster may lose its quorum if a member exits before it has been removed.
     """
 
 
@@ -95,7 +96,7 @@ class MemberController:
             await self._loop.rest(self._timings.check)
 
     async def complete_scaling(self) -> None:
-        """Wait until the members that a scale-down removes have left the cluster. Await this at the end of a shutdown.
+        """Delay this agent's exit until a scale-down in progress has finished. Await this at the end of a shutdown.
 
         If the scale-down removes this member, it requests its own removal. Otherwise, it keeps running while departing
         members are connected, because they may need its vote. This case arises when one upgrade both scales down and
@@ -106,11 +107,13 @@ class MemberController:
         """
         if self._node.status().cluster is None:
             return
-        waiting_for = "the Kubernetes API is busy"
+        waiting_for = "the Kubernetes API is busy or slow"
         try:
             async with asyncio.timeout(self._timings.complete):
                 statefulset = await self._read_statefulset_of_busy_api()
-                waiting_for = "there is no quorum, or the cluster is paused"
+                waiting_for = (
+                    "a member was not removed in time, possibly because there is no quorum or the cluster is paused"
+                )
                 if is_scaled_away(self._member, statefulset):
                     log.info("leaving the cluster because a scale-down of the StatefulSet removes this pod")
                     self._node.members.leave()
@@ -120,14 +123,14 @@ class MemberController:
                     await asyncio.sleep(_POLL_S)
         except TimeoutError:
             log.warning(
-                "cannot finish the scale-down check before shutdown: %s; if the StatefulSet was scaled down, the "
-                "leader will remove the surplus members later",
+                "shutting down without confirming that any scale-down is complete (%s); if the StatefulSet was scaled "
+                "down, the leader will remove the surplus members when it has a quorum and can read the StatefulSet",
                 waiting_for,
             )
         except KubeError as error:
             log.warning(
-                "cannot finish the scale-down check before shutdown: %s; if the StatefulSet was scaled down, the "
-                "leader will remove the surplus members later",
+                "shutting down without confirming that any scale-down is complete (%s); if the StatefulSet was scaled "
+                "down, the leader will remove the surplus members when it has a quorum and can read the StatefulSet",
                 error,
             )
 
@@ -169,7 +172,10 @@ class MemberController:
             return None
 
     async def _is_pod_leaving(self, name: MemberId) -> bool:
-        """Return whether the pod is gone or terminating. Until then, the scale-down may still be undone."""
+        """Return whether the pod is gone or terminating.
+
+        As long as it is neither, a scale-down may still be undone.
+        """
         try:
             return (await self._client.get_pod(name)).deletion_timestamp is not None
         except KubeNotFound:

@@ -22,8 +22,10 @@ from raftq_k8s.raft.types import MemberId, Term
 log = logging.getLogger(__name__)
 
 _MAX_LOOKS: Final = 60
-"""Maximum number of times that a new leader checks the Service's endpoints. The checks span about 2 minutes, because
-Kubernetes may need over a minute to resume updating endpoints after an API outage.
+"""Maximum number of times that a new leader checks whether the Service routes to its pod.
+
+The checks span about 2 minutes, because Kubernetes may need over a minute to resume updating endpoints after an API
+outage.
 """
 
 
@@ -47,7 +49,7 @@ class NewLeader:
         leads_in: Callable[[Term], bool],
         write_label_again: Callable[[], Awaitable[bool]],
     ) -> None:
-        """Prepare the steps that follow each election of this member.
+        """Set up the task that creates a Kubernetes Event and verifies the routing whenever this member is elected.
 
         `service` is the name of the Service that selects the leader label. `write_label_again` removes and reapplies
         the leader label, and returns `True` if the removal succeeded.
@@ -68,7 +70,10 @@ class NewLeader:
         self._labelled.put_nowait((term, uid))
 
     async def run(self) -> None:
-        """Create the Event and check the endpoints after each election of this member, until cancelled."""
+        """Each time this member is elected, create a Kubernetes Event and verify that the Service routes to its pod.
+
+        Run until cancelled.
+        """
         while True:
             term, uid = await self._labelled.get()
             await self._create_event(term, uid)

@@ -17,7 +17,7 @@ from raftq_k8s.node.handover import PodHealth
 from raftq_k8s.raft.types import MemberId
 
 _WATCH_DELAY_S: Final = 2.0
-"""Seconds that the watch gets to deliver a change before it is considered to have missed that change."""
+"""Seconds to wait for a watch event about a changed pod before assuming that the event was lost."""
 
 log = logging.getLogger(__name__)
 
@@ -40,7 +40,7 @@ class PodReadiness:
         self._listed_pods = listed_pods
         self._pods: dict[MemberId, WatchedPod] = {}
         self._changed: set[MemberId] = set()
-        """Pods for which the watch has delivered an event since the last list was requested."""
+        """Names of the pods that have had a watch event since the last request to list the pods."""
         self._events = 0
         self._listing = asyncio.Lock()
         self._loop = ControlLoop(log)

@@ -74,7 +74,7 @@ from raftq_k8s.leader_services.reason import Reason
 
 CALM_S: Final = 10.0
 PATIENCE_S: Final = 5.0
-"""Seconds to wait for a healthy replacement pod before a leader Service falls back to a last resort.
+"""Seconds for which a leader Service keeps routing to a missing or failed pod if no healthy pod can replace it.
 
 After this time, the address of a missing pod is removed, so that clients are refused instead of timing out (rule 1).
 Also, a ready pod may then become active even if its probes fail (rule 9).
@@ -91,7 +91,7 @@ LONG_SEARCH_S: Final = 10.0
 Little is lost by that, because Kubernetes also reports when a pod becomes ready.
 """
 _MAX_ASKED: Final = 16
-"""Maximum number of pods in one batch of concurrent probes. That is enough to find a standby."""
+"""Maximum number of pods that are probed concurrently in the search for a healthy standby."""
 
 
 class Rank(IntEnum):
@@ -120,7 +120,9 @@ class Lead(msgspec.Struct, frozen=True):
 
     @property
     def needs_quorum(self) -> bool:
-        """Whether the change is based on probe timeouts, and must therefore be confirmed by a Raft quorum.
+        """Whether this agent must confirm that it can reach a Raft quorum before it changes the route.
+
+        This is required if the change is based on probe timeouts.
 
         The timeouts could also mean that this agent is the one that is partitioned.
         """
@@ -146,9 +148,15 @@ class Seen(msgspec.Struct, frozen=True):
     age_s: float = 0.0
     """Seconds for which the leader Service has routed to the active pod."""
     written: int = 0
-    """The resourceVersion of the leader Service's EndpointSlices, used to tell which Service was updated last."""
+    """The highest resourceVersion of this Service's non-empty EndpointSlices, or 0 if there are none.
+
+    It shows which of a workload's leader Services was updated last.
+    """
     latest: "LatestRoute | None" = None
-    """The pod that all leader Services of this workload should route to, if any of them has a pod (rule 4)."""
+    """The pod that all leader Services of this workload should route to, or `None` if none of them has an endpoint.
+
+    See rule 4.
+    """
 
     @property
     def elsewhere(self) -> Uid | None:
@@ -185,7 +193,10 @@ def present(listed: Mapping[Uid, Candidate], evidence: PortEvidence) -> set[Uid]
 
 
 class Absence:
-    """Tracks how long the active pod has been missing, so that its address can be removed (rule 1)."""
+    """Tracks how long the active pod has been missing, so that its address can be removed from the Service.
+
+    See rule 1.
+    """
 
     def __init__(self) -> None:
         self._pod: Uid | None = None
@@ -220,7 +231,10 @@ class Arrivals:
         self._workloads = {name: self._workloads.get(name, self._looks) for name in set(pods.values())}
 
     def order(self, candidate: Candidate) -> tuple[int, int, str]:
-        """Return a sort key that prefers the newest workload, then the oldest pod, then the lowest name (rule 7)."""
+        """Return a key that sorts equally healthy pods by preference, with the best pod first.
+
+        The newest ReplicaSet or StatefulSet comes first, then the oldest pod, then the lowest name (rule 7).
+        """
         return -self._workloads[candidate.workload], self._pods[candidate.pod.uid], candidate.pod.name
 
 
@@ -260,11 +274,13 @@ class Decider:
         self._troubled_since: float | None = None
         """The time since which there has been no healthy active pod, or `None` if there is one."""
         self._unheard_since: float | None = None
-        """The time at which the active pod stopped being ready or accepting probes, or `None` if it does both."""
+        """The time at which the active pod became unready or first failed a probe. `None` while it is healthy."""
         self._others_asked_at = -math.inf
         self._turn = 0
         self._just_ready: set[Uid] = set()
-        """Newly ready pods, which are probed next if a firewall appears to drop all probes.
+        """UIDs of the pods that have recently become ready.
+
+        They are probed first while a firewall appears to drop all probes.
 
         A pod leaves this set when `_hidden_to_ask` takes it or when it is no longer ready. Ordinary probes do not
         remove it.
@@ -285,7 +301,7 @@ class Decider:
         self.evidence.keep(seen.listed)
 
     def lead_in(self, term: int) -> None:
-        """Discard earlier probe timeouts if this agent has just become the Raft leader of `term`.
+        """Record that this agent is the Raft leader in `term`. If the term is new, forget which probes have timed out.
 
         The Raft leader calls this before each reconciliation.
         """
@@ -335,7 +351,9 @@ class Decider:
         return [*dict.fromkeys([*due, *others])]
 
     def next_to_ask(self, now: float) -> list[Uid]:
-        """Return the standbys to probe immediately if the active pod has just become unready or stopped responding.
+        """Return the standby pods to probe if the active pod has just become unready or failed a probe.
+
+        Return an empty list otherwise.
 
         Call this after probing the pods from `first_to_ask`.
         """
@@ -358,7 +376,9 @@ class Decider:
         return self.spread(others)
 
     def introduction(self, now: float) -> list[Uid]:
-        """Return the pods that a Raft follower should probe: normally the active pod, until it has accepted a probe.
+        """Return the pods that this agent should probe while it is not the Raft leader.
+
+        Normally, it probes only the active pod, and stops once that pod has accepted a probe.
 
         The Raft leader and the active pod may be lost with the same node. The next Raft leader can distinguish a lost
         node from a firewall only if it has had a response from a pod before.
@@ -414,7 +434,7 @@ class Decider:
         return min(HIDDEN_S, max(PROBE_S, self.evidence.silent_s(now) / 2))
 
     def rest_s(self, now: float) -> float:
-        """Return the seconds to wait before probing again, unless a change in Kubernetes comes first."""
+        """Return the seconds until the pods should next be probed."""
         if self._troubled_since is not None:
             return SEARCH_S if now - self._troubled_since < LONG_SEARCH_S else 1.0
         if self.evidence.is_hidden(now):
@@ -456,7 +476,9 @@ class Decider:
                 return None
 
     def _follow(self, elected: Collection[Uid]) -> Decision | None:
-        """Return the decision to route to the pod that the workload has elected (rule 2).
+        """Return the decision to route to the pod that the workload has elected as its leader.
+
+        This implements rule 2.
 
         Return `None` if an elected pod is already active, or if no elected pod belongs to the source Service.
         """
@@ -464,7 +486,9 @@ class Decider:
         return Lead(min(listed), Reason.FOLLOWED) if listed and self.seen.leader not in listed else None
 
     def _believe_kubernetes(self, now: float) -> Decision | None:
-        """Fall back to a ready standby despite its failed probes, after 5 seconds without a healthy pod (rule 9).
+        """Choose a standby that Kubernetes reports as ready, even if its probes fail.
+
+        This is the last resort after 5 seconds without a healthy pod (rule 9).
 
         Return `None` if it is too early, if the active pod is itself ready, or if there is no ready standby.
         """
@@ -475,7 +499,9 @@ class Decider:
         return Lead(spares[0].pod.uid, self._reason(now)) if spares else None
 
     def _choose(self, now: float, *, is_gone: bool) -> Decision | None:
-        """Choose the active pod for a workload that does not elect its own leader (rules 3 to 8).
+        """Choose the active pod for a workload that does not elect its own leader.
+
+        This implements rules 3 to 8.
 
         Return `None` if no other pod should take over. `is_gone` is whether the active pod has been missing for so long
         that its address must be removed.

@@ -140,7 +140,9 @@ def followed_lease(service: Service | None) -> str | None:
 
 
 def check_source(leader_service: LeaderService, source: Service | None, *, has_own_pods: bool) -> None:
-    """Raise `InvalidService` if the source Service is missing or unsuitable, or if `has_own_pods` is true.
+    """Check the Service that the label `raftq.io/leader-of` refers to, and the leader Service's own selector.
+
+    Raises `InvalidService` if that Service is missing or unsuitable, or if `has_own_pods` is true.
 
     `has_own_pods` means that the leader Service's selector matches pods, so that Kubernetes itself adds endpoints.
     """
@@ -151,7 +153,9 @@ def check_source(leader_service: LeaderService, source: Service | None, *, has_o
             "to {raftq.io/direct: written-by-the-leader}, which matches no pod"
         )
     if source is None:
-        raise InvalidService(f"there is no Service {name} in this namespace: correct the label {SOURCE_LABEL}")
+        raise InvalidService(
+            f"there is no Service {name} in this namespace: create it, or correct the label {SOURCE_LABEL}"
+        )
     if SOURCE_LABEL in source.metadata.labels:
         raise InvalidService(
             f"the label {SOURCE_LABEL} refers to {name}, which is itself a leader Service: set the label to the "

@@ -31,7 +31,7 @@ def holder(identity: str, listed: Mapping[Uid, Candidate]) -> Uid | None:
 
 
 def election_holder(start: ElectionStarting | None, listed: Mapping[Uid, Candidate]) -> Uid | None:
-    """Return the pod in `listed` that holds a singleton's election, or `None` if there is no such pod."""
+    """Return the pod in `listed` that runs the singleton's program, or `None` if there is no such pod."""
     uid = Uid(start.container.partition("/")[0]) if start is not None else None
     if uid in listed:
         return uid
@@ -58,19 +58,23 @@ async def answering(check: FollowHttp, listed: Mapping[Uid, Candidate]) -> set[U
 
 
 def describe_holder(name: str, lease: Lease | None, source: str) -> str:
-    """Return a message that explains why a followed Lease does not identify a pod of the Service `source`."""
+    """Return the error message for a leader Service that follows a Lease but cannot find the holder's pod."""
     if lease is None:
-        return f"there is no Lease {name} in this namespace: correct the annotation {FOLLOW_ANNOTATION}"
+        return (
+            f"there is no Lease {name} in this namespace: start the program that creates it, or correct the "
+            f"annotation {FOLLOW_ANNOTATION}"
+        )
     if not lease.spec.holder_identity:
         return f"cannot determine the workload's leader, because the Lease {name} has no holder"
     return (
-        f"the holder of the Lease {name}, {lease.spec.holder_identity[:100]!r}, is not a pod of the Service {source}: "
-        "configure the program to use its pod name as the holder identity"
+        f"the holder of the Lease {name}, {lease.spec.holder_identity[:100]!r}, is not a pod of the Service {source}. "
+        "If that pod was deleted, wait for a new holder. Otherwise, check that the Service selects the pod, and that "
+        "the program uses its pod name as the holder identity"
     )
 
 
 def describe_election(name: str, start: ElectionStarting | None, source: str) -> str:
-    """Return a message that explains why a followed singleton does not identify a pod of the Service `source`."""
+    """Return the error message for a leader Service that follows a singleton but cannot find the singleton's pod."""
     if start is None:
         return (
             f"cannot determine the workload's leader, because the singleton {name} is not running in this namespace: "

@@ -20,7 +20,10 @@ from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role
 
 CHECK_S: Final = 300.0
-"""Seconds between checks for endpoints that former leader Services have left behind. A change triggers one sooner."""
+"""Seconds between checks for leftover endpoints of Services that were deleted or are no longer leader Services.
+
+A change triggers a check sooner.
+"""
 SETTLE_S: Final = 5.0
 """Seconds for which a leader Service keeps its endpoint after it is turned into an ordinary Service.
 
@@ -32,7 +35,7 @@ log = logging.getLogger(__name__)
 
 class LeftoverRoutes:
     def __init__(self, client: KubeClient, node: Raftq, release: str, pace: Pace) -> None:
-        """Create the cleaner for the namespace of `client`.
+        """Set up the removal of leftover endpoints in the namespace of `client`.
 
         `release` is `NAMESPACE/NAME` of the agents' StatefulSet.
         """
@@ -42,10 +45,13 @@ class LeftoverRoutes:
         self._pace = pace
         self._loop = ControlLoop(log)
         self._unlabelled: dict[str, float] = {}
-        """For each former leader Service that still has an endpoint, when it was first seen without its label."""
+        """The time at which each Service was first seen without the label `raftq.io/leader-of`, by Service name.
+
+        Only former leader Services that still have an endpoint are included.
+        """
 
     def check(self) -> None:
-        """Trigger an immediate check for endpoints that former leader Services have left behind.
+        """Trigger a check for leftover endpoints of Services that were deleted or are no longer leader Services.
 
         Call this when a leader Service is deleted or loses its label. Also call it when this agent's role changes,
         because a Service may have changed while there was no Raft leader.
@@ -53,7 +59,7 @@ class LeftoverRoutes:
         self._loop.wake()
 
     async def run(self) -> None:
-        """Remove the endpoints that former leader Services have left behind, until cancelled."""
+        """Remove leftover endpoints of Services that were deleted or are no longer leader Services, until cancelled."""
         while True:
             await self._pace.turn()
             self._loop.start_round()
@@ -77,7 +83,9 @@ class LeftoverRoutes:
             await self._loop.rest(delay_s)
 
     async def _empty(self) -> float:
-        """Empty the EndpointSlices of former leader Services. Return the seconds until the next one is due.
+        """Empty the EndpointSlices of former leader Services.
+
+        Return the seconds until another slice must be emptied, or infinity if none is waiting.
 
         The slices are read before the Services. If a Service is recreated in the meantime and its controller changes
         the slices, the write from here fails with a conflict.

@@ -51,7 +51,8 @@ class NamespaceView:
         self._slices: dict[str, EndpointSlice] = {}
         self._leases: dict[str, Lease] = {}
         self._lists: dict[int, set[tuple[type[Watched], str]]] = {}
-        """For each list request in flight, the kinds and names of the objects that have changed since it was sent."""
+        """The objects that have changed while a list request is in flight, as `(kind, name)` pairs by request number.
+        """
         self._list_count = 0
 
         self._index: defaultdict[str, list[EndpointSlice]] | None = None
@@ -159,7 +160,10 @@ class NamespaceView:
             changed.add((kind, name))
 
     def _led_by(self, source: str) -> list[str]:
-        """Return the leader Services whose label, or whose current endpoint, refers to the Service `source`."""
+        """Return the names of the leader Services that choose their active pod from the Service `source`.
+
+        This includes a leader Service whose label has changed since its active pod was chosen from `source`.
+        """
         return [
             name
             for name in (each.metadata.name for each in self.leader_services)
@@ -228,7 +232,7 @@ class NamespaceView:
         kind: type[_Object],
         is_asked: Callable[[_Object], bool] = lambda each: True,
     ) -> tuple[_Object, ...]:
-        """Await a list request, replace the matching objects in `known` with its result, and return the result.
+        """Update the cache `known` with the result of a list request, and return the listed objects.
 
         Objects that changed while the request was in flight are left alone. Their cached state is either newer than the
         list, or will be followed by a newer watch event.
@@ -261,8 +265,8 @@ def describe(error: KubeError, namespace: str) -> str:
     if isinstance(error, KubeForbidden):
         return (
             f"the agents lack the RBAC permission to read the namespace: add {namespace} to the chart value "
-            "leaderServices.namespaces. If it is already listed, the namespace has probably been deleted: create it, "
-            "and apply the chart again"
+            "leaderServices.namespaces. If it is already listed, create the namespace if it was deleted, and apply "
+            "the chart again to restore the permission"
         )
     if isinstance(error, KubeRejected):
         return f"the Kubernetes API rejected a request of the agents: {error}"

@@ -28,7 +28,7 @@ class Pace:
         self._turn = asyncio.Lock()
 
     async def turn(self) -> None:
-        """Wait until the rate limit allows the caller to reconcile a change."""
+        """Wait until the rate limit allows another reconciliation."""
         async with self._turn:
             await asyncio.sleep(_PAUSE_S)
 

@@ -35,7 +35,10 @@ import msgspec
 from raftq_k8s.kube.client import Uid
 
 CLOSED_PORT: Final = 9
-"""The `discard` port, on which no container is expected to listen. A refusal from it shows that the pod is up."""
+"""A TCP port on which no container is expected to listen (the `discard` port).
+
+If a pod refuses a connection to this port, its node is still running.
+"""
 TIMEOUT_S: Final = 0.2
 """Timeout of a probe, in seconds. Within a cluster, a response takes a few milliseconds."""
 LOST_AFTER_S: Final = 0.7
@@ -97,7 +100,7 @@ class PortEvidence:
         self._pods = {uid: self._pods[uid] for uid in listed if uid in self._pods}
 
     def forget_silence(self) -> None:
-        """Discard past probe timeouts, so that the time without a response is measured from the next probe."""
+        """Reset the timers that measure how long the pods have been unresponsive."""
         self._silent_since = None
         for pod in self._pods.values():
             pod.silent_since = None
@@ -144,7 +147,7 @@ class PortEvidence:
         return 0.0 if self._silent_since is None else now - self._silent_since
 
     def deciding_attempt_at(self, uid: Uid) -> float | None:
-        """Return the time at which to probe an unresponsive pod to detect a lost node as early as possible.
+        """Return when to probe an unresponsive pod again, so that the loss of its node is detected without delay.
 
         That probe times out just as the pod has been unresponsive for `LOST_AFTER_S`. Return `None` if the pod responds
         or that probe has already been made.
@@ -165,7 +168,9 @@ class PortEvidence:
         return pod is not None and pod.port is Attempt.ANSWERED
 
     def is_silent(self, uid: Uid) -> bool:
-        """Return whether both a pod's own port and `CLOSED_PORT` failed to respond when they were last probed.
+        """Return whether a pod is completely unresponsive.
+
+        That is the case if the last probes of its own port and of `CLOSED_PORT` both got no TCP response.
 
         A pod that has never been probed also counts as silent.
         """
@@ -173,7 +178,10 @@ class PortEvidence:
         return pod is None or (pod.port is Attempt.SILENT and pod.closed_port is Attempt.SILENT)
 
     def state(self, uid: Uid, now: float) -> PortState:
-        """Classify a pod by its probe results, according to the table in this module's docstring."""
+        """Return the state of a pod according to its probe results.
+
+        The table in this module's docstring lists the cases.
+        """
         pod = self._pods.get(uid)
         if pod is None or pod.port is None:
             return PortState.NOT_ASKED

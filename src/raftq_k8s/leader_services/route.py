@@ -133,7 +133,10 @@ def write_order(slices: Iterable[EndpointSlice]) -> int:
 
 
 def check_release(found: EndpointSlice, own: str) -> None:
-    """Raise `InvalidService` if another Helm release manages the EndpointSlice (rule 4)."""
+    """Raise `InvalidService` if another raftq installation manages the EndpointSlice.
+
+    This implements rule 4.
+    """
     release = found.metadata.annotations.get(RELEASE_ANNOTATION, own)
     if release != own:
         name = found.metadata.name
@@ -145,7 +148,9 @@ def check_release(found: EndpointSlice, own: str) -> None:
 
 
 def check_term(found: EndpointSlice, leader: LeaderAnnotations) -> None:
-    """Raise `InvalidService` if the EndpointSlice is annotated with this cluster's ID and a term above the leader's.
+    """Raise `InvalidService` if the EndpointSlice's term annotation is higher than the leader's Raft term.
+
+    Annotations that another raftq cluster wrote are ignored.
 
     Call this only on a leader that is certain to be the latest one. A higher term then cannot come from a newer leader,
     and by rule 3 it would block updates of the slice permanently.

@@ -76,13 +76,16 @@ from raftq_k8s.node.serving_role import Leading, serving_role
 from raftq_k8s.timestamp import rfc3339, seconds_since
 
 UNCLEAR_AFTER_S: Final = 15.0
-"""Seconds for which a workload with its own election may have no single leader before a problem is reported.
+"""Seconds to wait before reporting that a workload's own election has no leader, or more than one.
 
 A normal election can take this long, because a Kubernetes Lease usually lasts 15 seconds.
 """
 _QUORUM_S: Final = 1.0
 _MAX_ROUNDS: Final = 4
-"""Maximum number of passes to apply one routing decision. A new EndpointSlice needs three: create, write and verify."""
+"""Maximum number of attempts to update the EndpointSlices for one routing decision.
+
+A new EndpointSlice needs three: create, write and verify.
+"""
 
 log = logging.getLogger(__name__)
 
@@ -129,7 +132,7 @@ class ServiceController:
         self._problem: str | None = None
         self._advice: str | None = None
         self._is_told = False
-        """Whether the current problem needs no further Event: this agent created one, or another agent leads."""
+        """Whether the current problem has been reported, or is left to another agent that is the Raft leader."""
         self._is_changed = True
         """Whether the Kubernetes objects or this agent's role may have changed since the last reconciliation."""
         self._decider = Decider()
@@ -161,7 +164,7 @@ class ServiceController:
             except KubeForbidden as error:
                 self._is_changed = True
                 self._report(
-                    f"cannot write the EndpointSlices of this leader Service: {error}. If an RBAC permission is "
+                    f"cannot update the EndpointSlices of this leader Service: {error}. If an RBAC permission is "
                     "missing, apply the chart again"
                 )
                 delay_s = self._loop.retry_delay(0.1, 30.0)
@@ -251,7 +254,10 @@ class ServiceController:
         return definition
 
     def _look(self, definition: LeaderService, slices: Iterable[EndpointSlice]) -> None:
-        """Pass the current pods and endpoint from `slices` to the `Decider`. May raise `InvalidService`."""
+        """Update the `Decider` with the available pods and the active pod, as the EndpointSlices `slices` show them.
+
+        May raise `InvalidService`.
+        """
         slices = tuple(slices)
         self._routes = {
             each.metadata.name: each
@@ -412,7 +418,9 @@ class ServiceController:
         self._view.changed(await send(self._client, write))
 
     async def _remove_outlived(self) -> float | None:
-        """Remove the endpoint of a pod that is gone, in case normal reconciliation cannot do so.
+        """Remove the leader Service's endpoint if its pod no longer exists.
+
+        This is a fallback for when normal reconciliation cannot run.
 
         The Raft leader does this if the Service is invalid, and any agent does it after 5 seconds without a Raft
         leader. Return the seconds until the next check, or `None` to wait for a change.

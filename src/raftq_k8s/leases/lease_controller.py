@@ -68,9 +68,9 @@ class LeaseController:
         self._doubt = _UNREAD
         """The reason why the last check could not prove that the holder has exited."""
         self._release: Proof | None = None
-        """Proof of the holder's exit, set once this agent has released the Lease or may have done so.
+        """The evidence on which this agent released the Lease, or `None` if it has not released it.
 
-        The release is uncertain if the write got no response.
+        It is also set if the write got no response, because the write may still have taken effect.
         """
         self._shown_pod: PodRecord | None = None
         """The holder's pod from the latest watch event. It is used if the pod is deleted before it can be read."""

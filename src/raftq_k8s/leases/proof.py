@@ -89,7 +89,7 @@ class HeldLease(msgspec.Struct, frozen=True):
 
 
 class Refusal(StrEnum):
-    """The reason why a recorded container exit cannot be attributed to the holder of a Lease."""
+    """The reason why raftq cannot be sure that the holder of a Lease has exited, even if a container has exited."""
 
     NO_POD = "no-pod"
     UNSUPPORTED = "unsupported"
@@ -110,10 +110,13 @@ class Holder:
         self.identity = identity
         self.settled_at_s = now_s + SETTLED_S
         self.witnessed: set[str] = set()
-        """The IDs of the pod's containers that were seen running at least `SETTLED_S` after this holder appeared."""
+        """The IDs of the containers that were seen running while this holder had the Lease.
+
+        Observations in the first `SETTLED_S` seconds do not count, because the pod's status may be out of date.
+        """
 
     def look(self, pod: PodRecord, asked_at_s: float) -> None:
-        """Add the pod's running containers to `witnessed`.
+        """Record which of the pod's containers are running, in `witnessed`.
 
         `asked_at_s` is when `pod` was requested from the Kubernetes API. Do nothing if that was before `settled_at_s`,
         because the pod's status may still show a container that had already exited.
@@ -154,7 +157,7 @@ def prove_end(lease: HeldLease, pod: PodRecord | None, container: str | None, wi
             if not _is_drawn_anew(lease, pod):
                 raise Unproven(
                     Refusal.KEPT_IDENTITY,
-                    f"{each}, but the restarted container uses the same holder identity and may already hold the Lease",
+                    f"{each}, but it may have restarted with the same holder identity and may hold the Lease again",
                 )
             _check_instance(each, acquired, witnessed)
     last = max(proofs, key=lambda each: _finished(each.end))
@@ -193,8 +196,9 @@ def _pod_of_holder(lease: HeldLease, pod: PodRecord | None, container: str | Non
     if pod is None:
         raise Unproven(
             Refusal.NO_POD,
-            f"cannot find the pod of the Lease holder {lease.spec.holder_identity[:100]!r}: use the pod name as the "
-            "holder identity. If the pod is in another namespace, set the field pods in the chart value releaseLeases",
+            f"cannot find the pod of the Lease holder {lease.spec.holder_identity[:100]!r}. If the pod was deleted, "
+            "the Lease expires normally. If the pod is in another namespace, set the field pods in the chart value "
+            "releaseLeases. Otherwise, make the program use its pod name as the holder identity",
         )
     name, spec = pod.metadata.name, pod.spec
     if spec.host_network or spec.hostname or spec.hostname_override:
@@ -245,6 +249,6 @@ def _check_instance(proof: Proof, acquired: datetime, witnessed: Collection[str]
     if proof.end.container_id not in witnessed:
         raise Unproven(
             Refusal.HELD_BRIEFLY,
-            f"{proof}, but the agent had observed it as the holder for less than {SETTLED_S:g} s. That is too short to "
-            "rule out that a restarted container holds the Lease",
+            f"{proof}, but a restarted container may hold the Lease. To rule that out, the agent must have seen the "
+            f"old container running at least {SETTLED_S:g} s after the holder appeared",
         )
