@@ -43,7 +43,7 @@ WriteReceipt: TypeAlias = Receipt | BootstrapReceipt | SnapshotReceipt
 
 
 class LoadStateChunk(msgspec.Struct, frozen=True, gc=False, tag="own-snapshot"):
-    """Request to read one chunk of the snapshot at `index` from the volume, in order to restore this node's state."""
+    """Request to read one chunk of a snapshot from the volume, so that this node can restore its state from it."""
 
     index: Index
     offset: int

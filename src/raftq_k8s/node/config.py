@@ -22,7 +22,7 @@ _MIN_MESSAGE_BYTES = 4096
 
 _PERSIST_AGENT_SNAPSHOT_BOUNDS = SnapshotBounds(after_bytes=1 << 16, after_entries=256)
 _PERSIST_AGENT_KEPT_ENTRIES = 64
-"""Number of log entries that compaction keeps before the snapshot's index when a `PersistAgent` is used.
+"""Number of log entries to keep although a snapshot already covers them, if a `PersistAgent` is the storage.
 
 The number is small because every `persist` call writes all remaining entries.
 """
@@ -91,14 +91,14 @@ class NodeConfig(msgspec.Struct, frozen=True):
     http_address: str
     max_command_bytes: int
     session_clock_interval: Milliseconds = 5_000.0
-    """Milliseconds between the log entries with which the leader advances the clock that expires client sessions."""
+    """Milliseconds between the leader's updates of the replicated clock that expires client sessions."""
     snapshots: SnapshotBounds = DEFAULT_SNAPSHOT_BOUNDS
     volume: str = "the volume"
     """Location of the volume, for log messages."""
 
 
 class TransportLimits(msgspec.Struct, frozen=True):
-    """The Raft settings and the maximum command size that suit one kind of transport."""
+    """The Raft settings and the maximum command size to use with a particular transport."""
 
     raft: RaftConfig
     max_command_bytes: int
@@ -113,7 +113,7 @@ def stream_limits(options: RaftqOptions) -> TransportLimits:
 
 
 def event_bus_limits(options: RaftqOptions) -> TransportLimits:
-    """Return the Raft settings and the maximum command size for sending messages as JSON events.
+    """Return the Raft settings and the maximum command size for a node whose messages travel as JSON events.
 
     The event bus may reorder messages, so only one `AppendEntries` message may be in flight.
 

@@ -1,4 +1,4 @@
-"""`Driver`, the logic of one node: it decides in which order to persist, send, apply and answer.
+"""`Driver`, the logic of one node: it decides when to write to disk, send messages, apply entries and answer clients.
 
 The driver has no clock and does no I/O. Its caller is `RunningNode`, or the simulator in tests. The caller reports each
 event by calling a method, and then carries out the work that `next_actions` returns. A command is reported as
@@ -6,9 +6,6 @@ successful only after it has been committed and applied.
 
 A new node takes no part in Raft until it has a bootstrap record (the cluster's initial configuration). It creates that
 record or adopts it from elsewhere, and then writes it to stable storage. From then on, `consensus` is set.
-
-Before bootstrap, a node takes no part in Raft. It only performs handshakes until it has decided on or adopted a
-bootstrap record and written that record to stable storage. From then on `consensus` is set.
 
 `trace.py` records every call that changes the driver, so the arguments of these calls must be passed by position.
 """
@@ -60,10 +57,10 @@ from raftq_k8s.state.machine import StateMachine
 from raftq_k8s.storage.volume import DiskSpace
 
 MAX_MERGED_BYTES: Final = 4 << 20
-"""Limit on the bytes that JSON merge patches may read and write during one call of `next_actions`.
+"""Bytes of JSON that a node processes for merge patches before it pauses applying the log to do other work.
 
-Once it is reached, the remaining entries are applied in the next call. This keeps a batch of large patches from
-delaying heartbeats.
+The limit applies to each call of `next_actions`, and the remaining entries are applied in the next call. This keeps a
+batch of large patches from delaying heartbeats.
 """
 
 
@@ -89,9 +86,9 @@ class Driver:
         self._state = state
         self._connected = connected
         self._reported_full = False
-        """Whether the disk was full when its state was last logged and announced to the peers."""
+        """Whether this node last told its peers that its disk is full."""
         self._resign_at: Instant = FOREVER
-        """Time of the next attempt to transfer leadership because the disk is full, or `FOREVER` if it is not."""
+        """When this node should next try to give up leadership because its disk is full. `FOREVER` if it has space."""
         self._proposals = PendingProposals(
             member,
             config.max_command_bytes,
@@ -511,7 +508,7 @@ class Driver:
         self._reads.applied(self.applied_index)
 
     def _resign_if_disk_full(self, consensus: Consensus, now: Instant) -> None:
-        """Start transferring leadership to a voter with free space if this node is the leader and its disk is full.
+        """If this node is the leader and its disk is full, start transferring leadership to a voter with free space.
 
         This node remains the leader if there is no such voter, or if the cluster is paused. It then still serves reads
         and accepts commands that need almost no space, such as deleting a key.

@@ -16,7 +16,7 @@ from raftq_k8s.raft.types import Instant, MemberId
 from raftq_k8s.storage.volume import Volume
 
 DriverEvent: TypeAlias = Callable[[Instant], None]
-"""A queued call of a `Driver` method. The only argument that remains to be passed is the current time."""
+"""A queued call of a `Driver` method. It takes the current time as its only argument."""
 
 
 class PeerIO:

@@ -37,7 +37,9 @@ from raftq_k8s.raft.types import MemberId
 FIRST_BACK_OFF_S: Final = 10.0
 MAX_BACK_OFF_S: Final = 600.0
 CALM_S: Final = 600.0
-"""Seconds without a handover, counted from the end of the last wait, after which the back-off is reset.
+"""Seconds without a leadership handover after which the back-off between handovers is reset.
+
+The time counts from the end of the last back-off delay.
 
 This value and `MAX_BACK_OFF_S` are twice the kubelet's longest restart back-off (five minutes). If an application needs
 even longer to recover from a role change, leadership may move repeatedly.
@@ -48,7 +50,7 @@ STARTUP_S: Final = 10.0
 The value is the default period of a Kubernetes readiness probe.
 """
 ROLE_CHANGE_S: Final = 90.0
-"""Seconds allowed for a pod's readiness to reflect a change between leader and follower.
+"""Seconds that a pod's readiness is assumed to lag behind when the pod gains or loses leadership.
 
 The value allows 60 seconds for the application to learn its role, plus 30 seconds for three failed probes.
 """
@@ -73,7 +75,10 @@ class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
     """Seconds since the leader's pod was last Ready. Infinite if this process has never seen it Ready."""
     leader_for_s: float = math.inf
     member_for_s: float = math.inf
-    """Seconds since the oldest leader change that this process remembers, usually the time since it joined."""
+    """Approximate number of seconds for which this process has been part of the cluster.
+
+    It is measured from the oldest leader change that the process remembers.
+    """
 
     @property
     def was_elected_unready(self) -> bool:
@@ -143,7 +148,7 @@ def find_cause(leader: LeaderHealth) -> TransferCause | None:
 def decide_handover(
     leader: LeaderHealth, peers: Sequence[Peer], handover_ages_s: Iterable[float]
 ) -> HandOver | Stay | None:
-    """Decide whether an unhealthy leader hands over to one of `peers` or remains the leader.
+    """Decide whether an unhealthy leader should transfer its leadership, and to which of `peers`.
 
     Return `None` if the leader is healthy. `handover_ages_s` contains the seconds since each recent handover in the
     cluster.

@@ -112,7 +112,8 @@ class FailoverHistory:
         """Why this node started its most recent leadership transfer. It is used only for the failover history."""
         self._durations = durations
         self._failovers: deque[Failover] = deque(maxlen=MAX_FAILOVERS)
-        """The recorded failovers, oldest first. Here `at` is a reading of the node's clock, not wall-clock time."""
+        """The recorded failovers, oldest first. Their `at` fields use a monotonic clock, not wall-clock time.
+        """
 
     def recent(self, now: Instant, time_s: float) -> tuple[Failover, ...]:
         """Return the latest failovers, newest last. `time_s` is the current time in seconds since the epoch."""
@@ -121,7 +122,7 @@ class FailoverHistory:
         )
 
     def message_received(self, message: Message, leadership: LeadershipState, now: Instant) -> None:
-        """Update what is known about the leader from a received Raft message.
+        """Note from a received Raft message that the leader is alive, or that a leadership transfer has begun.
 
         `leadership` is the Raft state after the message was processed. The commit index in a new leader's first message
         is recorded immediately, because those entries are applied before `leadership_changed` is called.
@@ -143,7 +144,7 @@ class FailoverHistory:
             self._leader_seen_at, self._reason = now, "connection-lost"
 
     def applied(self, index: Index, term: Term) -> None:
-        """Record that the log was applied up to `index`, and set `caught_up` if this node has caught up.
+        """Set `caught_up` if this node, having applied the log up to `index`, has caught up with the leader.
 
         To catch up, the node must have applied the log up to the leader's commit index, including an entry from the
         leader's own term. The second condition is needed because a new leader's commit index may be outdated until it

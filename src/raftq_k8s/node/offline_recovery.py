@@ -89,7 +89,9 @@ class RecoveredCluster(msgspec.Struct, frozen=True):
     cluster: ClusterId
     term: Term
     index: Index
-    """Log index at which the new cluster starts. It is far above the last index of the original volume or backup."""
+    """Log index at which the new cluster starts. It is deliberately much higher than the last index of the recovered
+    data.
+    """
 
 
 def recover(volume: Volume, old: ClusterId, new: ClusterId) -> RecoveredCluster:

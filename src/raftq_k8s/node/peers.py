@@ -1,4 +1,4 @@
-"""What this node knows about its peers from their handshakes, such as their HTTP addresses and whether disks are full.
+"""Tracks what the peers report in their handshakes, such as their HTTP addresses and whether their disks are full.
 
 The number of remembered non-members is limited, so that peers with made-up names cannot fill the memory or the log.
 """
@@ -25,15 +25,21 @@ class KnownPeers:
         self._boots: dict[MemberId, BootId] = {}
         """Boot ID of the most recently accepted process of each member. A different ID shows that it has restarted."""
         self._rejections: dict[MemberId, str] = {}
-        """For each peer, the kind of its last logged handshake rejection. Empty if the peer has been accepted since."""
+        """Why each peer's connection was last rejected, kept to avoid repeating log messages.
+
+        The value is an empty string if the peer has been accepted since.
+        """
 
     @property
     def can_add(self) -> bool:
-        """Whether another non-member may be remembered. This is true while fewer than `MAX_UNKNOWN_PEERS` are known."""
+        """Whether there is room to track a peer that is not a member. The limit is `MAX_UNKNOWN_PEERS` peers in all."""
         return len(self.hellos) < MAX_UNKNOWN_PEERS
 
     def add_hello(self, hello: Hello) -> None:
-        """Store a peer's handshake message, unless the stored one is from a newer process that uses the same volume."""
+        """Store a peer's handshake message.
+
+        The message is ignored if one from a newer process that uses the same volume is already stored.
+        """
         process = hello.identity
         known = self.hellos.get(process.member)
         if (
@@ -50,7 +56,7 @@ class KnownPeers:
         return peer in self._pending
 
     def handshake_finished(self, result: PeerAccepted | PeerRejected) -> str | None:
-        """Record that a peer was accepted or rejected, and return a log message if that is news.
+        """Record that a peer's connection was accepted or rejected. Return a message to log, or `None`.
 
         A message is returned for a new kind of rejection, and for accepting a previously rejected peer. No more
         messages are returned once `MAX_UNKNOWN_PEERS` different peers have been rejected.
@@ -68,7 +74,7 @@ class KnownPeers:
         return f"accepted a connection from {member} after rejecting its earlier attempts"
 
     def accepted(self, identity: Identity) -> bool:
-        """Record that a member passed the handshake. Return whether it has restarted since its previous one."""
+        """Record that a member's connection was accepted. Return whether it restarted since it last connected."""
         replaced = self._boots.setdefault(identity.member, identity.boot) != identity.boot
         self._boots[identity.member] = identity.boot
         hello = self.hellos.get(identity.member)
@@ -86,7 +92,7 @@ class KnownPeers:
         return self._pending.get(peer)
 
     def forget(self, peer: MemberId) -> None:
-        """Forget the boot ID and the HTTP address of a peer. Call this when a non-member disconnects."""
+        """Delete the stored process ID (boot ID) and HTTP address of a disconnected peer that is not a member."""
         self._boots.pop(peer, None)
         self._http_addresses.pop(peer, None)
 

@@ -35,7 +35,7 @@ The limit bounds memory use while there is no leader. Further commands are rejec
 """
 
 _MAX_KNOWN_FORWARDS = 4096
-"""Number of forwarded commands that the receiver remembers in order to recognize and ignore duplicates."""
+"""Maximum number of recently received forwarded commands that a node remembers, to detect duplicates."""
 
 _NO_REQUEST_ID = -1
 
@@ -47,7 +47,7 @@ class Proposal(msgspec.Struct, frozen=True, gc=False):
     command: bytes
     deadline: Instant
     only_in: Term | None = None
-    """If set, the command may enter the log only in this term, and only with this node as the leader."""
+    """If set, the command is rejected unless this node is the leader in exactly this Raft term."""
 
 
 class ForwardOrigin(msgspec.Struct, frozen=True, gc=False):
@@ -102,13 +102,13 @@ class PendingProposals:
         """Min-heap of the commands' deadlines. A finished command is removed only when it reaches the top."""
         self._waiting: dict[Token, Proposal] = {}
         self._bound_to_term: dict[Token, Term] = {}
-        """For each pending command that has `only_in` set, the only term in which it may enter the log."""
+        """The required Raft term (`Proposal.only_in`) of each pending command that has one."""
         self._waiting_forwards: deque[tuple[ForwardOrigin, bytes]] = deque()
         self._known_forwards: dict[ForwardOrigin, None] = {}
         self._forgotten_request_ids: dict[MemberId, int] = {}
-        """For each peer, the highest request ID that was evicted from `_known_forwards`.
+        """For each peer, the highest request ID that has been dropped from the duplicate detection cache.
 
-        Requests up to this ID are ignored, because they may be duplicates.
+        That cache is `_known_forwards`. Requests up to this ID are ignored, because they may be duplicates.
         """
         self._proposed: dict[Index, tuple[_Proposed, ...]] = {}
         """The commands that this node has appended to the log and that are not committed yet, by log index.
@@ -245,7 +245,7 @@ class PendingProposals:
         return is_quorum(others, configuration) and not is_quorum(set(others).difference(full), configuration)
 
     def _return_to_waiting(self, batch: _Batch) -> None:
-        """Put this node's own commands back in the queue after `batch` could not be appended to the log.
+        """Requeue the commands in `batch` for a retry, after they could not be appended to the log.
 
         Commands that a peer forwarded are rejected as `not-leader` instead, because a command is never forwarded twice
         in a row.
@@ -286,7 +286,7 @@ class PendingProposals:
     # --------------------------------------------------------------------------------------------------------- outcomes
 
     def committed(self, index: Index, term: Term, result: ProposalOutcome | None) -> None:
-        """Report the outcome of the commands that were proposed at `index`, now that this index has been applied.
+        """Complete the pending commands at log index `index`, after the entry at that index has been applied.
 
         A command that was proposed in `term` gets `result`. Any other was overwritten, and is rejected. `result` is
         `None` if the entry is a no-op.
@@ -296,7 +296,7 @@ class PendingProposals:
             self.resolve(proposed.origin, outcome)
 
     def covered_by_snapshot(self, index: Index) -> None:
-        """Report an unknown outcome for all commands that were proposed at or before `index`.
+        """Fail the pending commands at or before log index `index` with the outcome "unknown".
 
         Call this when a snapshot from the leader replaces that part of the log. The snapshot does not show which of the
         commands took effect.
@@ -367,7 +367,7 @@ class PendingProposals:
                 self._give_up(token)
 
     def _give_up(self, token: Token) -> None:
-        """Stop waiting for a command. Reject it if it was still queued, and otherwise report an unknown outcome."""
+        """Stop waiting for a command, and report its outcome as rejected (if it was still queued) or unknown."""
         request_id = self._request_id_of.get(token)
         if request_id is not None:
             self._take_forwarded(request_id)
@@ -455,7 +455,7 @@ class SessionClock:
         self._pending: Index | None = None
 
     def set_term(self, term: Term | None, now: Instant) -> None:
-        """Restart the measurement of elapsed time if `term` differs from the previous call.
+        """Start, restart or stop the clock that expires client sessions. Do nothing if `term` has not changed.
 
         Pass the current term if this node is the established leader and there are client sessions. Otherwise pass
         `None`, which stops the clock.
@@ -466,7 +466,9 @@ class SessionClock:
             self._pending = None
 
     def propose_if_due(self, consensus: Consensus, now: Instant) -> None:
-        """Append an `AdvanceTime` command to the log if the interval has passed and no such command is pending.
+        """Advance the clock that expires client sessions, if that is due, by appending `AdvanceTime` to the log.
+
+        This is due once per interval, but not while the previous `AdvanceTime` command is pending.
 
         If the command is rejected, the next one includes the unreported time, up to a total of two intervals.
         """

@@ -48,7 +48,7 @@ _log = logging.getLogger(__name__)
 
 
 class _Stage(Enum):
-    """How far the application has taken the node: not started, started or stopped.
+    """The lifecycle stage of a node: not started, started or stopped.
 
     A fatal error does not change the stage. `RunningNode.is_stopped` covers that case.
     """
@@ -56,7 +56,10 @@ class _Stage(Enum):
     UNSTARTED = auto()
     """The node can be started. Either no start was attempted, or the last attempt could not open the volume."""
     STARTED = auto()
-    """`serviceStarted` was dispatched and cannot be repeated, even if startup failed after opening the volume."""
+    """The node was told to start, and cannot be started a second time.
+
+    This also holds if startup failed after the volume was opened.
+    """
     STOPPED = auto()
     """The node was stopped and cannot be started again. A startup that is still in progress is undone."""
 
@@ -143,7 +146,10 @@ class Raftq:
         return self._node
 
     def get_followers(self) -> list[RaftNode]:
-        """Return the other nodes that `ackNode` has reported as present, whatever their role."""
+        """Return the other nodes that the application has reported as present with `ackNode` events.
+
+        The result includes the leader, if that is another node.
+        """
         return [node for node in self._known_nodes.values() if node.time]
 
     def get_data(self) -> Any:
@@ -231,8 +237,8 @@ class Raftq:
     def _receive_event(self, event: RaftEvent, message: object) -> None:
         if self._event_bus_transport is None:
             raise errors.BadMessage(
-                "cannot dispatch a Raft message as an event, because this node was created with a transport that "
-                "delivers those messages"
+                "cannot dispatch a Raft message as an event: this node receives Raft messages through its own "
+                "transport; to deliver them as events, create the node without a transport"
             )
         if self._running is None:
             return  # other nodes started earlier; they repeat their messages
@@ -317,7 +323,7 @@ class Raftq:
             await self.read(timeout_s)
 
     async def next_applied(self, index: Index) -> Index:
-        """Wait until this node has applied the log beyond `index`. Returns the applied index."""
+        """Wait until this node has applied a log entry after `index`, and return the last applied index."""
         running = self._running or errors.raise_not_started()
         while running.driver.applied_index <= index:
             await running.wait(running.applied_waiters)
@@ -365,17 +371,21 @@ class Raftq:
         leader: TransferOutcome = await running.request(start, target, timeout_s, None)
         if leader is None:
             raise errors.TransferFailed(
-                f"{target or 'the chosen voter'} did not become the leader before the leadership transfer timed out"
+                f"the leadership transfer to {target or 'another voter'} failed or timed out; check which member is "
+                "the leader before you try again"
             )
         return leader
 
     def set_eligible(self, eligible: bool) -> None:
-        """Set whether this node may start Raft elections, as it may by default. A current leader remains the leader."""
+        """Allow or forbid this node to start Raft elections. They are allowed by default.
+
+        If this node is already the leader, it remains the leader.
+        """
         running = self._running or errors.raise_not_started()
         running.enqueue(partial(running.driver.set_eligible, eligible))
 
     def observe_term(self, term: Term) -> None:
-        """Report a Raft term that was seen elsewhere, for example in a pod annotation.
+        """Tell this node about a Raft term from an external source, such as a pod annotation.
 
         If the term is higher than the current one, this node adopts it and becomes a follower. An implausibly high term
         is ignored.
@@ -408,7 +418,7 @@ class Raftq:
 
     @property
     def failure(self) -> "asyncio.Future[None]":
-        """A future that raises the fatal error if this node cannot continue. The process should then exit."""
+        """A future that raises the error if a fatal error stops this node. The process should then exit."""
         if self._failure is None:
             self._failure = asyncio.get_running_loop().create_future()
             self._failure.add_done_callback(_retrieve_exception)

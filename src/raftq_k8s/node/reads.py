@@ -28,7 +28,7 @@ class PendingReads:
         self._waiting: dict[Token, None] = {}
         self._retry_at: Instant = -FOREVER
         self._confirmed: list[tuple[Index, Token]] = []
-        """Min-heap of the reads that only wait for this node to apply the log, each with the index that it needs."""
+        """Min-heap of the reads that wait for this node to apply the log, ordered by the log index that each needs."""
         self._resolved: list[tuple[Token, ReadOutcome]] = []
 
     def add(self, token: Token, deadline: Instant) -> None:
@@ -40,7 +40,10 @@ class PendingReads:
         self._waiting[token] = None
 
     def send(self, consensus: Consensus, now: Instant) -> None:
-        """Ask Raft for the read index of each waiting read, if a leader is known and the retry delay has passed."""
+        """Start the Raft ReadIndex protocol for each waiting read.
+
+        Do nothing while no leader is known, or until the retry delay has passed.
+        """
         if self._waiting and now >= self._retry_at and consensus.state.leader is not None:
             waiting, self._waiting = self._waiting, {}
             for token in waiting:
@@ -61,7 +64,7 @@ class PendingReads:
                 self._retry_at = now + self._retry_interval
 
     def applied(self, index: Index) -> None:
-        """Complete the reads that were waiting for the log to be applied up to `index` or an earlier entry."""
+        """Complete the waiting reads that can be answered now that the log is applied up to `index`."""
         while self._confirmed and self._confirmed[0][0] <= index:
             self._resolve(heappop(self._confirmed)[1], index)
 

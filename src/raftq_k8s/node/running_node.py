@@ -104,7 +104,7 @@ class RunningNode:
             for token, outcome in self.driver.stop(self.clock()):
                 self._resolve(token, outcome)
         except Exception:  # after a failure of the driver; its callers get an outcome below
-            _log.exception("the Raft driver could not be stopped cleanly")
+            _log.exception("an unexpected error occurred while this node was stopping")
         for proposal in self._submitted:
             self._resolve(proposal.token, ProposalRejected("no-leader"))
         for token, call in list(self._calls.items()):
@@ -142,7 +142,7 @@ class RunningNode:
         timeout_s: float,
         outcome_if_stopped: object,
     ) -> Any:
-        """Queue a call of a `Driver` method that starts a request, and wait for the outcome of that request.
+        """Start a request, such as a membership change, by calling the `Driver`'s `method`, and wait for its outcome.
 
         Raises `NotLeader`, `InvalidTransferTarget` or `ChangeRejected` if the method refuses the request.
         """
@@ -167,10 +167,10 @@ class RunningNode:
             future.set_exception(error)
 
     async def wait(self, waiters: set["asyncio.Future[None]"]) -> None:
-        """Wait until entries are applied or the leadership changes, depending on `waiters`.
+        """Add a future to the set `waiters`, and wait until the node resolves it.
 
-        Pass `applied_waiters` or `leadership_waiters`. The call also returns when the node stops, and raises
-        `NotStarted` if the node has already stopped.
+        Pass `applied_waiters` to wait for applied entries, or `leadership_waiters` to wait for a leadership change. The
+        call also returns when the node stops, and raises `NotStarted` if the node has already stopped.
         """
         if self.is_stopped:
             raise errors.NotStarted("this node was stopped")
@@ -269,7 +269,7 @@ class RunningNode:
             self._event_bus.emit(RaftEvent.ROLE_CHANGED, role)
 
     def _set_timer(self) -> None:
-        """Make the timer fire no later than `driver.wake_at`.
+        """Schedule the timer to fire no later than the driver's next deadline (`driver.wake_at`).
 
         The timer is never postponed. If it fires too early, it is simply set again.
         """

@@ -23,7 +23,7 @@ class Leading(msgspec.Struct, frozen=True):
     cluster: ClusterId
     voters: tuple[MemberId, ...]
     predecessor: MemberId | None = None
-    """Leader of the immediately preceding term, or `None` if that term had no leader that this node knows of."""
+    """Leader of the previous term (`term - 1`), or `None` if this node knows of no leader in that term."""
 
 
 class NotLeading(msgspec.Struct, frozen=True):
@@ -34,11 +34,14 @@ class NotLeading(msgspec.Struct, frozen=True):
 
 
 class ReportedQuorum(Protocol):
-    """The fields of a member's status that `leads_for_sure` needs. The member may be this one or a peer."""
+    """The status fields that show whether a member is the leader and is still in contact with a quorum.
+
+    `leads_for_sure` uses them. The member may be this one or a peer.
+    """
 
     @property
     def established(self) -> bool:
-        """Whether the member leads and an entry of its term is committed."""
+        """Whether the member is the leader and has committed a log entry in its current term."""
 
     @property
     def quorum_left_ms(self) -> Milliseconds:
@@ -50,7 +53,7 @@ def leads_for_sure(status: ReportedQuorum) -> bool:
 
 
 class PromotedApplication(Protocol):
-    """An application in this member's pod that must be promoted before the pod gets the leader label."""
+    """The user's application in this pod, which must switch to its leader role before the pod gets the leader label."""
 
     def promoted_in(self) -> Term | None:
         """Return the term in which the application serves as the leader, or `None` if it does not."""

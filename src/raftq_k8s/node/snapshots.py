@@ -38,17 +38,18 @@ from raftq_k8s.state.machine import SnapshotRestore, StateMachine
 from raftq_k8s.storage.volume import DiskSpace
 
 OVERDUE_FACTOR = 4
-"""Multiple of the usual snapshot threshold at which a snapshot starts even while a peer is receiving the last one.
+"""Multiple of the normal snapshot threshold at which the log is so large that a new snapshot is urgent.
 
-Below this log size, the new snapshot is postponed, because it would restart the transfer to the peer.
+While a peer is receiving the previous snapshot, only an urgent snapshot starts. Others are postponed, because a new
+snapshot would restart the transfer to the peer.
 """
 
 
 PACE = 2
-"""Bytes of a snapshot to write for each byte of newly applied log, so that the snapshot keeps up with the log."""
+"""Target speed of writing a snapshot, as a multiple of the speed at which the log grows (both in bytes)."""
 
 MAX_STEP_BYTES = 1 << 22
-"""Limit, in bytes, on the snapshot data that is passed to the volume together. The last chunk may exceed it."""
+"""Bytes of snapshot data after which the node waits for the disk before it writes more chunks."""
 
 
 class SnapshotBounds(msgspec.Struct, frozen=True):
@@ -65,7 +66,7 @@ class SnapshotBounds(msgspec.Struct, frozen=True):
 
     def __post_init__(self) -> None:
         if min(self.after_bytes, self.after_entries, self.chunk_bytes) < 1:
-            raise ValueError("the snapshot bounds after_bytes, after_entries and chunk_bytes must be at least 1")
+            raise ValueError("after_bytes, after_entries and chunk_bytes of SnapshotBounds must each be at least 1")
 
 
 DEFAULT_SNAPSHOT_BOUNDS = SnapshotBounds()
@@ -122,9 +123,9 @@ class SnapshotManager:
         """Number of log entries that were applied since the latest complete snapshot."""
         self._bytes_since = 0
         self._paced_bytes = 0
-        """Value of `_bytes_since` when chunks were last written, used to measure how fast the log grows."""
+        """Log size (`_bytes_since`) at the last write of snapshot chunks. It shows how much the log has grown since."""
         self._covered = (0, 0)
-        """Number and total size of the log entries that the snapshot in progress adds to the previous snapshot."""
+        """Number and total size of the log entries between the previous snapshot and the one being written."""
         self._writer: _SnapshotWriter | None = None
         self._last_receipt = SnapshotReceipt(0)
         self._is_writing = False
@@ -132,18 +133,18 @@ class SnapshotManager:
         self._restore: _StateRestore | None = None
         self.disk_space = DiskSpace()
         self._refused_bytes = 0
-        """Bytes still needed for a snapshot from the leader that was refused for lack of space, otherwise 0."""
+        """Disk space, in bytes, needed to receive the rest of the leader's snapshot. 0 unless it did not fit."""
         self._frees_enough = False
-        """Whether a new snapshot would free enough space to be worth writing, for example after keys were deleted."""
+        """Whether replacing the log and the previous snapshot with a new snapshot would free significant disk space."""
         self._frees_scarce_space = False
         """Whether disk space is scarce and a new snapshot would free enough of it to be worth writing."""
         self._has_earlier_tags = False
-        """Whether the latest snapshot contains type tags in the legacy format of the first 0.1.0 release.
+        """Whether the latest snapshot uses the legacy type names of the first 0.1.0 release.
 
         If so, a new snapshot is due immediately. The second 0.1.0 release could not read those tags after a rollback.
         """
         self.is_disk_full = False
-        """Whether the disk counts as full. This includes the case that the remaining space is needed for a snapshot."""
+        """Whether the disk is full, or so nearly full that the remaining space must be kept for a snapshot."""
 
     @property
     def index(self) -> Index:
@@ -205,7 +206,10 @@ class SnapshotManager:
         )
 
     def is_overdue(self) -> bool:
-        """Return whether a snapshot is urgent enough to start even while a peer is receiving the last one."""
+        """Return whether a new snapshot is urgent, because the log has grown very large or disk space is scarce.
+
+        An urgent snapshot starts even while a peer is still receiving the previous snapshot.
+        """
         return self._has_reached(OVERDUE_FACTOR) or self._frees_scarce_space
 
     def _has_reached(self, times: int) -> bool:
@@ -222,7 +226,7 @@ class SnapshotManager:
         self._paced_bytes = self._bytes_since
 
     def next_writes(self) -> list[tuple[SnapshotReceipt, Write]]:
-        """Return the next volume writes for the snapshot in progress, each with its receipt.
+        """Return the next writes for the snapshot in progress, each with an ID (receipt) to pass to `persisted`.
 
         The list is empty if no snapshot is in progress, or if the previous writes are not on stable storage yet.
         """
@@ -292,7 +296,7 @@ class SnapshotManager:
         self._assess_space()
 
     def _assess_space(self) -> None:
-        """Recompute whether the disk counts as full, and whether a snapshot would free enough space.
+        """Recompute whether the disk is full, and whether taking a snapshot would free significant disk space.
 
         Call this after every change to the state, the last snapshot or the disk space.
         """

@@ -56,7 +56,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     cluster: ClusterId | None = None
     """ID of this member's cluster. `None` before bootstrap."""
     waiting_for: str | None = None
-    """Why this member does not take part in a cluster or its elections, as a text for humans. Otherwise `None`."""
+    """Human-readable reason why this member does not take part in a cluster or its elections. `None` if it does."""
     role: RaftRole = RaftRole.FOLLOWER
     """Raft role of this member: 1 for candidate, 2 for follower, 3 for leader."""
     term: Term = NO_TERM
@@ -73,7 +73,9 @@ class NodeStatus(msgspec.Struct, frozen=True):
     leaderless_ms: Milliseconds = 0.0
     """Milliseconds since this member last knew a leader, or since it started. 0 while it knows a leader."""
     quorum_left_ms: Milliseconds = 0.0
-    """Milliseconds until this member steps down unless it hears from a quorum again. 0 if it is not the leader."""
+    """Milliseconds for which this member remains the leader without further contact with a quorum. 0 if it is not the
+    leader.
+    """
     lease_left_ms: Milliseconds = 0.0
     """Milliseconds until the leader lease expires. 0 if this member holds no leader lease."""
     commit_index: Index = NO_INDEX
@@ -100,7 +102,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     snapshot_index: Index = NO_INDEX
     """Index of the last entry that this member's latest snapshot covers."""
     snapshot_bytes: int = 0
-    """Size of the latest snapshot."""
+    """Size of the latest snapshot, in bytes."""
     snapshot_age_ms: Milliseconds | None = None
     """Milliseconds since this process last took a snapshot. `None` if it has not taken one."""
     log_bytes: int = 0
@@ -114,7 +116,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     other_clusters: dict[MemberId, ClusterId] = msgspec.field(default_factory=dict)
     """Peers that belong to a different cluster than this member, each with the ID of that cluster. Normally empty."""
     volume_full: bool = False
-    """Whether the disk counts as full: only the reserved space is left, or the rest is needed for a snapshot."""
+    """Whether this member's disk is full, or so nearly full that the remaining space must be kept for a snapshot."""
     slow_sync_ms: Milliseconds = 0.0
     """Duration of the last slow write in milliseconds, if the disk is currently slow enough to delay Raft elections. It
     returns to 0 after a minute without a slow write.
@@ -150,7 +152,7 @@ class MemberStatus(msgspec.Struct, frozen=True):
     http_address: str | None
     """HTTP address of the member, `host:port`. `None` if it is unknown."""
     volume_full: bool = False
-    """Whether this member has told the reporting member that its disk is full. False for the reporting member."""
+    """Whether this member's disk is full. Always false in the entry of the member that produced the report."""
 
 
 MAX_FAILOVERS: Final = 50
@@ -227,7 +229,7 @@ def merge_failovers(histories: Mapping[MemberId, Sequence[Failover]]) -> tuple[F
 
 
 MAX_TIME_LEFT: Milliseconds = 3_600_000.0
-"""Upper limit for the remaining times in the status, in milliseconds (one hour).
+"""Largest value that a node's status reports for `quorum_left_ms` and `lease_left_ms` (one hour).
 
 It stands in for infinity, which JSON cannot represent. For example, a single voter never needs to hear from a quorum.
 """
@@ -254,7 +256,7 @@ def describe_leadership_change(member: MemberId, before: LeadershipState, after:
         return f"{after.leader} is leader in term {after.term}" if after.leader != before.leader else ""
     if after.role == "candidate":
         return f"{member} starts an election in term {after.term}" if before.role != "candidate" else ""
-    return f"lost contact with the leader {before.leader}" if before.leader is not None else ""
+    return f"no longer following {before.leader}; waiting for a leader" if before.leader is not None else ""
 
 
 def describe_membership(entry: Entry) -> str:
@@ -275,7 +277,7 @@ def describe_disk_full(is_full: bool, space: DiskSpace) -> str:
     left = (
         "only the emergency reserve is left"
         if space.is_full
-        else f"the remaining {space.free_bytes:,} bytes are needed for the next snapshot"
+        else f"the remaining {space.free_bytes:,} bytes leave too little room for the next snapshot"
     )
     return f"disk full: {left}; writes may be rejected until you delete keys or free some disk space"
 

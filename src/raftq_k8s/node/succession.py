@@ -38,7 +38,7 @@ class Candidate(msgspec.Struct, frozen=True):
     terminating: bool = False
     unready: bool = False
     last_tried: float = 0.0
-    """Relative time at which the member last led or was last asked to lead. The member with the lowest is preferred."""
+    """When the member last was the leader or was asked to take over, on any time scale. Earlier is preferred."""
     outdated: bool = False
     """Whether the member's pod has yet to be replaced by a rolling update."""
     preference: tuple[int, bool] = (0, False)

@@ -73,7 +73,7 @@ class TraceNotWritable(Exception):
 
 
 class TraceStart(msgspec.Struct, frozen=True, array_like=True, tag="started"):
-    """The first frame of a trace file: the raftq version and everything that is needed to recreate the `Driver`."""
+    """The first record in a trace file. It holds the raftq version and the arguments for recreating the `Driver`."""
 
     release: str
     config: NodeConfig
@@ -87,7 +87,7 @@ class TracedCall(msgspec.Struct, frozen=True, array_like=True, tag="call"):
     method: str
     arguments: msgspec.Raw
     connected: tuple[tuple[MemberId, bool], ...]
-    """The connection checks that the `Driver` made during this call: each peer, and whether it was connected."""
+    """Each peer whose connection the `Driver` checked during this call, and whether that peer was connected."""
     digest: int
     """CRC-32 of everything that the `Driver` has returned or raised so far, including in this call."""
 
@@ -96,7 +96,7 @@ class TraceEnding(StrEnum):
     STOPPED = "stopped"
     """The node was stopped cleanly."""
     FULL = "full"
-    """The file reached its maximum size, and the node continued."""
+    """Recording stopped because the trace file reached its maximum size. The node kept running."""
     TORN = "torn"
     """The trace has no end marker, because the process crashed, is still running or could not write the file."""
 
@@ -165,9 +165,10 @@ def encode_frame(frame: TraceFrame) -> bytes:
 
 
 class OutputDigest:
-    """A running CRC-32 over the results, exceptions and connection checks of a `Driver`.
+    """A running checksum (CRC-32) of a `Driver`'s outputs, used to verify that a replay matches the recording.
 
-    A replay compares it with the recorded value to find the first call that behaves differently.
+    It covers return values, exceptions and the results of connection checks. The first call with a different checksum
+    is the first that behaves differently.
     """
 
     def __init__(self) -> None:

@@ -25,7 +25,10 @@ class VolumeContents(NamedTuple):
 
     @property
     def end(self) -> DurablePosition:
-        """How far the database has been written. If this is behind the watermark file, the volume has lost data."""
+        """The position of the last write in the database, which is used to check for lost data.
+
+        If it is behind the position in the watermark file, the volume has lost data.
+        """
         return DurablePosition(self.batch, self.log_table.last_index, self.log_table.checksum)
 
 

@@ -42,7 +42,8 @@ and stall writes (see `checkpoint_bytes`).
 
 _PAGE_BYTES = 4096
 _ADVICE = (
-    "move all files out of the volume and restart this member, so that it rejoins the cluster with an empty volume"
+    "move all files out of the volume and restart this member, so that it rejoins the cluster with an empty volume "
+    "(the other members must have a quorum)"
 )
 
 
@@ -57,7 +58,7 @@ class Database:
         self._directory = directory
         self._reserve = DiskReserve(directory, reserve_bytes)
         self.is_full = False
-        """Whether the disk counts as full: a write found no space, or the reserve file could not be allocated."""
+        """Whether the disk is full: a write found no space, or emergency space could not be reserved."""
         self._has_unneeded_pages = True
         """Whether the database may have free pages that should be returned to the file system."""
         self._path = directory / schema.DATABASE_FILE
@@ -149,7 +150,7 @@ class Database:
         return [*removed, schema.write_log_base(LogBase(self._log.start, snapshot), batch)]
 
     def advance_watermark(self) -> None:
-        """Record the last committed transaction in the watermark file, so that a later loss of data can be detected.
+        """Record the last committed transaction in a separate file (the watermark), so that data loss can be detected.
 
         Writes are acknowledged before this call, so the watermark may lag behind them.
         """
@@ -212,7 +213,7 @@ class Database:
         return free if self.is_full else free - 2 * (pages - free) - disk_space.KEPT_PAGES
 
     def checkpoint(self) -> None:
-        """Merge SQLite's write-ahead log into the main file if the write-ahead log has reached its size limit.
+        """Run an SQLite checkpoint if the write-ahead log has reached its size limit.
 
         This never waits for a lock, because the database has no other readers.
         """
@@ -221,7 +222,7 @@ class Database:
             self._wal_bytes = 0
 
     def restore_reserve(self) -> None:
-        """Recreate the reserve file if the disk was full and has enough space again. Raises `OSError`."""
+        """Reserve emergency disk space again if a full disk has enough free space now. Raises `OSError`."""
         self.is_full = self.is_full and not self._reserve.refill()
 
     def measure_space(self) -> DiskSpace:
@@ -306,7 +307,7 @@ class Database:
             self._wal_bytes += _PAGE_BYTES + sum(len(field) for field in fields if isinstance(field, bytes))
 
     def _with_reserve(self, work: Callable[[], object]) -> None:
-        """Call `work`. If it fails because the disk is full, delete the reserve file to free space and retry once.
+        """Call `work`. If it fails because the disk is full, release the emergency disk space and retry once.
 
         There is no retry after a failed sync, or if the reserve file is already gone.
         """
@@ -370,7 +371,10 @@ def _moves_log_base(write: Write) -> bool:
 
 
 def _transactions(writes: Sequence[Write]) -> Iterator[Sequence[Write]]:
-    """Group `writes` into transactions. A write that finalizes a snapshot or compacts the log is always alone."""
+    """Group `writes` into transactions.
+
+    A write that finalizes a snapshot or compacts the log gets its own transaction.
+    """
     group: list[Write] = []
     for write in writes:
         if _moves_log_base(write) and group:
@@ -385,7 +389,7 @@ def _transactions(writes: Sequence[Write]) -> Iterator[Sequence[Write]]:
 
 
 def checkpoint_bytes(incarnation: Incarnation) -> int:
-    """Return the size of the write-ahead log, in bytes, that triggers a checkpoint on one particular volume.
+    """Return how large a volume's SQLite write-ahead log may grow, in bytes, before a checkpoint runs.
 
     The size is derived from the volume's random ID (`incarnation`), so that members checkpoint at different times.
     """

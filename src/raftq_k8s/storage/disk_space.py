@@ -33,26 +33,26 @@ RESERVE_BYTES = 1 << 20
 
 STEP_ROWS = 64
 STEP_BYTES = 1 << 18
-"""Size in bytes after which one cleanup step stops deleting obsolete rows. It also stops after `STEP_ROWS` rows."""
+"""Approximate limit on the bytes of obsolete rows that are deleted at a time. `STEP_ROWS` limits their number."""
 
 IDLE_S = 0.02
-"""Seconds that the storage thread must be idle before it deletes the next portion of obsolete rows."""
+"""Seconds between deletions of obsolete database rows while the volume has no other work."""
 
 STEP_PAGES = 64
-"""Maximum number of free database pages that one cleanup step releases to the file system.
+"""Maximum number of unused database pages that are released to the file system at a time.
 
 The number is small because SQLite may have to move a used page for each released one.
 """
 
 KEPT_PAGES = 1 << 13
-"""Number of free database pages (32 MiB) to keep for new log entries instead of releasing them to the file system.
+"""Number of unused database pages (32 MiB) that are kept for reuse instead of shrinking the file.
 
 No pages are kept while the disk is full.
 """
 
 _BATCHES_PER_STEP = STEP_ROWS // 4
 _BYTES_PER_STEP = STEP_BYTES // 2
-"""Number of committed bytes after which the next portion of obsolete rows is deleted.
+"""Number of bytes that are written to the database between two deletions of obsolete rows.
 
 A deletion is also due after `_BATCHES_PER_STEP` commits. A commit adds at most one row to the log, so rows are deleted
 faster than they are written.
@@ -103,7 +103,10 @@ def _has_space(directory: Path) -> bool:
 
 
 class DiskReserve:
-    """A placeholder file that can be deleted to free space when the disk is full. Size 0 disables it."""
+    """A placeholder file that reserves emergency disk space. It is deleted when the disk is full.
+
+    A size of 0 disables it.
+    """
 
     def __init__(self, directory: Path, size_bytes: int) -> None:
         self._path = directory / RESERVE_FILE
@@ -171,7 +174,10 @@ def free_bytes(directory: Path) -> int:
 
 
 def used_bytes(directory: Path) -> int:
-    """Return the bytes allocated to the files in `directory`, including the reserve but not subdirectories."""
+    """Return the disk space, in bytes, that the files directly in `directory` occupy.
+
+    This includes the file that reserves emergency space.
+    """
     return sum(file.stat().st_blocks * 512 for file in os.scandir(directory) if file.is_file())
 
 
@@ -183,7 +189,10 @@ class GarbagePace:
         self._size_bytes = 0
 
     def steps_due(self, batch_bytes: int) -> int:
-        """Record a commit of `batch_bytes` bytes, and return how many portions of obsolete rows to delete now."""
+        """Record a commit of `batch_bytes` bytes, and return how many cleanup steps should run now.
+
+        Each step deletes a limited number of obsolete database rows.
+        """
         self._batches += 1
         self._size_bytes += batch_bytes
         due = max(self._batches // _BATCHES_PER_STEP, self._size_bytes // _BYTES_PER_STEP)
@@ -194,7 +203,7 @@ class GarbagePace:
 
 
 def last_key_of_steps(steps: int, rows: Iterable[tuple[int, int]]) -> int | None:
-    """Choose how many obsolete rows to delete next, and return the key of the last one.
+    """Return the key up to which obsolete database rows should be deleted next.
 
     Rows are taken until their total size reaches `steps * STEP_BYTES`. `rows` yields the key and the size in bytes of
     at most `steps * STEP_ROWS` obsolete rows, ordered by key. Return `None` if it is empty.

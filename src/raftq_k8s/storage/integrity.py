@@ -42,7 +42,7 @@ BatchNumber = NewType("BatchNumber", int)
 
 WATERMARK_FILE = "raftq.watermark"
 EARLIER_WATERMARK_FILE = "raftq.mark"
-"""Name of the watermark file in volume format 1."""
+"""Legacy name (volume format 1) of the file that records how far the database has been written."""
 
 _RUN = Struct("<QQQQ")
 _CHUNK = Struct("<QQ")
@@ -53,7 +53,7 @@ _MAGIC = b"raftqmk1"
 _FIELDS = Struct("<8sQQI")
 _SLOT_CHECKSUM = Struct("<I")
 _SLOT_BYTES = 512
-"""Size in bytes of each of the two slots in the watermark file. It is one disk sector, written as a unit."""
+"""Size in bytes of each of the two records in the watermark file: one disk sector."""
 
 
 def initial_checksum(incarnation: Incarnation) -> Checksum:
@@ -66,7 +66,9 @@ def run_checksum(first: Index, batch: BatchNumber, summary: bytes, run: bytes, p
 
 
 def base_checksum(base: Index, term: Term, previous: Checksum) -> Checksum:
-    """Return the initial checksum for a log that is discarded completely and restarts after index `base`.
+    """Return the seed for the log's chained checksums after all entries are discarded.
+
+    The log restarts after index `base`.
 
     The checksum of the first new log row continues from this value.
     """
@@ -84,7 +86,10 @@ def row_checksum(table: str, *fields: str | int | bytes | None) -> Checksum:
 
 
 class DurablePosition(msgspec.Struct, frozen=True, gc=False):
-    """How far a volume has been written: its last transaction number, its last log index, and the log's checksum."""
+    """How far a volume has been written.
+
+    The position consists of the number of the last transaction, the last log index, and the checksum of the log.
+    """
 
     batch: BatchNumber
     last_index: Index
@@ -95,9 +100,10 @@ EMPTY_POSITION = DurablePosition(BatchNumber(0), NO_INDEX, Checksum(0))
 
 
 def describe_loss(found: DurablePosition, watermark: DurablePosition) -> str | None:
-    """Compare the database's last write (`found`) with the last write that the watermark file has recorded.
+    """Return a description of the data that the database has lost, or `None` if it has lost nothing.
 
-    If the database has lost data, return a description for use in an error message. Otherwise return `None`.
+    `found` is the last write in the database, and `watermark` is the last write that was recorded in the separate
+    watermark file. The description is meant for an error message.
     """
     if found.batch < watermark.batch:
         return f"the database now ends at transaction {found.batch} (log index {found.last_index})"
@@ -107,7 +113,9 @@ def describe_loss(found: DurablePosition, watermark: DurablePosition) -> str | N
 
 
 def read_watermark(directory: Path) -> DurablePosition | None:
-    """Return the last write position that the watermark file has recorded, or `None` if the file does not exist.
+    """Return how far the database had been written, according to the separate watermark file.
+
+    Return `None` if that file does not exist.
 
     The file has two slots, and the newer valid one is used. Raises `VolumeUnusable` if both are damaged.
     """
@@ -122,13 +130,17 @@ def read_watermark(directory: Path) -> DurablePosition | None:
     if not positions:
         raise VolumeUnusable(
             f"{path} is damaged, so raftq cannot check whether {directory} has lost data; move all files out of the "
-            "volume and restart this member, so that it rejoins the cluster with an empty volume"
+            "volume and restart this member, so that it rejoins the cluster with an empty volume (the other members "
+            "must have a quorum)"
         )
     return max(positions, key=lambda position: position.batch)
 
 
 def create_watermark(directory: Path) -> None:
-    """Atomically create the watermark file of a new, empty volume. The caller must sync the directory afterwards."""
+    """Create the file that records how far the database has been written, for a new volume.
+
+    The file is created atomically. The caller must sync the directory afterwards.
+    """
     new = directory / f"{WATERMARK_FILE}.new"
     with new.open("wb") as file:
         file.write(_encode(EMPTY_POSITION) * 2)
@@ -139,7 +151,10 @@ def create_watermark(directory: Path) -> None:
 
 
 def rename_earlier_watermark(directory: Path) -> None:
-    """Rename the watermark file from its name in volume format 1, if necessary. The caller must sync the directory."""
+    """Rename `raftq.mark` (volume format 1) to `raftq.watermark`, unless that file already exists.
+
+    The caller must sync the directory afterwards.
+    """
     if not (directory / WATERMARK_FILE).exists():
         (directory / EARLIER_WATERMARK_FILE).replace(directory / WATERMARK_FILE)
 
@@ -152,7 +167,9 @@ class WatermarkFile:
         self._older_slot = int(second is None or (first is not None and first.batch > second.batch))
 
     def advance(self, position: DurablePosition) -> None:
-        """Record `position` in the watermark file, by overwriting the older of the file's two slots.
+        """Record in the watermark file that the database has been written up to `position`.
+
+        The file holds two records, and the older one is overwritten.
 
         The database must already be on stable storage up to `position`. Raises `OSError`.
         """

@@ -30,7 +30,9 @@ _decode_run = msgspec.msgpack.Decoder(list[Entry]).decode
 
 
 class RunSummary(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Summary of one row of log entries: its last index, where its terms start, and its membership changes.
+    """Metadata about the log entries that are stored together in one database row.
+
+    It holds their last index, the first index of each term, and the membership changes.
 
     It is stored separately from the entries, so that startup need not decode them.
     """
@@ -44,9 +46,9 @@ _decode_summary = msgspec.msgpack.Decoder(RunSummary).decode
 
 
 class RestoredLog(msgspec.Struct):
-    """The Raft log as read at startup: the newest entries (`tail`), and a summary of the older ones.
+    """The Raft log as read at startup. Only the newest entries (`tail`) are included in full.
 
-    The summary consists of the first index of each term and the membership changes.
+    Of the older entries, only the first index of each term and the membership changes are included.
     """
 
     tail: list[Entry]
@@ -78,7 +80,7 @@ class LogTable:
         """The entries of the most recently loaded row, cached because the next `load` usually continues there."""
 
     def read(self, tail_bytes: int) -> RestoredLog:
-        """Verify the checksums of the whole log, and return its newest entries with a summary of the older ones.
+        """Verify the checksums of the whole log, and return the part that a node needs in memory at startup.
 
         The newest rows are decoded up to a total of `tail_bytes`, and the last row always is. Raises `DamagedRecord`.
         """
@@ -113,9 +115,10 @@ class LogTable:
         )
 
     def _verified(self, first: Index, encoded: bytes, run: bytes, batch: BatchNumber, found: Checksum) -> RunSummary:
-        """Verify the checksum of the next log row, and return the row's summary. Raises `DamagedRecord`.
+        """Verify the checksum of one row of the `entries` table, and return the summary stored in that row.
 
-        This advances `last_index` and `checksum` to the end of the row.
+        Call this for each row in order, because it advances `last_index` and `checksum` to the end of the row. Raises
+        `DamagedRecord`.
         """
         try:
             expected = integrity.run_checksum(first, batch, encoded, run, self.checksum)
@@ -135,7 +138,9 @@ class LogTable:
                 raise _damaged_after(self.start.base) from None
 
     def load(self, first: Index, last: Index, max_bytes: int) -> tuple[Entry, ...]:
-        """Return the entries from `first` through `last`, as many as fit in `max_bytes` but at least one.
+        """Return the log entries with indexes `first` through `last`, limited to `max_bytes` in total.
+
+        The first entry is returned even if it exceeds the limit.
 
         The result is empty if `first` is not in the log. Raises `DamagedRecord`.
         """
@@ -229,7 +234,7 @@ class LogTable:
         return row
 
     def _checksum_before(self, first: Index) -> Checksum:
-        """Return the checksum of the previous log row, given the index `first` at which a row begins."""
+        """Return the checksum of the log row that precedes the row whose first entry has index `first`."""
         if first == self.start.rows_after + 1:
             return self.start.previous_checksum
         row: tuple[Checksum] = self._connection.execute(
@@ -244,7 +249,7 @@ def _summary_of(run: Sequence[Entry]) -> RunSummary:
 
 
 def _term_starts_after(base: Index, starts: list[TermStart]) -> tuple[TermStart, ...]:
-    """Return the first index of each term in the log after index `base`, given `starts` for the uncompacted log.
+    """Remove the compacted part of the log (up to index `base`) from `starts`, the first index of each term.
 
     A term that spans `base` is reported as starting at `base + 1`.
     """

@@ -28,7 +28,10 @@ from raftq_k8s.storage.integrity import DurablePosition, describe_loss
 
 
 class DataLost(Exception):
-    """The database lacks writes that the watermark file shows were completed. The message describes the difference."""
+    """The database has lost writes that were already committed. The message says where the database now ends.
+
+    The loss is detected by comparing the database with the watermark file.
+    """
 
 
 def migrate(connection: sqlite3.Connection, path: Path, watermark: DurablePosition) -> None:
@@ -61,7 +64,7 @@ def take_steps(connection: sqlite3.Connection) -> None:
 
 
 class _HardStateWithProcesses(msgspec.Struct, frozen=True, array_like=True):
-    """The row of the `hard_state` table in volume format 1, which also contained the peers' known processes."""
+    """The legacy layout (volume format 1) of the `hard_state` row, which also listed the peers' processes."""
 
     term: Term
     vote: MemberId | None

@@ -39,10 +39,13 @@ ARCHIVE_FOLDER = "archive"
 
 _FILES = (DATABASE_FILE, DATABASE_FILE + "-wal", WATERMARK_FILE, EARLIER_WATERMARK_FILE)
 _JOURNAL = "raftq.archiving"
-"""Name of the file that records the destination of an archive move, so that it can be completed after a crash."""
+"""Name of the file that marks a volume as being archived. It contains the name of the destination folder.
+
+The file allows the move to be completed after a crash.
+"""
 
 _LOCK_START, _LOCK_BYTES = (1 << 30) + 2, 510
-"""Offset and length of the byte range that SQLite locks in a database file to take a shared (read) lock."""
+"""Offset and length of the bytes in a database file that SQLite uses for its read lock."""
 
 
 class VolumeReport(msgspec.Struct, kw_only=True):
@@ -57,7 +60,7 @@ class VolumeReport(msgspec.Struct, kw_only=True):
     member: MemberId | None = None
     incarnation: Incarnation | None = None
     generation: Generation | None = None
-    """Number of times the volume has been opened."""
+    """Number of times that a process has opened the volume for use. Inspections do not count."""
     cluster: ClusterId | None = None
     """ID of the cluster, or `None` if it could not be read or the cluster has not been bootstrapped yet."""
     bootstrap_members: tuple[MemberId, ...] = ()
@@ -122,7 +125,7 @@ def copied_volume(directory: Path) -> Iterator[Path]:
 
 @contextmanager
 def _locked(database: Path) -> Iterator[None]:
-    """Hold a shared lock on the database, so that no process can open it for writing in the meantime."""
+    """Hold SQLite's read lock on the database file, so that no process can write to it during the `with` block."""
     # Imported here because Windows has no `fcntl`, and `raftq snapshot save` imports this module there too.
     import fcntl
 
@@ -251,8 +254,8 @@ def _describe_damage(error: Exception) -> str:
     """
     if not schema.is_damage(error):
         raise VolumeUnusable(
-            f"cannot inspect the volume: its temporary copy in {gettempdir()} cannot be read ({error}); set TMPDIR to "
-            "a directory with more free space"
+            f"cannot inspect the volume: its temporary copy in {gettempdir()} cannot be read ({error}); check that "
+            "directory's free space and permissions, or set TMPDIR to another directory"
         )
     return f"{DATABASE_FILE} cannot be read ({error})"
 

@@ -42,7 +42,7 @@ class RaftPersistentData(TypedDict):
     term: int
     votedFor: str | None
     data: Any
-    """A copy of the replicated document at the time of the write. It may lack entries that were not applied yet."""
+    """A copy of the replicated document, for human readers. It may lack the most recent changes."""
     raft: dict[str, Any]
 
 
@@ -53,7 +53,10 @@ GetAppliedData: TypeAlias = Callable[[], tuple[Index, Any]]
 
 
 class _PersistedState(msgspec.Struct, frozen=True, rename="camel"):
-    """A node's Raft state as stored in the `raft` field of `RaftPersistentData`, except for the checksum."""
+    """A node's Raft state in the form that is passed to a persist agent.
+
+    It is stored in the `raft` field of `RaftPersistentData`, together with a checksum.
+    """
 
     format: int
     member: MemberId
@@ -68,7 +71,7 @@ class _PersistedState(msgspec.Struct, frozen=True, rename="camel"):
     snapshot: SnapshotMetadata | None
     snapshot_data: bytes
     data_index: Index
-    """Index of the last log entry that is reflected in `RaftPersistentData["data"]`."""
+    """Log index at which the stored copy of the document (the `data` field) was taken."""
 
 
 class _PersistedStateFormat1(msgspec.Struct, frozen=True, rename="camel"):
@@ -184,7 +187,9 @@ class PersistAgentVolume:
         return _completed(self._state.read_snapshot(index, offset, max_bytes))
 
     def watch_disk_space(self, changed: Callable[[DiskSpace], None]) -> None:
-        """Call `changed` once to report ample space, because the free space of the application's store is unknown."""
+        """Call `changed` once, reporting plenty of free space. The real free space of the application's storage is
+        unknown.
+        """
         changed(DiskSpace())
 
     def close(self) -> None:
@@ -269,7 +274,7 @@ def _completed(result: _T) -> "Future[_T]":
 
 
 def _decode(found: RaftPersistentData) -> _PersistedState:
-    """Decode and verify a restored value, and migrate it if it has format 1.
+    """Decode and verify the state that the persist agent's `restore` returned, and convert it to the current format.
 
     Raises `VolumeUnusable` if the value is malformed, is damaged or has a newer format.
     """
@@ -294,7 +299,8 @@ def _decode(found: RaftPersistentData) -> _PersistedState:
     if not same or checksum != found["raft"]["checksum"]:
         raise VolumeUnusable(
             f"the saved state of {state.member} does not match its checksum, so it is damaged or was modified; delete "
-            "it and restart the member, so that it rejoins the cluster with empty state"
+            "it and restart the member, so that it rejoins the cluster with empty state (the other members must have a "
+            "quorum)"
         )
     return state
 

@@ -83,7 +83,9 @@ class DamagedRecord(Exception):
 
 
 class VolumeOwner(msgspec.Struct, frozen=True):
-    """The identity stored in a volume: its member, its random ID, how often it was opened, and its cluster."""
+    """The member and cluster to which a volume belongs, with the volume's random ID and the number of times it was
+    opened.
+    """
 
     member: MemberId
     incarnation: Incarnation
@@ -92,11 +94,11 @@ class VolumeOwner(msgspec.Struct, frozen=True):
 
 
 class LogStart(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Where the log starts, both for Raft (`base`) and in the `entries` table (`rows_after`).
+    """The position at which the Raft log starts after compaction, and the first database row that is still needed.
 
-    The two can differ, because a row holds several entries and compaction keeps a row whole. The log consists of the
-    entries after index `base`. The first row that is still needed begins after index `rows_after`, which is at most
-    `base`. The checksum of that row continues from `previous_checksum`.
+    A row holds several entries and compaction keeps a row whole, so that row may begin before the log does. The log
+    consists of the entries after index `base`. The row begins after index `rows_after`, which is at most `base`. Its
+    checksum continues from `previous_checksum`.
     """
 
     base: Index
@@ -167,7 +169,7 @@ def connect(path: Path) -> sqlite3.Connection:
 
 
 def set_durability(connection: sqlite3.Connection, path: Path) -> None:
-    """Configure SQLite so that each commit syncs the write-ahead log once.
+    """Configure SQLite to use a write-ahead log and to flush every commit to disk.
 
     Automatic checkpoints are disabled; `Database.checkpoint` merges the log into the main file. Raises `VolumeUnusable`
     if SQLite cannot use a write-ahead log on this file system.
@@ -216,7 +218,8 @@ def is_blank(connection: sqlite3.Connection, path: Path) -> bool:
         raise VolumeUnusable(
             f"cannot open {path}: it has format {found}, but this raftq version, {release()}, supports only formats up "
             f"to {FORMAT_VERSION}. Run the version that wrote it ({writer}). Alternatively, move all files out of the "
-            "volume and restart this member, so that it rejoins the cluster with an empty volume"
+            "volume and restart this member, so that it rejoins the cluster with an empty volume (the other members "
+            "must have a quorum)"
         )
     return False
 
@@ -265,7 +268,7 @@ def free_unused_pages(connection: sqlite3.Connection, max_pages: int) -> None:
 
 
 def sync_path(path: Path) -> None:
-    """Sync a file or a directory. Syncing a directory makes creations, renames and deletions in it durable."""
+    """Call `fsync` on a file or directory. For a directory, this makes creations, renames and deletions durable."""
     handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.fsync(handle)
@@ -336,7 +339,9 @@ def read_log_base(connection: sqlite3.Connection, table: str = "log_base") -> tu
 def read_single_row(
     connection: sqlite3.Connection, query: str, decode: Callable[..., _T], part: str, table: str, *prefix: int
 ) -> tuple[_T, BatchNumber]:
-    """Read and verify a table that has exactly one row. Return the decoded row and its transaction's sequence number.
+    """Read the only row of a table, and verify its checksum.
+
+    Return the decoded row, and the sequence number of the transaction that wrote it.
 
     `prefix` holds additional values that the checksum covers. Raises `DamagedRecord` if the row is missing, duplicated
     or invalid. `part` describes the row in that error.

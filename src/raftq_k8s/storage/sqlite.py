@@ -24,7 +24,7 @@ from raftq_k8s.storage.volume import PLENTY_BYTES, DiskFull, DiskSpace, VolumeUn
 
 MAX_BATCH_WRITES = 256
 MAX_BATCH_BYTES = 4 << 20
-"""Size in bytes at which no more queued writes are added to a commit. `MAX_BATCH_WRITES` limits their number.
+"""Approximate limit on the bytes that are written in one commit. `MAX_BATCH_WRITES` limits the number of writes.
 
 The limits keep a write from waiting for a very large commit.
 """
@@ -37,7 +37,7 @@ reserve file.
 """
 
 SPACE_CHECK_BYTES = 1 << 18
-"""Number of written bytes after which a busy volume measures its free space again."""
+"""Number of bytes that may be written before the free disk space is measured again."""
 
 
 class _PendingWrite(msgspec.Struct, frozen=True):

@@ -22,7 +22,7 @@ from raftq_k8s.renamed import keep_earlier_names
 _T = TypeVar("_T")
 
 TAIL_BYTES = 4 << 20
-"""Approximate size, in bytes, of the newest log entries that `Volume.open` returns. Use `load` for older entries."""
+"""Approximate limit on the bytes of recent log entries that `Volume.open` returns. Use `load` for older entries."""
 
 
 class VolumeUnusable(Exception):
@@ -56,7 +56,7 @@ class DiskSpace(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """
 
     is_full: bool = False
-    """Whether the disk is full. The member then relies on its reserved space for votes, deletions and compaction."""
+    """Whether the disk is full, apart from the emergency space that is reserved for votes, deletions and compaction."""
     free_bytes: int = PLENTY_BYTES
     """Bytes available for new data, not counting the space that is reserved for a full disk.
 
@@ -87,7 +87,9 @@ class Volume(Protocol):
         """
 
     def load(self, first: Index, last: Index, max_bytes: int) -> "Future[tuple[Entry, ...]]":
-        """Read the entries from `first` through `last`, as many as fit in `max_bytes` but at least one.
+        """Read the log entries with indexes `first` through `last`, limited to `max_bytes` in total.
+
+        The first entry is returned even if it exceeds the limit.
 
         The result is empty if `first` has been compacted. The read sees every write queued before it. The future may
         complete on another thread. It fails with `VolumeUnusable` if the read fails, or with `WriteFailed` if the
@@ -136,7 +138,7 @@ class VolumeState:
 
     @property
     def incomplete_snapshot(self) -> tuple[Index, int] | None:
-        """Log index and bytes written so far of the snapshot that is not finalized yet, or `None` if there is none."""
+        """The log index and current size in bytes of the partly written snapshot, or `None` if there is none."""
         return (self._incomplete[0], len(self._incomplete[1])) if self._incomplete is not None else None
 
     def term_at(self, index: Index) -> Term | None:
