@@ -36,7 +36,7 @@ class ControlLoop:
         self._end_rest()
 
     def start_round(self) -> None:
-        """Begin a reconciliation by discarding earlier calls to `wake`. Call this before reading the current state."""
+        """Discard earlier calls to `wake`. Call this at the start of each reconciliation, before reading any state."""
         self._is_woken = False
 
     async def rest(self, seconds: float | None) -> bool:
@@ -82,7 +82,10 @@ class ControlLoop:
             self._log.warning("%s%s", problem, "" if detail is None else f": {detail}")
 
     def resolved(self, message: str | None = None, *, source: str = "") -> None:
-        """Clear the problem that was last reported for `source`. If there was one, log `message`."""
+        """Mark the last reported problem as resolved, and log `message` if there was such a problem.
+
+        Problems are tracked separately for each value of `source`.
+        """
         if self._problems.pop(source, None) is not None and message is not None:
             self._log.info("%s", message)
 

@@ -1,4 +1,7 @@
-"""The public names of `raftq_k8s`. The package imports this module when a program first uses one of them."""
+"""Imports the public names of `raftq_k8s`.
+
+The package loads this module only when a program first uses one of these names.
+"""
 
 from raftq_k8s.eventbus.bus import RaftEvent as RaftEvent
 from raftq_k8s.eventbus.bus import RaftNode as RaftNode

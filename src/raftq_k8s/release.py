@@ -34,7 +34,9 @@ def commit() -> str | None:
 
 
 def find_commit(written: Path, checkout: Path) -> str | None:
-    """Return the short commit hash from the file `written`, or else from HEAD of the Git repository `checkout`.
+    """Return the short commit hash of this build.
+
+    The hash is read from the file `written`, or else from HEAD of the Git repository `checkout`.
 
     Return `None` if neither has a hash, or if a file cannot be read.
     """

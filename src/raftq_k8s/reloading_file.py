@@ -31,7 +31,7 @@ class ReloadingFile(Generic[_T]):
         check_interval_s: float = 0.0,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Store the arguments. The files are not loaded until the first call to `get` or `get_last_valid`.
+        """Create a value that is loaded from the files `paths` when it is first used.
 
         `description` identifies the value in log messages, for example "member certificate". The files are checked for
         changes at most once per `check_interval_s`.

@@ -1,4 +1,4 @@
-"""Client sockets for aiohttp on uvloop that are closed only once.
+"""Works around a uvloop bug that can close a client socket's file descriptor twice.
 
 Workaround for a uvloop bug: after a failed TLS handshake it closes the descriptor but may leave the Python socket open.
 Garbage collection then closes the same number again, by then possibly another connection or a file of the volume.
@@ -10,7 +10,10 @@ from aiohttp import AddrInfoType
 
 
 class ClientSocket(socket.socket):
-    """A socket that garbage collection does not close. aiohttp closes unconnected ones, the event loop the others."""
+    """A socket that is not closed when it is garbage-collected.
+
+    aiohttp closes the socket if it never connects. Otherwise, the event loop closes it.
+    """
 
     def __del__(self) -> None:
         pass

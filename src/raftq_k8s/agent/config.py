@@ -379,8 +379,9 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     application_stop_timeout_ms: Annotated[
         float,
         _doc(
-            "time in milliseconds after a Raft election within which the previous leader's application must have "
-            "stopped. It must be at least four times minimum_election_timeout_ms",
+            "maximum time in milliseconds that the application may take to stop. In exclusive mode, a new leader "
+            "waits this long after its election unless the previous application is known to have stopped. The value "
+            "must be at least four times minimum_election_timeout_ms",
             ge=100,
             le=3600000,
         ),
@@ -530,7 +531,7 @@ class ResolvedConfig(NamedTuple):
     kubernetes: bool
     """Whether the Kubernetes API is used."""
     direct_route: OwnRoute | None
-    """The Service and pod details that this member needs to write the direct route's EndpointSlices as the leader.
+    """The details that this member writes to the EndpointSlices of the `direct_route` Service when it is the leader.
 
     It is `None` if no direct route is configured or the agent does not use Kubernetes.
     """
@@ -547,7 +548,10 @@ class ResolvedConfig(NamedTuple):
 
 
 _RUN_ONCE = "; to run a singleton instead of a cluster member, use: raftq run --election NAME --server URL -- COMMAND"
-"""Hint appended to an invalid-member-name error if the user may have forgotten `--election` in `raftq run`."""
+"""Hint for users who may have forgotten `--election` in `raftq run`.
+
+It is appended to the error about an invalid member name.
+"""
 
 
 def resolve(config: AgentConfig) -> ResolvedConfig:
@@ -697,7 +701,10 @@ def split_member_name(name: str) -> tuple[str, int]:
     """Split a member name into its prefix and ordinal. Raise `ConfigError` if it does not have the form `NAME-0`."""
     match = _NAME.fullmatch(name)
     if match is None:
-        raise ConfigError(f"member name {name!r} does not end in an ordinal: use names such as NAME-0 and NAME-1")
+        raise ConfigError(
+            f"invalid member name {name!r}: it must be a valid host name that ends in an ordinal from 0 to 99999 "
+            "without leading zeros, such as raftq-0"
+        )
     return match["prefix"], int(match["ordinal"])
 
 

@@ -261,7 +261,7 @@ def _converted(given: Mapping[str, tuple[str, Any]]) -> dict[str, Any]:
 
 
 def _parts(kind: Any) -> tuple[Any, ...]:
-    """Flatten a type annotation into the annotation itself and all types and metadata that are nested in it."""
+    """Return a type annotation together with all types and metadata that are nested in it, as a flat tuple."""
     inner = () if get_origin(kind) is Literal else get_args(kind)
     return (kind, *(part for each in inner for part in _parts(each)))
 

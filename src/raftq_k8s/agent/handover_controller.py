@@ -49,7 +49,7 @@ _TRANSFER_TIMEOUT_S: Final = 5.0
 _FIRST_RETRY_S: Final = 1.0
 _MAX_RETRY_S: Final = 30.0
 _REMEMBERED_HANDOVERS: Final = 16
-"""Number of recent handover times that are kept to compute the back-off between handovers.
+"""Number of recent leadership transfers whose times are kept, for delaying repeated transfers.
 
 The back-off reaches its maximum with fewer handovers than this.
 """
@@ -70,7 +70,7 @@ class HandoverController:
         ask: Callable[[str, float], Awaitable[PeerHealth | None]] = ask_peer,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Create the controller.
+        """Create a controller that transfers leadership away from `member` when its pod or application is unhealthy.
 
         If `pods` is `None`, pod readiness is ignored. If `application` is given, it is stopped before each transfer.
         `ask` queries the health of the agent at `host:port`, with a timeout in seconds. `clock` returns seconds.

@@ -65,7 +65,9 @@ def preferred_leader(
 
 
 def stable_time(target: MemberId, failed_transfers: int, failovers: Sequence[Failover], time_s: float) -> float:
-    """Return how many seconds `target` must remain the preferred leader before leadership is transferred to it.
+    """Return the seconds to wait before transferring leadership to the preferred member `target`.
+
+    The member must remain the best choice for that whole time.
 
     The time is 60 seconds, and grows if transfers to `target` failed or if it repeatedly lost leadership within the
     last hour. `time_s` is the current time in seconds since the epoch.
@@ -93,7 +95,7 @@ class PreferenceController:
         is_shutting_down: Callable[[], bool] = lambda: False,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Create the controller. `clock` returns seconds.
+        """Create a controller that transfers leadership to the preferred member. `clock` returns seconds.
 
         `service` is the agents' headless Service. The pods' zones are read from its EndpointSlices, because reading
         them from Nodes would need a cluster-wide RBAC permission.
@@ -121,7 +123,10 @@ class PreferenceController:
             await asyncio.sleep(_CHECK_INTERVAL_S)
 
     async def check(self) -> None:
-        """Transfer leadership to the preferred member once it has been preferred for `stable_time` seconds."""
+        """Transfer leadership to the preferred member if it has been the best choice for long enough.
+
+        `stable_time` computes the required time, which is at least 60 seconds.
+        """
         target = await self._find_target()
         now = self._clock()
         if target != self._target:

@@ -60,9 +60,9 @@ class LoopMonitor:
             self._not_logged += 1
             return
         cause = (
-            "caused by a blocking operation in the agent"
+            "the agent was busy with a blocking operation or a high load"
             if cpu_s > lag_s / 2
-            else "the process was frozen, throttled or starved of CPU"
+            else "the process was probably frozen, throttled or starved of CPU"
         )
         more = f"; {self._not_logged} more stalls since the last message" if self._not_logged else ""
         log.warning(

@@ -32,7 +32,7 @@ This fits into the part of a pod's termination grace period that remains after t
 """
 
 _STOP_REQUESTED = 1
-"""The value that `_first` returns if a stop signal arrives first.
+"""Position of the stop signal among the arguments of `_first`, which returns the position that finished first.
 
 Callers must therefore pass `signals.stop.wait()` as the second argument.
 """

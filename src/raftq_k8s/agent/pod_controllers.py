@@ -94,7 +94,10 @@ class PodControllers:
         follow = config.follow_pod_readiness
         is_followed = follow == "on" or (follow == "auto" and application is None)
         self.followed_readiness = self.readiness if is_followed else None
-        """The same object as `readiness` if `follow_pod_readiness` is in effect, and otherwise `None`."""
+        """The tracker of pod readiness, or `None` if readiness does not influence which member leads.
+
+        The setting `follow_pod_readiness` decides this.
+        """
         self._pod_watch = ObjectWatch(client.config, [_watched(pods)], self._pod_observed)
         self.leader_services = (
             LeaderServices(client, raftq, resolved.leader_services, release) if resolved.leader_services else None
@@ -155,7 +158,9 @@ class PodControllers:
         return choose_successor(self._member, self._raftq.members.statuses(), self.label.state.pods, unready)
 
     async def _find_unready_peers(self) -> frozenset[MemberId]:
-        """Return the members whose pods are not Ready, or an empty set unless this member leads and follows readiness.
+        """Return the members whose pods are not Ready.
+
+        The set is empty if this member is not the leader, or if `follow_pod_readiness` is not in effect.
 
         If another pod seems unready, first try to reread the pods from the Kubernetes API. A rollout deletes this pod
         as soon as the previously replaced pod is Ready, and the watch may not have reported that yet.
@@ -264,7 +269,7 @@ def choose_successor(
 
 
 def is_routed_to(pod: MemberId, service: str, slices: Collection[EndpointSlice]) -> bool:
-    """Return whether `service` routes to `pod`, and no Service in `slices` routes to another pod.
+    """Return whether `service` routes to `pod`, and all ready endpoints in `slices` belong to that pod.
 
     If `service` has no EndpointSlices, it is assumed not to exist, and only the second condition is checked.
     """

@@ -138,7 +138,7 @@ class LocalAgentOperations:
         self._restart(empty_volume)
 
     def join_recovered(self, new: ClusterId) -> None:
-        """Try to join cluster `new`. If that is refused, log the reason.
+        """Try to join the cluster `new`, which a recovery has created. If joining is not allowed yet, log the reason.
 
         This is called when the bootstrap ConfigMap shows that a recovery has replaced this member's cluster with `new`.
         """

@@ -38,7 +38,10 @@ log = logging.getLogger(__name__)
 TRANSFER_ELECTION_TIMEOUTS = 4
 """Timeout for the leadership transfer during a shutdown, as a multiple of the maximum election timeout."""
 QUORUM_WAIT_S, ROUTE_WAIT_S, ENDPOINT_SETTLE_S = 10.0, 5.0, 3.0
-"""Default values of `quorum`, `route` and `settle` in `ShutdownTimeouts` on Kubernetes, in seconds.
+"""Default durations of three shutdown steps on Kubernetes, in seconds.
+
+The steps are waiting for a missing voter, waiting for the Services to route to the new leader, and forwarding the last
+requests.
 
 Outside of Kubernetes, all three default to 0.
 """
@@ -109,7 +112,7 @@ class Shutdown:
             try:
                 await self._pods.release_routes()
             except Exception:  # the next leader will remove the label, and this member must still forward requests
-                log.exception("could not remove the leader label")
+                log.exception("could not remove this pod's leader label or its address in the direct route")
             if successor is not None:
                 await self._wait_for_routes(self._pods, successor)
         await self._sleep(self._timeouts.settle)

@@ -20,7 +20,7 @@ from raftq_k8s.node.errors import NotStarted
 from raftq_k8s.node.raftq import Raftq
 
 FIRST_DELAY_S, LAST_DELAY_S, REJECTED_DELAY_S = 1.0, 5.0, 60.0
-"""Back-off between checks of whether the leader's Services still route to this pod, in seconds.
+"""Seconds between checks of whether `NAME-leader` or `NAME-leader-direct` still routes to this pod.
 
 The delay grows from `FIRST_DELAY_S` to `LAST_DELAY_S`. If the Kubernetes API rejects the request, for example because
 an RBAC permission is missing, the delay grows to `REJECTED_DELAY_S` instead.
@@ -42,7 +42,7 @@ class StaleRoutes:
         reconnect_clients: Callable[[float], None],
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
     ) -> None:
-        """Create the controller.
+        """Create a controller that asks HTTP clients to reconnect if a Service sent them to a former leader.
 
         `is_routed_here` returns whether the Service `NAME-leader` or `NAME-leader-direct` routes to this pod. It raises
         `KubeError` if it cannot tell. `reconnect_clients(seconds)` asks the current HTTP clients to reconnect, and also
@@ -54,7 +54,9 @@ class StaleRoutes:
         self._sleep = sleep
 
     async def run(self) -> None:
-        """Make clients reconnect if they reached this pod by an outdated route. Run until cancelled.
+        """Ask HTTP clients to reconnect if a Service sent them to this pod after it lost leadership.
+
+        This runs until it is cancelled.
 
         The Services are checked at startup and after each loss of leadership.
         """
@@ -70,7 +72,7 @@ class StaleRoutes:
         await asyncio.Event().wait()  # the node has stopped
 
     async def _follow_routes(self) -> None:
-        """Wait until the leader's Services no longer route to this pod, and then ask the HTTP clients to reconnect.
+        """Wait until `NAME-leader` and `NAME-leader-direct` stop routing here, and then ask HTTP clients to reconnect.
 
         The clients are not asked if the first check already shows that the Services route elsewhere. Return early if
         this member becomes the leader.

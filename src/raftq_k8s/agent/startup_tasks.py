@@ -1,4 +1,6 @@
-"""Archives the volume of a removed or rolled-back member at startup, and stores the state of a recovery.
+"""Archives this member's volume at startup if the cluster no longer accepts it.
+
+This module also reads and writes the files that record a recovery.
 
 A member is *fenced* when it learns that it was removed from the cluster, or that its volume was rolled back to an old
 copy. It stops taking part in Raft, and records the reason on its volume. The next process archives the volume and
@@ -44,11 +46,11 @@ log = logging.getLogger(__name__)
 FencedKind: TypeAlias = Literal["removed", "rolled-back"]
 
 FENCING_REJECTIONS: Mapping[str, FencedKind] = {"removed": "removed", "rolled-back": "rolled-back"}
-"""The reasons for which peers may reject this member that require it to archive its volume and rejoin."""
+"""The rejection reasons after which this member must archive its volume and rejoin the cluster."""
 
 
 class FencedVolume(msgspec.Struct, frozen=True):
-    """A note on the volume that this member was removed or rolled back.
+    """A record, stored on the volume, that this member was removed or that its volume is an outdated copy.
 
     It tells the next process to archive the volume.
     """
@@ -56,7 +58,10 @@ class FencedVolume(msgspec.Struct, frozen=True):
     kind: FencedKind
     cluster: ClusterId
     incarnation: Incarnation
-    """The incarnation that was removed or rolled back. A volume with another incarnation is not archived."""
+    """This member's incarnation at the time when it was removed or rolled back.
+
+    A volume with another incarnation is not archived.
+    """
     others: tuple[str, ...]
     """HTTP addresses of the cluster's members as `host:port`, for checking whether the cluster has a leader."""
 
@@ -73,7 +78,7 @@ async def run_startup_tasks(data: Path, has_leader: HasLeader) -> None:
     """
     check_access(data)  # this comes first, so that an unreadable record is not mistaken for a missing one
     if (folder := finish_archiving(data)) is not None:
-        log.warning("finished an interrupted archiving of the previous volume; the archive is in %s", folder)
+        log.warning("archiving the old volume was interrupted, and is now complete; the archive is in %s", folder)
     fenced = _read_fenced_volume(data)
     if fenced is None:
         return
@@ -124,7 +129,7 @@ async def watch_fencing(
         await asyncio.to_thread(write_fenced_volume, data, fenced)
     except OSError as error:  # the next process learns it again from its peers
         log.warning(
-            "cannot save to disk that the cluster no longer accepts this member's volume (reason: %s): %s",
+            "the cluster no longer accepts this member's volume (reason: %s), and recording this on disk failed: %s",
             fenced.kind,
             error,
         )

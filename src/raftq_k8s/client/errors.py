@@ -1,4 +1,4 @@
-"""Errors of the client. The class shows whether the request was carried out.
+"""The exceptions that the client raises. An exception's class shows whether the request was carried out.
 
 - Not carried out, and the call has timed out: `Unreachable`, `Unavailable`.
 - Not carried out, and the same request would be rejected again: `RequestRejected` and its subclasses.
@@ -31,11 +31,14 @@ class ProblemDetails(msgspec.Struct, frozen=True):
 
 
 class ClientError(Exception):
-    """Base class of the client's errors. The subclass shows whether the request was carried out."""
+    """Base class of all errors that the client raises for a failed request.
+
+    The subclass shows whether the request was carried out.
+    """
 
 
 class Unreachable(ClientError):
-    """The client could not reach a server that handles the request before the timeout. Nothing was changed."""
+    """The client could not reach a suitable server before the timeout. Nothing was changed."""
 
     def __init__(self, *args: object, response_timed_out: bool = False) -> None:
         super().__init__(*args)
@@ -77,7 +80,10 @@ class RequestRejected(_ProblemError):
 
 
 class Unauthorized(RequestRejected):
-    """The API token is missing or wrong, or the request is allowed only from the server's own machine."""
+    """The request was not authorized, usually because the API token is missing or wrong.
+
+    This is also raised for a request that the server accepts only from its own machine.
+    """
 
 
 class PreconditionFailed(RequestRejected):

@@ -192,7 +192,7 @@ def _lower_case_names(headers: Mapping[str, str]) -> dict[str, str]:
 def describe_error(server: str, error: BaseException) -> str:
     match error:
         case aiohttp.ClientConnectorDNSError():
-            return f"{server}: no such host"
+            return f"{server}: cannot resolve the host name"
         case aiohttp.ConnectionTimeoutError():
             return f"{server}: connection timed out"
         case TimeoutError():
@@ -200,7 +200,7 @@ def describe_error(server: str, error: BaseException) -> str:
         case aiohttp.ClientConnectorCertificateError():
             return f"{server}: untrusted certificate: {error.certificate_error}"
         case aiohttp.ClientConnectorSSLError():  # its errno is an error number of the TLS library
-            return f"{server} does not accept TLS connections; check whether its address should start with http://"
+            return f"{server}: the TLS handshake failed; if the server does not use TLS, connect with http://"
         case OSError(errno=int() as number) if number in errno.errorcode:
             return f"{server}: {os.strerror(number).lower()}"
         case aiohttp.ServerDisconnectedError() | aiohttp.ClientConnectorError(errno=None):  # the latter during TLS

@@ -95,7 +95,7 @@ class LabelStatus(msgspec.Struct, frozen=True):
     """The state of the leader label on the cluster's pods, as reported by one agent."""
 
     pending: bool
-    """Whether the label on this agent's pod may not match the agent's Raft role yet."""
+    """Whether the agent may still have to update its pod's label to match its Raft role."""
     labelled_leaders: int | None
     """Number of pods with the leader label, `None` before the first response of the Kubernetes API."""
     leaders: tuple[str, ...] | None = None

@@ -44,7 +44,7 @@ This leaves time for a retry even with a single address, because a Service may r
 `_MIN_ATTEMPT_S` takes precedence for short timeouts.
 """
 _MIN_REMAINING_SHARE = 0.1
-"""Fraction of a call's timeout that must remain for a non-idempotent write to be sent.
+"""Fraction of a call's timeout that must be left before the client sends a write that is unsafe to retry.
 
 With less time, the write would probably time out with an unknown outcome.
 """
@@ -58,7 +58,9 @@ _DECIDED_BY_LOG = frozenset(
     | {"upload-incomplete"}
     | {"not-as-expected", "too-much-to-merge"}  # earlier names, sent by 0.1.0 servers with volume format 1
 )
-"""Problem types that are decided when a write is applied, and are therefore the same for every retry of that write.
+"""Error types which mean that no attempt of a retried write has taken effect.
+
+The cluster produces these errors when it applies the write, so every retry gets the same result.
 
 After any other rejection, an earlier attempt may still have taken effect.
 """
@@ -215,7 +217,9 @@ class RetryBudget:
     def backoff_s(
         self, outcome: NotExecuted | PossiblyExecuted, *, round_over: bool, took_s: float, now: float
     ) -> float:
-        """Return the seconds to wait before the next attempt. If too little time is left, raise the call's last error.
+        """Return the seconds to wait before the next attempt.
+
+        If too little time is left for another attempt, raise the error of the last failed one.
 
         A non-idempotent write is retried only if at least as much time remains as its previous attempt took. Otherwise
         it would probably time out with an unknown outcome.

@@ -10,11 +10,14 @@ from raftq_k8s.client.sessions import WriteSession, document_condition_headers
 
 UPLOAD_PATH = "/v1/upload"
 PIECE_BYTES = 256 << 10
-"""Approximate maximum size of one upload request, in bytes. A key with a larger value is sent alone in a request."""
+"""Approximate maximum size of one upload request, in bytes.
+
+If a single key and its value exceed this size, they are sent in a request of their own.
+"""
 
 
 async def upload(session: WriteSession, document: bytes, if_revision: int | None) -> int:
-    """Upload the JSON object `document` in pieces to replace the cluster's document. Return the new revision.
+    """Replace the cluster's document by uploading the JSON object `document` in pieces. Return the new revision.
 
     Raises `ClientError` on failure. The document is then unchanged, unless the error is `RequestOutcomeUnknown` or
     `InvalidResponse`.

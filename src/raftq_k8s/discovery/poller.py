@@ -61,13 +61,13 @@ class DiscoveryPoller:
         self._last_poll: float | None = None
         self._last_message = ""
         self._found: set[MemberId] = set()
-        """Peers that the source has returned. A peer is removed when a pod list shows that its pod is gone."""
+        """Names of the peers that have been discovered so far, except those whose pods are known to be gone."""
         self._passed_on: set[MemberId] = set()
         """Peers whose addresses have been passed to the transport at least once."""
         self._new_pods: set[MemberId] = set()
         """Pods that the Kubernetes API has listed, but that discovery has not found yet."""
         self._listed: set[MemberId] | None = None
-        """Pod names from the Kubernetes API that `run` has yet to compare with the discovered peers, or `None`."""
+        """The latest list of pod names from the Kubernetes API, or `None` if there is no new list to process."""
         self.peer_counts: dict[str, int] = {}
         """Number of other members that each discovery source last reported.
 
@@ -131,7 +131,9 @@ class DiscoveryPoller:
         self._on_discovered(peer.member, peer.host, peer.port)
 
     async def _acknowledge(self, member: MemberId, time_ms: int) -> None:
-        """Dispatch an `ackNode` event for `member`, and wait at most `DISPATCH_TIMEOUT_S` for the listeners.
+        """Notify event listeners that `member` was discovered or that its pod is gone.
+
+        This dispatches an `ackNode` event, and waits at most `DISPATCH_TIMEOUT_S` for the listeners.
 
         `time_ms` is when the peer was discovered, in milliseconds since the epoch, or 0 if its pod is gone.
         """
@@ -140,7 +142,8 @@ class DiscoveryPoller:
                 await self._dispatch("ackNode", {"id": member, "time": time_ms})
         except TimeoutError:
             logger.warning(
-                "a listener for the ackNode event timed out after %s s; peer discovery continues", DISPATCH_TIMEOUT_S
+                "reporting a peer to the event listeners (ackNode) timed out after %s s; peer discovery continues",
+                DISPATCH_TIMEOUT_S,
             )
 
     def _log_once(self, level: int, message: str) -> None:

@@ -39,7 +39,7 @@ from raftq_k8s.transport.frames import CloseCode
 CHALLENGE_HEADER = "Raftq-Challenge"
 LISTENER, DIALER = b"raftq listener ", b"raftq dialer "
 LEGACY_DIALER = b"raftq dialler "
-"""The prefix of the dialer's HMAC input in the first 0.1.0 release, which spells it differently from `DIALER`.
+"""The spelling of `DIALER` that the first 0.1.0 release uses when it authenticates with the shared secret.
 
 A listener always accepts this prefix. A dialer tries it after a listener has rejected its proof with `DIALER`.
 """
@@ -48,7 +48,7 @@ _CHALLENGE_BYTES = 32
 _MIN_SECRET_BYTES = 16
 
 _MAX_HANDSHAKE_ROUNDS = 4
-"""Number of times that `_test_handshake` lets the client and the server each process their pending TLS messages.
+"""Number of message exchanges between the client and the server in the in-memory TLS test handshake.
 
 A successful handshake needs fewer.
 """
@@ -146,7 +146,8 @@ class PeerTls:
         except ssl.SSLError as error:
             raise UnusableFile(
                 f"cannot use the certificate {self._files.certificate}: a test handshake failed ({_reason(error)}); "
-                f"it must be signed by a CA in {self._files.ca} and be valid for both client and server authentication"
+                f"it must be signed by a CA in {self._files.ca}, be within its validity period, and allow both client "
+                "and server authentication"
             ) from None
         if not is_certificate_of(own, self._member, self._zone):
             raise UnusableFile(
@@ -179,9 +180,9 @@ class PeerTls:
 
 
 class _ReloadingContext(ssl.SSLContext):
-    """An `SSLContext` that delegates each new connection to the context that `current` returns.
+    """A server `SSLContext` that uses the latest certificates for each new connection.
 
-    This lets a listening server use reloaded certificates.
+    It delegates to the context that `current` returns, so that a listening server need not be restarted.
     """
 
     _current: Callable[[], ssl.SSLContext]
@@ -253,14 +254,18 @@ class SharedSecret:
         self._secrets.get()
 
     def prove(self, side: bytes, challenges: bytes) -> bytes:
-        """Return an HMAC of `side` and `challenges` that proves that this member knows the shared secret.
+        """Return an HMAC with which this member proves that it knows the shared secret.
+
+        The HMAC covers `side` and `challenges`.
 
         `side` is `LISTENER`, `DIALER` or `LEGACY_DIALER`.
         """
         return _proof(self._secrets.get_last_valid()[0], side, challenges)
 
     def verify(self, side: bytes, challenges: bytes, proof: bytes) -> bool:
-        """Return whether `proof` is the HMAC of `side` and `challenges` under any accepted secret.
+        """Return whether the peer's HMAC `proof` shows that it knows one of the shared secrets.
+
+        The HMAC must cover `side` and `challenges`.
 
         The comparison takes constant time.
         """
@@ -280,7 +285,7 @@ def is_challenge(text: str) -> bool:
 
 
 async def authenticate_dialer(websocket: WebSocketResponse, secret: SharedSecret, dialer_challenge: str) -> None:
-    """Perform the listener's part of the mutual authentication with the shared secret.
+    """Authenticate an incoming connection. Both sides prove that they know the shared secret.
 
     Raises `SecretMismatch` or `ConnectionError`. The caller must apply a timeout.
     """
@@ -295,7 +300,7 @@ async def authenticate_dialer(websocket: WebSocketResponse, secret: SharedSecret
 async def authenticate_listener(
     websocket: ClientWebSocketResponse, secret: SharedSecret, dialer_challenge: str, dialer_label: bytes = DIALER
 ) -> None:
-    """Perform the dialer's part of the mutual authentication with the shared secret.
+    """Authenticate an outgoing connection. Both sides prove that they know the shared secret.
 
     Raises `SecretMismatch` or `ConnectionError`. The caller must apply a timeout.
     """

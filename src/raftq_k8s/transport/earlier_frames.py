@@ -18,7 +18,10 @@ from raftq_k8s.raft.messages import AppendResponse, VoteResponse
 from raftq_k8s.state.earlier_tags import EARLIER_TAGS, TODAYS_TAGS, retagged
 
 _LENGTHS: Final = {"append!": 10, "vote!": 7}
-"""Length of the msgpack array of an `AppendResponse` and a `VoteResponse` in the first 0.1.0 release, by type tag."""
+"""Array lengths that identify append and vote responses from the first 0.1.0 release, by message type tag.
+
+The lengths are those of the msgpack arrays that encode an `AppendResponse` and a `VoteResponse`.
+"""
 
 
 class EarlierForwardResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="forward!"):
@@ -31,7 +34,7 @@ class EarlierForwardResponse(msgspec.Struct, frozen=True, array_like=True, gc=Fa
 
 
 def shows_release(frame: Sequence[object]) -> bool:
-    """Return whether the frame reveals if its sender uses the legacy format of the first 0.1.0 release.
+    """Return whether this frame can be used to detect a peer that runs the first 0.1.0 release.
 
     Only frames that start with a `VoteResponse` or `AppendResponse` do.
     """

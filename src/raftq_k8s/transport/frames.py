@@ -97,7 +97,10 @@ class SendQueue:
         return sum(not self._put(message) for message in messages)
 
     def put_hello_frame(self, messages: Sequence[Hello]) -> None:
-        """Queue a separate frame that contains one `Hello` or no messages. It is queued even if the queue is full."""
+        """Queue a handshake frame, even if the queue is full.
+
+        The frame contains either one `Hello`, or no messages to confirm that the peer's `Hello` was accepted.
+        """
         self._finish_frame()
         self._append_finished(_encoder.encode(messages), len(messages))
 

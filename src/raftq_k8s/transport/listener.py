@@ -1,4 +1,6 @@
-"""Listens on the Raft port, and limits *pending* connections, which have not finished their handshake.
+"""Listens on the Raft port, and limits the number of connections that have not finished their handshake.
+
+Such connections are called *pending*.
 
 A connection has 5 seconds for its TLS handshake, and 5 seconds for its Raft handshake. These timeouts also disconnect
 clients that send nothing, send half a request, or open a websocket without sending a hello message.
@@ -30,7 +32,7 @@ A member's websocket upgrade request and its hello message take a few hundred by
 SHUTDOWN_TIMEOUT_S = 0.5
 
 _LOWER_DESCRIPTORS = 64
-"""Number of low file descriptors that are held open while the listening socket is created, and then freed.
+"""Number of file descriptors that are reserved temporarily, so that the listening socket gets a high number.
 
 Connections to members reuse these descriptors, so the listening socket has a higher one. When a process is killed,
 Linux closes its descriptors from the highest down. The port therefore already refuses connections when a peer notices
@@ -86,7 +88,10 @@ class IncomingConnection(web.RequestHandler):
 
 
 class TlsHandshake(asyncio.Protocol):
-    """The asyncio protocol that performs an incoming connection's TLS handshake, and then passes it to aiohttp."""
+    """An asyncio protocol that performs the TLS handshake of an incoming connection.
+
+    After the handshake, it passes the connection to aiohttp.
+    """
 
     def __init__(self, tls: ssl.SSLContext, listener: "PeerListener", make: Callable[[], IncomingConnection]) -> None:
         self._tls = tls
@@ -128,7 +133,9 @@ class TlsHandshake(asyncio.Protocol):
 
 
 class _StartedCoroutine(Generic[_T]):
-    """An awaitable that starts a coroutine immediately: the constructor runs it up to its first suspension.
+    """An awaitable that starts its coroutine immediately, instead of when it is awaited.
+
+    The constructor runs the coroutine up to its first suspension.
 
     This is needed for `start_tls`. A task would start it later, and uvloop could meanwhile read and lose the peer's
     first bytes.
@@ -204,7 +211,7 @@ class PeerListener:
         return connection in self._pending
 
     def accepted(self, connection: web.RequestHandler) -> None:
-        """Lift the handshake timeout and the read limit from a connection whose peer has been accepted as a member."""
+        """Remove the handshake timeout and the read limit from a connection, once its handshake has succeeded."""
         self.remove_pending(connection)
         connection.resume_reading()
 

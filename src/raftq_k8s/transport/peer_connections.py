@@ -1,4 +1,4 @@
-"""Connections to one peer: which one is used for sending, and which duplicates this side closes.
+"""Decides which connection to keep when two members have several connections to each other.
 
 Both sides dial, so a pair of members often has two connections, and both sides must keep the same one. Four rules
 decide, in order of precedence:
@@ -43,7 +43,10 @@ class PeerState:
         self.address: HostPort | None = None
         """The peer's address from discovery, or `None` if the peer has not been discovered or its pod is gone."""
         self.answered: AnsweredDial | None = None
-        """The address and process that this node last reached when it connected to the peer, or `None` if unknown."""
+        """The result of this node's last successful connection to the peer: the address and the peer's process.
+
+        It is `None` if there was no such connection, or if another member has since answered at that address.
+        """
         self.connections: list[PeerConnection] = []
         self.preferred: PeerConnection | None = None
         self.connected_since = 0.0
@@ -61,7 +64,7 @@ class PeerState:
         It is reset when discovery reports the peer, and when a connection that had been stable closes.
         """
         self.dialer_label = DIALER
-        """The prefix for the HMAC with which this node proves to the peer that it knows the shared secret.
+        """The constant prefix of the HMAC input that this node uses to authenticate to this peer.
 
         It is `DIALER`, or `LEGACY_DIALER` if the peer may run the first 0.1.0 release.
         """
@@ -77,7 +80,10 @@ class PeerState:
             self.dial_needed.clear()
 
     def address_of(self, process: Identity) -> HostPort | None:
-        """Return the address at which this node last reached the peer, or `None` unless `process` answered there."""
+        """Return the address at which this node last connected to the peer process `process`, or `None` if unknown.
+
+        Only the most recent successful connection to the peer is remembered.
+        """
         answered = self.answered
         return answered.address if answered is not None and answered.process.is_same_process(process) else None
 
@@ -108,7 +114,7 @@ class PeerState:
         return known
 
     def choose_connection(self, this_side: MemberId) -> list[PeerConnection]:
-        """Set `preferred` to the connection to send on.
+        """Choose the connection for sending to this peer, and store it in `preferred`.
 
         Remove and return the duplicate connections that this member must close.
         """

@@ -56,16 +56,19 @@ It is long enough to survive one lost SYN, and short enough that other addresses
 LOG_INTERVAL_S = 60.0
 """Minimum number of seconds between two log messages about the same kind of authentication failure."""
 STABLE_CONNECTION_S = 1.0
-"""Seconds that a connection must have lasted for its loss to reset the reconnection back-off."""
+"""Seconds after which a connection counts as stable.
+
+When a stable connection is lost, the reconnection back-off is reset.
+"""
 DIALS_AFTER_CRASH = 4
-"""After a peer crashes, the reconnection back-off starts as if this many attempts had already failed.
+"""Number of failed attempts to assume after a peer has crashed, so that reconnecting starts with a longer delay.
 
 Reconnecting is not urgent, because the peer dials this node when it restarts. Meanwhile, this node may have to run a
 Raft election.
 """
 
 _PEER_PORT_MARKER = "This port is for members"
-"""Start of the HTTP response to a client that connects to the Raft port but is not a member.
+"""Start of the error text that an ordinary HTTP client receives if it connects to the Raft port.
 
 Do not reword it. Clients, including those of earlier versions, match it to detect that they were given the wrong port.
 """
@@ -197,7 +200,7 @@ class WebsocketTransport:
                 self._spawn(connection.websocket.reject(rejection))
 
     def hello_changed(self) -> None:
-        """Send the node's new hello to all connected peers."""
+        """Send a new hello message to all connected peers, because this node's handshake information has changed."""
         hello = self._node.hello()
         for websocket in self._websockets:
             websocket.send_hello(hello)
@@ -376,7 +379,7 @@ class WebsocketTransport:
         return websocket
 
     async def _authenticate(self, request: web.BaseRequest, websocket: web.WebSocketResponse, challenge: str) -> bool:
-        """Return whether the dialer proved that it knows the shared secret, or `True` if no secret is configured."""
+        """Return whether the connecting peer knows the shared secret. Return `True` if no secret is configured."""
         if self._secret is None:
             return True
         try:
@@ -397,7 +400,10 @@ class WebsocketTransport:
     async def _run_connection(
         self, websocket: PeerWebSocket, hello: Hello | None, dialed_by: MemberId | None, accepted: Callable[[], None]
     ) -> None:
-        """Perform the handshake, call `accepted`, and then handle incoming frames until the connection closes."""
+        """Perform the handshake with a peer, and then handle its frames until the connection closes.
+
+        `accepted` is called once this member has accepted the handshake.
+        """
         # Do not await between the next two lines, or the peer could miss a hello sent by `hello_changed`.
         self._websockets.add(websocket)
         websocket.send_hello(self._node.hello())
@@ -485,7 +491,7 @@ class WebsocketTransport:
             if isinstance(message, Hello) or message.source != sender or message.destination != self._member:
                 raise InvalidFrame(
                     "misaddressed",
-                    f"received a frame with a message that is not addressed from {sender} to {self._member}",
+                    f"received a misaddressed message: expected sender {sender} and recipient {self._member}",
                 )
         if not connection.confirmed:
             connection.confirmed = True
@@ -494,7 +500,10 @@ class WebsocketTransport:
             self._node.receive(connection.identity, cast("list[PeerMessage]", frame))
 
     def _choose_connection(self, peer: PeerState) -> None:
-        """Choose the connection on which to send to `peer`, and close the duplicates that this member must close."""
+        """Choose one connection for sending to `peer`, and close redundant connections to it.
+
+        Some redundant connections are left for the peer to close (see `peer_connections.py`).
+        """
         for connection in peer.choose_connection(self._member):
             self._close_soon(
                 connection.websocket,
@@ -521,7 +530,7 @@ class WebsocketTransport:
             peer.crash_check = self._spawn(self._check_crash(peer, connection.identity, address))
 
     async def _check_crash(self, peer: PeerState, process: Identity, address: HostPort) -> None:
-        """Check whether a disconnected peer's `address` refuses connections, and if so report a crash of `process`."""
+        """Report a disconnected peer as crashed if its address refuses new connections."""
         if await is_refused_soon(address) and peer.address_of(process) == address:
             peer.dials = max(peer.dials, DIALS_AFTER_CRASH)
             self._node.peer_crashed(process)
