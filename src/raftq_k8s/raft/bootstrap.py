@@ -52,7 +52,7 @@ class BootstrapRule(msgspec.Struct, frozen=True):
     only_cluster: ClusterId | None = None
     """Id of the only cluster that this node may join, or `None` if it may join any cluster."""
     external_record: bool = False
-    """Whether the bootstrap record must be saved outside the volumes (in a ConfigMap) before it takes effect."""
+    """Whether the bootstrap record must be saved in a ConfigMap before it takes effect."""
 
 
 def lowest_name_rule(expected: tuple[MemberId, ...], *, external_record: bool = False) -> BootstrapRule:
@@ -64,22 +64,23 @@ def lowest_name_rule(expected: tuple[MemberId, ...], *, external_record: bool = 
 
 
 class NoRecord(msgspec.Struct, frozen=True, tag="none"):
-    """Lookup result: no bootstrap record is stored outside the volumes (in the ConfigMap)."""
+    """Lookup result: the ConfigMap contains no bootstrap record."""
 
     highest_term: Term = NO_TERM
-    """Highest Raft term that the lookup found outside the volumes. A new cluster starts at a higher term."""
+    """Highest Raft term found in the ConfigMap or in pod annotations. A new cluster starts at a higher term."""
 
 
 class RecordFound(msgspec.Struct, frozen=True, tag="found"):
-    """Lookup result: a bootstrap record is stored outside the volumes (in the ConfigMap)."""
+    """Lookup result: the ConfigMap contains a bootstrap record."""
 
     record: BootstrapRecord
     advice: str
-    """Advice to show to the administrator if the record exists but all initial members have empty volumes."""
+    """Message for the administrator, shown if the cluster in `record` has lost its data: all initial members have empty
+    volumes."""
 
 
 class RecordUnavailable(msgspec.Struct, frozen=True, tag="unavailable"):
-    """Lookup result: the bootstrap record outside the volumes cannot be read, so the bootstrap must wait."""
+    """Lookup result: the bootstrap record cannot be read from the ConfigMap, so the bootstrap must wait."""
 
     reason: str
 
@@ -103,12 +104,14 @@ class Bootstrap:
         self._lookup: RecordLookup | None = None
         self._join = JoinClient(identity, JOIN_RETRY_INTERVAL)
         self.record: BootstrapRecord | None = None
-        """Bootstrap record of this node's cluster, or `None` while it has no cluster. It never changes once set. The
-        caller must sync it to disk before using it or sending it to peers."""
+        """Bootstrap record of this node's cluster, or `None` while it has no cluster.
+
+        It never changes once set. The caller must sync it to disk before using it or sending it to peers.
+        """
         self._decide_without_external_record()
 
     def handshake(self, hello: Hello) -> Rejection | None:
-        """Process the hello of a peer. Return `None` to accept the peer, or the reason for rejecting it.
+        """Process the handshake message of a peer. Return `None` to accept the peer, or the reason for rejecting it.
 
         A peer is rejected if it has this node's own name, has an invalid bootstrap record, or belongs to a cluster
         other than `BootstrapRule.only_cluster`.
@@ -172,7 +175,7 @@ class Bootstrap:
         return BootstrapRecord(self._cluster, members, self._first_term)
 
     def record_looked_up(self, lookup: RecordLookup) -> None:
-        """Process the result of reading the bootstrap record from outside the volumes (from the ConfigMap).
+        """Process the result of reading the bootstrap record from the ConfigMap.
 
         This node adopts the record if the record lists its name and incarnation.
         """
@@ -204,12 +207,15 @@ class Bootstrap:
         if self._join.has_found_cluster:
             return self._join.waiting_for
         if self._rule.only_cluster is not None:
-            return f"waiting for a member of cluster {self._rule.only_cluster}"
+            return (
+                f"waiting to reach a member of cluster {self._rule.only_cluster}, which is the only cluster that this "
+                "member may join"
+            )
         match self._lookup:
             case RecordFound(advice=advice) if not self._missing:
                 return advice
             case RecordFound(record=record):
-                return f"waiting for a member of cluster {record.cluster}, which was bootstrapped earlier"
+                return f"waiting to reach a member of the existing cluster {record.cluster}, in order to join it"
             case RecordUnavailable(reason=reason) if not self._missing:
                 return reason
             case _:
@@ -230,12 +236,17 @@ TERM_MARGIN = 1000
 """Number of terms that a recovered or restored cluster skips, in case the lost members had reached a later term."""
 
 TERM_SPREAD = 1 << 20
-"""Upper bound of the random number of terms that a recovered or restored cluster skips in addition to `TERM_MARGIN`.
-The randomness makes it unlikely that two recoveries of one cluster issue the same fencing tokens."""
+"""Upper bound of a random number that is added to the first term of a recovered or restored cluster.
+
+It is added on top of `TERM_MARGIN`. The randomness makes it unlikely that two recoveries of one cluster issue the same
+fencing tokens.
+"""
 
 INDEX_MARGIN = 1 << 24
-"""Number of log indices that a recovered or restored cluster skips, so that it does not reuse revisions that the lost
-members may have issued."""
+"""Number of log indices that a recovered or restored cluster skips.
+
+The gap keeps the new cluster from reusing document revisions that the lost members may have issued.
+"""
 
 
 class VolumeNotRecoverable(ValueError):

@@ -42,8 +42,10 @@ class RaftConfig(msgspec.Struct, frozen=True):
     """Heartbeat interval in milliseconds. The leader sends heartbeats more often if this exceeds 25% of the minimum
     election timeout."""
     minimum_election_timeout: Milliseconds = 200.0
-    """Lower bound of the random election timeout. It is also the vote refusal period: a voter refuses votes for this
-    long after it last heard from a leader."""
+    """Lower bound of the random election timeout, in milliseconds.
+
+    It is also the vote refusal period: a voter refuses votes for this long after it last heard from a leader.
+    """
     maximum_election_timeout: Milliseconds = 800.0
     max_append_bytes: int = 1 << 18
     """Maximum size in bytes of the entries in one `AppendEntries` message. A larger entry is sent on its own."""
@@ -60,8 +62,10 @@ class RaftConfig(msgspec.Struct, frozen=True):
     """Size in bytes of the in-memory cache of applied entries. Older entries are read from storage when a peer needs
     them."""
     entries_kept_behind_snapshot: int = 1024
-    """Maximum number of entries to keep in the log after a snapshot covers them. They let a slow peer catch up without
-    a snapshot. Entries that no longer fit into `cached_log_bytes` are not kept."""
+    """Maximum number of entries to keep in the log after a snapshot covers them.
+
+    They let a slow peer catch up without a snapshot. Entries that no longer fit into `cached_log_bytes` are not kept.
+    """
     max_voters: int = 5
     """Maximum number of voters. Additional members remain learners."""
     replace_incarnation_after: Milliseconds = 10_000.0
@@ -69,8 +73,11 @@ class RaftConfig(msgspec.Struct, frozen=True):
     replace_dead_after: Milliseconds | None = None
     """How long a voter must be silent before a caught-up learner replaces it. `None` disables the replacement."""
     lease_reads: bool = False
-    """Whether reads may be answered under the leader lease, without contacting a quorum. If enabled, this member waits
-    for the leader lease to expire before it votes, even if it knows that the leader has crashed."""
+    """Whether reads may be answered under the leader lease, without contacting a quorum.
+
+    If enabled, this member waits for the leader lease to expire before it votes, even if it knows that the leader has
+    crashed.
+    """
     supported_versions: VersionRange = SUPPORTED_VERSIONS
     automatic_version: int = 1
     """Highest cluster version that the leader activates automatically. Higher versions need

@@ -67,8 +67,10 @@ from raftq_k8s.raft.types import MAX_TERM_JUMP, NEVER, NO_INDEX, Index, Instant,
 from raftq_k8s.renamed import keep_earlier_names
 
 MAX_UNSYNCED_ENTRIES = 1 << 16
-"""Number of entries waiting for the leader's disk above which proposals are rejected. This backlog could otherwise grow
-without limit, because the followers alone can commit entries."""
+"""Limit on the log entries that wait to be written to the leader's disk. Above it, proposals are rejected.
+
+This backlog could otherwise grow without limit, because the followers alone can commit entries.
+"""
 
 _FROM_NON_MEMBERS = AppendEntries | VoteRequest | TimeoutNow | SnapshotChunk | JoinRequest | JoinResponse
 
@@ -504,7 +506,7 @@ class Consensus:
         }
 
     def is_current_process(self, sender: Identity) -> bool:
-        """Return whether `sender` completed the handshake and was not replaced by a later process since."""
+        """Return whether `sender` is the peer's latest process whose handshake this node has accepted."""
         accepted = self.state.accepted.get(sender.member)
         return accepted is not None and accepted.is_same_process(sender)
 

@@ -26,7 +26,7 @@ from raftq_k8s.raft.types import Instant
 
 
 def on_leader_contact(state: RaftState, process: Identity) -> None:
-    """Record that the leader `process` is alive, and discard any evidence of a leader crash.
+    """Record that the leader `process` is alive, and discard any earlier report that a leader has crashed.
 
     Call this before the leader's message extends `state.refuse_votes_until`.
     """
@@ -43,9 +43,11 @@ def on_leader_contact(state: RaftState, process: Identity) -> None:
 
 
 def accept(state: RaftState, process: Identity, now: Instant) -> bool:
-    """Stop refusing votes on behalf of the crashed leader `process`. Return `False` if the evidence is ignored.
+    """Allow this node to vote early, because the leader `process` has crashed. Return `False` if the crash report is
+    ignored.
 
-    The evidence is ignored if, for example, `process` is not the last known leader or `lease_reads` is enabled.
+    The report is ignored if, for example, `process` is not the last known leader or `lease_reads` is enabled. A vote
+    refusal period that began with an earlier leader or with this node's restart still applies.
     """
     evidence = state.crash_evidence
     suspected = evidence.wrongly_suspected.get(process.member)

@@ -30,11 +30,16 @@ from raftq_k8s.raft.state import RaftState
 from raftq_k8s.raft.types import NEVER, NO_TRANSFER, Index, Instant, MemberId, Milliseconds, Term, TransferId
 
 TURN: Milliseconds = 10.0
-"""Milliseconds between the election attempts of successive followers after they lose the leader. On fast disks, the
-first follower wins before the second one starts."""
+"""Delay in milliseconds between one follower and the next when they start elections after losing the leader.
+
+The delay avoids split votes. On fast disks, the first follower wins before the second one starts.
+"""
 ELECTION_PATIENCE = 3
-"""Factor that limits how soon an election is retried after a leader crash. An early retry waits at least this factor
-times the time since the crash was detected, so elections get more time on slow networks."""
+"""Back-off factor for election retries after a leader crash.
+
+An early retry waits at least this factor times the time since the crash was detected, so elections get more time on
+slow networks.
+"""
 RANDOM_STAGGER = 0.04
 """Maximum random delay before a refused pre-vote is repeated, as a fraction of the minimum election timeout."""
 MAX_DISK_ALLOWANCE: Milliseconds = 10_000.0
@@ -57,7 +62,7 @@ def campaign_if_due(state: RaftState, now: Instant) -> None:
 
 
 def _awaits_votes_until(state: RaftState, now: Instant) -> Instant:
-    """Return the time until which this candidate waits for votes to be written to disk, or `NEVER` if not a candidate.
+    """Return the deadline until which this candidate waits for votes from slow disks, or `NEVER` if not a candidate.
 
     The deadline moves later while the candidate's own write is in progress. Voters' disks are assumed to be at least as
     slow as this node's disk, because their measurements may be out of date.
@@ -184,7 +189,7 @@ def on_vote_response(state: RaftState, response: VoteResponse, now: Instant) -> 
 
 
 def _is_answer_to_pre_vote(state: RaftState, response: VoteResponse) -> bool:
-    """Return whether the term of the response fits this node's current pre-vote.
+    """Return whether the response can be an answer to this node's current pre-vote, judging by its term.
 
     A granted pre-vote must carry the next term. A refusal carries the voter's own term, which may be the current term
     or any earlier one.

@@ -36,8 +36,10 @@ from raftq_k8s.raft.state import RaftState
 from raftq_k8s.raft.types import Instant, MemberId, Term
 
 MAX_KNOWN_NON_MEMBERS = 64
-"""Maximum number of non-members whose handshakes are recorded on the volume. The limit keeps peers with arbitrary names
-from filling the volume."""
+"""Maximum number of earlier handshakes from non-members that the volume keeps when a new handshake is recorded.
+
+The limit keeps peers with arbitrary names from filling the volume.
+"""
 
 _FENCING_REJECTIONS = frozenset({"removed", "stale-process", "rolled-back"})
 
@@ -84,7 +86,11 @@ def peer_lost(state: RaftState, peer: MemberId) -> None:
 
 
 def rejected_by(state: RaftState, peer: Identity, rejection: Rejection, now: Instant) -> None:
-    """Stop taking part in Raft if a peer of this cluster rejected this process as removed, stale or rolled back."""
+    """Handle a peer's rejection of this node's handshake, which may stop this process from taking part in Raft.
+
+    That happens if the peer belongs to the same cluster, and the rejection is `removed`, `stale-process` or
+    `rolled-back`.
+    """
     if peer.cluster == state.identity.cluster and rejection.kind in _FENCING_REJECTIONS:
         state.fence(rejection, now)
         state.discard_messages()

@@ -29,7 +29,8 @@ from raftq_k8s.raft.state import RaftState
 from raftq_k8s.raft.types import FOREVER, NEVER, NO_TERM, ClusterId, Incarnation, Instant, MemberId, Milliseconds
 
 MAX_KNOWN_MEMBERS = 64
-"""Number of known cluster members at which a joining node stops remembering more, except for initial members."""
+"""Maximum number of cluster members that a joining node keeps track of. Initial members are tracked even beyond this
+limit."""
 
 
 class JoinClient:
@@ -56,9 +57,10 @@ class JoinClient:
         return {cluster for _, cluster in self._met.values()}
 
     def may_remember(self, cluster: ClusterId) -> bool:
-        """Return whether a peer from `cluster` may be remembered although it is not one of the initial members.
+        """Return whether to track a newly found member of `cluster` as a peer through which this node can join.
 
-        The first peer always may. Later ones must belong to a known cluster, and are limited by `MAX_KNOWN_MEMBERS`.
+        The first member found is always tracked. Later ones must belong to a known cluster, and are limited by
+        `MAX_KNOWN_MEMBERS`. The caller tracks the initial members without this check.
         """
         return not self._met or (cluster in self._clusters and len(self._met) < MAX_KNOWN_MEMBERS)
 
@@ -122,7 +124,7 @@ class JoinClient:
         me = self._identity
         return (
             f"waiting to be added to cluster {clusters[0]} as {me.member} (incarnation {me.incarnation}); "
-            f"{self._answer or 'no member has responded yet'}"
+            f"{self._answer or 'no response from the leader yet'}"
         )
 
 
@@ -140,7 +142,7 @@ def on_join_request(state: RaftState, request: JoinRequest, now: Instant) -> Non
 
 
 def _add_or_replace(state: RaftState, leader: Leader, member: Member, now: Instant) -> str:
-    """Try to add `member` as a learner, and return a status message for it.
+    """Try to add `member` as a learner. Return the status text for the response to its join request.
 
     If the cluster has an earlier incarnation of the same name, the new one replaces it.
     """

@@ -26,8 +26,10 @@ from raftq_k8s.raft.state import RaftState
 from raftq_k8s.raft.types import FOREVER, NEVER, Index, Instant, MemberId, Milliseconds
 
 DRIFT_ALLOWANCE = 0.9
-"""Safety factor for clock drift. When a peer promises to refuse votes for some time, the leader relies on only this
-fraction of that time."""
+"""Safety factor for clock drift.
+
+When a peer promises to refuse votes for some time, the leader relies on only this fraction of that time.
+"""
 
 
 def on_leader_contact(state: RaftState, leader: MemberId, now: Instant) -> None:
@@ -64,7 +66,10 @@ def vote_refusal_remaining(state: RaftState, now: Instant) -> Milliseconds:
 
 
 def restart_refusal_remaining(state: RaftState, now: Instant) -> Milliseconds:
-    """Return for how many more milliseconds a restarted node refuses all votes, even those of a leadership transfer."""
+    """Return the remaining milliseconds of the period after startup in which this node refuses all votes.
+
+    That includes votes for the target of a leadership transfer.
+    """
     return max(0.0, state.refuse_forced_votes_until - now)
 
 
@@ -104,9 +109,9 @@ def accept_response(
 def _record_acknowledgement(
     state: RaftState, leader: Leader, response: AppendResponse | SnapshotResponse, now: Instant
 ) -> None:
-    """Record which heartbeat the peer has acknowledged, and until when the peer refuses to elect another leader.
+    """Record a peer's acknowledgement of a heartbeat, and its promise not to elect another leader for a while.
 
-    That time is measured from when the leader sent the heartbeat.
+    The duration of the promise is measured from when the leader sent the heartbeat.
     """
     peer, round_ = response.source, response.round
     period = min(response.vote_refusal_period, state.config.vote_refusal_period)

@@ -27,19 +27,23 @@ ENTRY_OVERHEAD_BYTES = 24
 """Maximum number of bytes that an encoded entry needs in addition to its command."""
 
 TRIM_STEP = 1024
-"""Maximum number of applied entries that one call of `Log.trim` marks as evictable. One call evicts at most twice this
-number."""
+"""Batch size, in entries, for evicting old log entries from memory.
+
+One call of `Log.trim` marks at most this many applied entries as evictable, and evicts at most twice as many.
+"""
 
 COMPACTION_STEP = 1 << 14
 """Maximum number of entries that one write deletes during log compaction, so that other writes do not wait long."""
 
 TRIM_SHARE = 16
-"""Evicted entries are deleted from memory in batches, once they make up more than 1/`TRIM_SHARE` of the cached entries
-or their number reaches `TRIM_STEP`."""
+"""Controls when entries evicted from the log cache are freed: once they exceed 1/`TRIM_SHARE` of the cache.
+
+They are also freed once their number reaches `TRIM_STEP`.
+"""
 
 
 def encoded_size(entries: Sequence[Entry]) -> int:
-    """Return the maximum encoded size of the entries in bytes."""
+    """Return an upper bound on the size of the encoded entries, in bytes."""
     return ENTRY_OVERHEAD_BYTES * len(entries) + sum([len(entry.command) for entry in entries])
 
 
@@ -65,14 +69,19 @@ class Log:
         self.base = base
         """Index of the last entry that was replaced by a snapshot, or 0. The log starts at the next index."""
         self._starts = [base]
-        """Index at which each term in `_terms` begins. The first element is always `base`."""
+        """Log index at which each term begins, in the same order as `_terms`.
+
+        The first element is always `base`.
+        """
         self._terms = [base_term]
         for start in term_starts:
             self._record_term(start.index, start.term)
         self._entries = entries
         self.first_cached = entries[0].index if entries else Index(base + 1)
-        """Index of the first entry in memory. It can be at or below `base`, because compaction does not evict
-        entries."""
+        """Index of the first entry in memory.
+
+        It can be at or below `base`, because compaction deletes entries only from storage.
+        """
         for entry in entries:
             self._record_term(entry.index, entry.term)
         self.last_index = Index(self.first_cached + len(entries) - 1)
@@ -85,7 +94,10 @@ class Log:
         """Index of the last entry that may be evicted from memory. Entries up to it are applied and on stable
         storage."""
         self._evicted = self._evictable
-        """Index of the last evicted entry. Evicted entries stay in `_entries` until they are deleted in a batch."""
+        """Index of the last entry that was evicted from the in-memory cache.
+
+        Evicted entries stay in `_entries` until they are deleted in a batch.
+        """
         self._evictable_bytes = 0
         """Size in bytes of the entries that may be evicted from memory but have not been yet."""
 
@@ -183,7 +195,10 @@ class Log:
         self.append(entries)
 
     def _invalidate_writes_after(self, keep: Index) -> None:
-        """Mark the entries after index `keep` as not stored, even if a write that contains them completes later."""
+        """Mark the entries after index `keep` as not stored on disk, because they are being replaced.
+
+        A write of the old entries that completes later does not mark them as stored again.
+        """
         self.stable = min(self.stable, keep)
         self._written = min(self._written, keep)
         self._writes_in_progress = deque((receipt, min(last, keep)) for receipt, last in self._writes_in_progress)

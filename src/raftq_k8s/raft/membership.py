@@ -66,9 +66,11 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
     learners: tuple[Member, ...] = ()
     """Non-voting members. They receive the log, but do not count towards a quorum."""
     tombstones: tuple[Member, ...] = ()
-    """Removed members, oldest first. They cannot rejoin with the same volume. Only the last `MAX_TOMBSTONES` are kept,
-    because every snapshot chunk carries this list. Forgetting an older member is safe, because its log is too short to
-    win an election."""
+    """Members that were removed from the cluster, oldest first. They cannot rejoin with the same volume.
+
+    Only the last `MAX_TOMBSTONES` are kept, because every snapshot chunk carries this list. Forgetting an older member
+    is safe, because its log is too short to win an election.
+    """
     cluster_version: int = 1
     """Protocol version that the cluster uses. It decides which commands and formats are allowed, and never
     decreases."""
@@ -209,9 +211,9 @@ def apply_change(membership: Membership, change: ConfigurationChange) -> Members
 
 
 def leave_joint_configuration(membership: Membership) -> Membership:
-    """Return the membership that ends a joint configuration.
+    """Return the membership that completes a replacement of voters, in which only the new voters remain.
 
-    Old voters that are not in the new set are recorded as removed.
+    This ends the joint configuration. Old voters that are not in the new set are recorded as removed.
     """
     removed = tuple(member for member in membership.outgoing if member not in membership.voters)
     return msgspec.structs.replace(membership, outgoing=(), tombstones=add_tombstones(membership.tombstones, removed))
@@ -326,8 +328,10 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
     http_address: str
     """Advertised `host:port` of the HTTP API. Empty if there is none."""
     term: Term = NO_TERM
-    """Current term of the sender. Peers use it, with `vote` and `last_index`, to detect a volume that was restored from
-    an old copy."""
+    """Current Raft term of the sender.
+
+    Peers use it, with `vote` and `last_index`, to detect a volume that was restored from an old copy.
+    """
     vote: MemberId | None = None
     last_index: Index = NO_INDEX
     disk_full: bool = False

@@ -53,14 +53,18 @@ class VoteRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="v
     destination: MemberId
     term: Term
     incarnation: Incarnation
-    """Incarnation of the voter that the request is meant for. A voter with another incarnation ignores the request,
-    because it has lost the volume that recorded its votes."""
+    """Incarnation (volume id) of the voter that the request is meant for.
+
+    A voter with another incarnation ignores the request, because it has lost the volume that recorded its votes.
+    """
     last_index: Index
     last_term: Term
     pre_vote: bool
     transfer_id: TransferId = NO_TRANSFER
-    """Id of the leadership transfer that started this election, or `NO_TRANSFER`. During a transfer, voters may grant
-    their vote even though they recently heard from the leader."""
+    """Id of the leadership transfer that started this election, or `NO_TRANSFER`.
+
+    During a transfer, voters may grant their vote even though they recently heard from the leader.
+    """
 
 
 class VoteResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="vote!"):
@@ -75,8 +79,8 @@ class VoteResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="
     granted: bool
     pre_vote: bool
     refusal_remaining: Milliseconds
-    """Milliseconds until the voter stops refusing votes, if it refused because it recently heard from a leader or
-    restarted. Otherwise 0."""
+    """Milliseconds until the voter is willing to vote again. It is 0 unless the voter refused because it recently heard
+    from a leader or restarted."""
     sync_time: Milliseconds = 0.0
     """Estimated time in milliseconds for the voter to sync a write to disk."""
 
@@ -92,8 +96,10 @@ class AppendEntries(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=
     commit: Index
     entries: tuple[Entry, ...]
     cancelled_transfer: TransferId = NO_TRANSFER
-    """Id of the last leadership transfer that the leader cancelled in this term. Voters must not give special treatment
-    to vote requests of that transfer or earlier ones."""
+    """Id of the last leadership transfer that the leader cancelled in this term.
+
+    Voters treat vote requests of that transfer, and of earlier ones, as ordinary vote requests.
+    """
 
 
 class AppendResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="append!"):
@@ -116,8 +122,10 @@ class AppendResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag
     vote_refusal_period: Milliseconds
     """Milliseconds for which the sender promises to refuse votes, counted from when it received the request."""
     firm: bool = False
-    """Whether the sender keeps refusing votes even if it learns that the leader has crashed. Only responses with this
-    flag extend the leader lease."""
+    """Whether the sender's promise not to vote for a new leader holds even if the current leader crashes.
+
+    Only responses with this flag extend the leader lease.
+    """
 
 
 class TimeoutNow(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="timeout-now"):
@@ -296,9 +304,9 @@ def _is_duration(duration: Milliseconds) -> bool:
 
 
 def _is_valid_transfer_vote(request: VoteRequest) -> bool:
-    """Return `False` if the request claims to belong to a leadership transfer but cannot.
+    """Return whether the request's `transfer_id` is valid. It must be 0, or positive in a real vote for a term above 1.
 
-    A transfer never uses a pre-vote, and always requests a term above 1.
+    A positive id marks a leadership transfer, which never uses a pre-vote.
     """
     return request.transfer_id == 0 or (request.transfer_id > 0 and not request.pre_vote and request.term > 1)
 

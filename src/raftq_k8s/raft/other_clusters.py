@@ -21,11 +21,13 @@ from raftq_k8s.raft.state import RaftState
 from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds, Term
 
 MAX_OTHERS = 64
-"""Maximum number of peers from other clusters that a node remembers. The limit keeps peers with arbitrary names from
-filling the memory."""
+"""Maximum number of peers from other clusters that a node remembers.
+
+The limit keeps peers with arbitrary names from filling the memory.
+"""
 
 REMEMBERED: Milliseconds = 60_000.0
-"""Milliseconds after its last handshake attempt for which a member of another cluster still counts as present."""
+"""How long a node remembers a peer from another cluster after the peer's last connection attempt, in milliseconds."""
 
 MEETING_ELECTION_TIMEOUTS = 3
 """Time for which a recovered or restored cluster waits for peers before its first election, as a multiple of the
@@ -33,7 +35,8 @@ maximum election timeout."""
 
 
 def is_new_cluster(record: BootstrapRecord, member: Member, term: Term, vote: MemberId | None) -> bool:
-    """Return whether `member` belongs to a recovered or restored cluster that has not held an election yet.
+    """Return whether `member` belongs to a cluster that was just recovered or restored and has not held an election
+    yet.
 
     `term` and `vote` are the values on the member's volume. A bootstrapped cluster never matches, because its term
     stays below `record.first_term` until its first election.
@@ -59,9 +62,10 @@ def present(state: RaftState) -> dict[MemberId, ClusterId]:
 
 
 def open_question(state: RaftState) -> str | None:
-    """Return why a conflict with another cluster keeps this node from starting an election, or `None` if none does.
+    """Return a message if this node must not start an election because of another cluster. Otherwise return `None`.
 
-    The reason is a message for the administrator. A new cluster that is still looking for peers also gets one.
+    Either a peer belongs to a conflicting cluster, or this cluster was just recovered or restored and is still looking
+    for such peers. The message is for the administrator.
     """
     if state.leader_changes:
         return None
@@ -93,10 +97,10 @@ def _present(state: RaftState) -> dict[MemberId, Hello]:
 
 
 def _is_obstacle(state: RaftState, hello: Hello) -> bool:
-    """Return whether the sender of `hello` blocks the first election of this recovered or restored cluster.
+    """Return whether this newly recovered or restored cluster must delay its first election because of a peer.
 
-    The sender belongs to another cluster. It blocks the election unless the recovery removed it, or it has a higher
-    name and is also waiting for its first election.
+    `hello` is the handshake message of that peer, which belongs to another cluster. The peer blocks the election unless
+    the recovery removed it, or it has a higher name and is also waiting for its first election.
     """
     peer, record = hello.identity, hello.bootstrap_record
     if record is None:
@@ -108,9 +112,9 @@ def _is_obstacle(state: RaftState, hello: Hello) -> bool:
 
 
 def _continues_this_cluster(state: RaftState, hello: Hello) -> bool:
-    """Return whether the sender of `hello` has replaced this node's cluster through a recovery or a restored backup.
+    """Return whether a peer's handshake shows that this node's cluster was replaced by a recovery or a restored backup.
 
-    That is the case if the sender is listed as a member here, but has since started a newer single-member cluster and
+    That is the case if the peer is listed as a member here, but has since started a newer single-member cluster and
     held an election in it.
     """
     peer, record = hello.identity, hello.bootstrap_record

@@ -21,7 +21,7 @@ from raftq_k8s.raft.types import Index, Instant, MemberId, Milliseconds, Term
 
 
 class PeerAccepted(msgspec.Struct, frozen=True, gc=False):
-    """Tells the caller that a peer's handshake was accepted, and that the peer's identity is synced to disk."""
+    """Notification that a peer's handshake was accepted. It is issued after the peer's identity is synced to disk."""
 
     identity: Identity
 
@@ -65,7 +65,7 @@ class ReadFailure(StrEnum):
 
     NO_LEADER = "no-leader"
     NOT_LEADER = "not-leader"
-    """The member that was asked is not the leader, or is overloaded."""
+    """The member that was asked to confirm the read is not the leader, or is overloaded."""
     LEADERSHIP_LOST = "leadership-lost"
     """This node was the leader when the read arrived, and no longer is."""
     UNANSWERED = "unanswered"
@@ -136,8 +136,10 @@ class FollowerStatus(msgspec.Struct, frozen=True, gc=False):
 Outgoing: TypeAlias = Message | PeerAccepted | PeerRejected
 
 MAX_HELD_MESSAGES = 4096
-"""Maximum number of outgoing messages that wait for a disk write. Further messages are dropped, which Raft tolerates.
-Acceptances of handshakes are never dropped."""
+"""Maximum number of outgoing messages that may wait for a disk write.
+
+Further messages are dropped, which Raft tolerates. A `PeerAccepted` is never dropped.
+"""
 
 
 class Outbox:
@@ -165,14 +167,18 @@ class Outbox:
         self.last_sync_time: Milliseconds = 0.0
         """Duration in milliseconds of the last synced write, or 0 before the first one."""
         self._without_receipt: list[Outgoing] = []
-        """Waiting messages that have not been assigned to a write yet. See `assign_receipts`."""
+        """Queued messages for which it is not known yet which disk write they must wait for.
+
+        `assign_receipts` decides that.
+        """
         self._held: deque[tuple[Receipt, Outgoing]] = deque()
         """Waiting messages, each with the id of the write that it waits for, sorted by that id."""
 
     def may_send_now(self, outgoing: Outgoing, dropped: Callable[[], None]) -> bool:
-        """Return `True` if the message can be sent now, because the current term and vote are synced.
+        """Return `True` if the message may be sent now. Otherwise queue it and return `False`.
 
-        Otherwise queue the message and return `False`. `dropped` is called if the queue is full.
+        A message must wait until this node's term and vote are synced to disk. `dropped` is called if the queue is
+        full.
         """
         if self.hard_state_changed:
             self._without_receipt.append(outgoing)
@@ -193,7 +199,10 @@ class Outbox:
             dropped()
 
     def next_receipt(self, now: Instant) -> Receipt:
-        """Return the id for a new write. If the hard state has changed, the caller must include it in that write."""
+        """Record that a disk write starts, and return its id.
+
+        If the hard state (such as the term or vote) has changed, the caller must include it in that write.
+        """
         self._last_receipt = Receipt(self._last_receipt + 1)
         self._under_way.append((self._last_receipt, now))
         if self.hard_state_changed:
@@ -202,7 +211,8 @@ class Outbox:
         return self._last_receipt
 
     def assign_receipts(self, dropped: Callable[[], None]) -> list[Outgoing]:
-        """Make all newly queued messages wait for the latest write, or return them if that write is already synced.
+        """Hold the newly queued messages until the latest disk write is synced. Return the messages that can be sent
+        now.
 
         Call this only after every pending change has been included in a write.
         """
@@ -238,7 +248,8 @@ class Outbox:
         return now - self._under_way[0][1] if self._under_way else 0.0
 
     def take_released(self) -> list[Outgoing]:
-        """Remove and return the messages whose writes are synced."""
+        """Remove and return the queued messages that can now be sent, because the disk writes they waited for are
+        synced."""
         released = []
         while self._held and self._held[0][0] <= self.persisted:
             released.append(self._held.popleft()[1])

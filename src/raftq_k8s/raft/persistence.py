@@ -29,8 +29,11 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
     term: Term = NO_TERM
     vote: MemberId | None = None
     longest_refusal_period: Milliseconds = 0.0
-    """Longest time in milliseconds for which this member has ever promised a leader to refuse votes. After a restart,
-    the member refuses votes for at least this long, because it does not know when it last made that promise."""
+    """Longest time in milliseconds for which this member has ever promised a leader not to vote in an election.
+
+    After a restart, the member refuses votes for at least this long, because it does not know when it last made that
+    promise.
+    """
 
 
 class ReceivedChunk(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -67,8 +70,11 @@ class Write(msgspec.Struct, frozen=True):
     bootstrap_record: BootstrapRecord | None = None
     hard_state: HardState | None = None
     known_processes: tuple[KnownProcess, ...] = ()
-    """New list of accepted peer processes, which replaces the stored list. It is separate from the hard state so that
-    only the acceptance of a handshake has to wait for it."""
+    """Peer processes whose handshakes this node has accepted. This list replaces the stored one.
+
+    The list is not part of `hard_state`, because every outgoing message waits until `hard_state` is synced. Only the
+    answers to handshakes need to wait for this list.
+    """
     received_chunk: ReceivedChunk | None = None
     finalized_snapshot: SnapshotMetadata | None = None
     """Metadata of a snapshot whose chunks have all been written. That snapshot then replaces the volume's current
@@ -100,9 +106,10 @@ class Restored(msgspec.Struct, frozen=True):
     base: Index = NO_INDEX
     base_term: Term = NO_TERM
     term_starts: tuple[TermStart, ...] = ()
-    """Terms of the older log entries that are not included in `entries`."""
+    """Index at which each term begins, for the older log entries that were not loaded into `entries`."""
     configurations: tuple[Entry, ...] = ()
-    """The `CONFIGURATION` entries among the older log entries that are not included in `entries`."""
+    """Membership changes (`CONFIGURATION` entries) from the older part of the log, which was not loaded into
+    `entries`."""
     snapshot: SnapshotMetadata | None = None
     """Metadata of the volume's snapshot, if it has one. The snapshot covers at least all entries up to `base`."""
     known_processes: tuple[KnownProcess, ...] = ()

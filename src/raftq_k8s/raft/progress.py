@@ -56,7 +56,8 @@ class OutgoingSnapshot:
         self.resend_at: Instant = NEVER
         """Earliest time at which the current chunk is sent again if the peer has not acknowledged it."""
         self.advanced_at: Instant = NEVER
-        """Time of the last progress: when `offset` last grew or, before that, when the first chunk was sent."""
+        """Time at which the peer last confirmed more of the snapshot. Initially, the time at which the first chunk was
+        sent."""
 
 
 class Progress:
@@ -117,7 +118,7 @@ class Progress:
         self._probe_sent = False
 
     def record_rejected(self, previous: Index, possible_match: Index) -> bool:
-        """Handle the peer's rejection of an append, by probing its log again after the index `possible_match`.
+        """Go back in the log after the peer has rejected an append, so that replication resumes after `possible_match`.
 
         `previous` is the index at which the logs did not match. Return `False` and change nothing if the rejection is
         outdated. That includes a rejection at or below `match_index`, from a peer that lost synced entries. Such a peer
@@ -180,7 +181,7 @@ class CatchUpRounds:
 
 
 class FollowerRead(msgspec.Struct, frozen=True, gc=False):
-    """Identifies a follower's `ReadIndexRequest` while the leader processes it."""
+    """Identifies a read that a follower has asked the leader to confirm (a `ReadIndexRequest`)."""
 
     peer: MemberId
     request_id: int
@@ -220,8 +221,10 @@ class ReadState:
 
     def __init__(self, generation: types.Generation) -> None:
         self.last_request_id = generation << 32
-        """Id of the last `ReadIndexRequest` sent. Ids are unique across restarts, so a late response to the previous
-        process is never mistaken for a current one."""
+        """Id of the last `ReadIndexRequest` that this node sent.
+
+        Ids are unique across restarts, so a late response to the previous process is never mistaken for a current one.
+        """
         self.forwarded: list[ForwardedRead] = []
         """Reads that wait for the leader's answer, ordered by request id."""
         self.retry_at: Instant = FOREVER
@@ -293,9 +296,9 @@ class Leader:
         self.progress: dict[MemberId, Progress] = {}
         self.catch_up_rounds: dict[MemberId, CatchUpRounds] = {}
         self.round = 0
-        """Number of the last heartbeat round."""
+        """Sequence number of the last heartbeat that this leader sent to its peers."""
         self.rounds: deque[tuple[int, Instant]] = deque()
-        """Number and send time of each recent heartbeat round."""
+        """Sequence number and send time of each recent heartbeat."""
         self.next_round_at = elected_at
         self.commit_broadcast_at = FOREVER
         """Time at which to send an extra heartbeat that tells the followers the new commit index."""
@@ -303,15 +306,19 @@ class Leader:
         """For each peer, the time until which it has promised not to vote for another leader. A leadership transfer
         overrides the promise."""
         self.quorum_until_configuration: Configuration | None = None
-        """Configuration for which `quorum_until` was computed. `None` if `refusals` has changed since."""
+        """Cluster configuration for which the cached `quorum_until` is valid, or `None` if it must be recomputed."""
         self.quorum_until: Instant = NEVER
         """Cached result of `lease.quorum_until`. Call that function instead of reading this attribute."""
         self.lease_refusals: dict[MemberId, Instant] = {}
-        """The promises to refuse votes that count towards the leader lease, as an end time for each peer. Only `firm`
-        responses to heartbeats after `lease_after_round` are included."""
+        """For each peer, the time until which it supports the leader lease by refusing to vote for a new leader.
+
+        Only `firm` responses to heartbeats after `lease_after_round` count.
+        """
         self.lease_after_round = 0
-        """Number of the last heartbeat round before a leadership transfer was cancelled. Only later rounds extend the
-        leader lease."""
+        """Sequence number of the last heartbeat that must not extend the leader lease.
+
+        It is set when a leadership transfer is cancelled.
+        """
         self.acknowledged_rounds: dict[MemberId, int] = {}
         """Number of the last heartbeat round that each peer has acknowledged."""
         self.round_trips: dict[MemberId, Milliseconds] = {}
@@ -358,7 +365,10 @@ class IncomingSnapshot:
 
 
 class CrashEvidence:
-    """What this node knows about the crash of a leader (`crash_evidence`)."""
+    """What this node knows about whether the leader's process has crashed.
+
+    The module `crash_evidence` has the rules.
+    """
 
     __slots__ = ("crashed", "earlier_refusals_until", "heard", "known_at", "wrongly_suspected")
 
@@ -366,8 +376,10 @@ class CrashEvidence:
         self.heard: Identity | None = None
         """Leader process that this node last heard from."""
         self.earlier_refusals_until: Instant = NEVER
-        """Time until which this node must still refuse votes if the leader in `heard` crashes, because of an earlier
-        leader or its own restart."""
+        """Time until which this node refuses votes even if the current leader crashes.
+
+        That refusal period began with a message from an earlier leader, or with this node's own restart.
+        """
         self.crashed: Identity | None = None
         """The leader process that is believed to have crashed, or `None`. A message from any leader resets it."""
         self.known_at: Instant = NEVER
@@ -377,7 +389,7 @@ class CrashEvidence:
 
 
 class OtherMember(msgspec.Struct, frozen=True):
-    """The last rejected hello from a member of another cluster, and when it arrived."""
+    """A peer from another cluster: its last handshake message, and when that arrived."""
 
     hello: Hello
     met_at: Instant
@@ -393,7 +405,7 @@ class PeerHistory:
 
     def __init__(self, process: Identity) -> None:
         self.process = process
-        """The peer's most recent process that granted a vote or acknowledged entries."""
+        """Identity of the peer process that last granted a vote or acknowledged entries."""
         self.term: Term = types.NO_TERM
         """Highest term in which the peer granted a vote or acknowledged entries."""
         self.voted = False
@@ -401,7 +413,7 @@ class PeerHistory:
         self.acknowledged_index: Index = NO_INDEX
         """Last index of this node's log that the peer acknowledged in `term`."""
         self.committed_index: Index = NO_INDEX
-        """Highest index that the peer ever acknowledged and that this node knows to be committed."""
+        """Index of the last committed entry that the peer is known to have stored."""
 
     def enter_term(self, term: Term) -> None:
         if term > self.term:

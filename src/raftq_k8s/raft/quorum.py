@@ -74,7 +74,8 @@ class ConfigurationHistory:
         self._indices = [index]
         self._configurations = [first]
         self._last_committed = -1
-        """Position in `_configurations` of the last result of `take_committed`, or -1 if there is none."""
+        """Position in `_configurations` of the configuration that `take_committed` last returned, or -1 before its
+        first result."""
 
     @property
     def latest(self) -> Configuration:
@@ -89,7 +90,7 @@ class ConfigurationHistory:
         return self._configurations[bisect_right(self._indices, index) - 1]
 
     def possibly_in_force(self, commit: Index) -> list[Configuration]:
-        """Return the last configuration known to be committed and all later ones. Other members may use any of them."""
+        """Return the configurations that members may currently be using: the last committed one and all later ones."""
         return self._configurations[bisect_right(self._indices, commit) - 1 :]
 
     def append(self, entries: Iterable[Entry]) -> bool:
@@ -201,7 +202,8 @@ def acknowledged_round(rounds: Mapping[MemberId, int], configuration: Configurat
 
 
 def refused_by_quorum_until(refusals: Mapping[MemberId, Instant], configuration: Configuration) -> Instant:
-    """Return the time until which a quorum of voters refuses votes, or `NEVER` if no quorum does.
+    """Return the time until which a quorum of voters has promised not to elect a new leader, or `NEVER` if no quorum
+    has.
 
     `refusals` gives that time for each voter. No other leader can be elected before the result, because any two quorums
     share a voter.

@@ -23,8 +23,10 @@ from raftq_k8s.raft.state import RaftState
 from raftq_k8s.raft.types import FOREVER, NO_INDEX, NO_TERM, Index, Instant, MemberId, Milliseconds, Term
 
 COMMIT_BROADCAST_DELAY: Milliseconds = 5.0
-"""Milliseconds that the leader waits before it sends a new commit index in an extra heartbeat. If a new proposal
-arrives first, its append carries the commit index instead."""
+"""Milliseconds that the leader waits before it sends an extra heartbeat to announce a new commit index.
+
+If a new proposal arrives first, its append carries the commit index instead.
+"""
 
 
 def send_round(state: RaftState, leader: Leader, now: Instant) -> None:
@@ -144,7 +146,7 @@ def on_append_response(state: RaftState, response: AppendResponse, now: Instant)
 
 
 def continue_replication(state: RaftState, peer: MemberId, now: Instant) -> None:
-    """Advance the commit index and send a peer further entries, after the peer has answered a snapshot chunk."""
+    """Resume replication to a peer after it has answered a snapshot chunk, and advance the commit index if possible."""
     if isinstance(state.role, Leader):
         advance_commit(state, now)
         replicate(state, state.role, peer)

@@ -141,7 +141,7 @@ def on_snapshot_chunk(state: RaftState, chunk: SnapshotChunk, now: Instant) -> N
 
 
 def _incoming_snapshot(state: RaftState, chunk: SnapshotChunk) -> IncomingSnapshot | None:
-    """Return the progress of the snapshot that the chunk belongs to, starting a new snapshot if necessary.
+    """Return the object that tracks the incoming snapshot of this chunk, and create it if the snapshot is new.
 
     Return `None` if the chunk belongs to an outdated snapshot.
     """

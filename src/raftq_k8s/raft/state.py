@@ -24,8 +24,10 @@ MAX_LOADED_BYTES = 1 << 17
 """Maximum size in bytes of one batch of entries that is loaded from storage for the state machine."""
 
 MAX_APPLY_BATCH = TRIM_STEP
-"""Maximum number of cached entries that one `Output` passes to the state machine. The limit lets the node process
-messages between batches, and lets cache eviction keep up."""
+"""Maximum number of cached log entries that are passed to the state machine in one batch.
+
+The limit lets the node process messages between batches, and lets cache eviction keep up.
+"""
 
 
 class RaftState:
@@ -72,7 +74,10 @@ class RaftState:
         self.vote = hard_state.vote
         self.longest_refusal_period = hard_state.longest_refusal_period
         self.known_processes = {Member(peer.member, peer.incarnation): peer for peer in known_processes}
-        """The most recent process that this node has accepted for each peer incarnation. It is stored on the volume."""
+        """The latest process of each peer whose handshake this node has accepted, by peer name and incarnation.
+
+        It is stored on the volume.
+        """
         self.known_processes_changed = False
         """Whether `known_processes` has changed since the last write."""
 
@@ -82,15 +87,18 @@ class RaftState:
         self.paused = False
         """Whether automatic membership changes, such as promotions and removals, are paused."""
         self.fenced: Rejection | None = None
-        """The rejection that made this process stop taking part in Raft permanently, or `None` while it takes part."""
+        """Reason why this process has permanently stopped taking part in Raft, such as its removal. Otherwise
+        `None`."""
         self.refuse_votes_until: Instant = NEVER
         """Time until which this node refuses votes, because it recently heard from a leader or has just started."""
         self.crash_evidence = progress.CrashEvidence()
         self.refuse_forced_votes_until: Instant = NEVER
-        """Time until which this node refuses all votes after it has started, even those for a leadership transfer."""
+        """End of the period after startup in which this node refuses all votes, even during a leadership transfer."""
         self.last_cancelled_transfer: tuple[Term, TransferId] = (NO_TERM, types.NO_TRANSFER)
-        """Term and id of the latest leadership transfer known to be cancelled. All earlier transfers count as
-        cancelled."""
+        """Term and id of the last leadership transfer that is known to be cancelled.
+
+        All earlier transfers also count as cancelled.
+        """
         self.election_at: Instant = NEVER
         """When the election timeout expires."""
         self.yield_until: Instant = NEVER
@@ -98,15 +106,18 @@ class RaftState:
         self.now: Instant = NEVER
         """The current time, as last passed to a method of `Consensus`."""
         self.snapshot = snapshot
-        """Metadata of the volume's snapshot, or `None`. A snapshot from the leader is recorded here as soon as its last
-        chunk arrives, before it is synced."""
+        """Metadata of the snapshot on this node's volume, or `None`.
+
+        A snapshot from the leader is recorded here as soon as its last chunk arrives, before it is synced.
+        """
         self.incoming_snapshot: progress.IncomingSnapshot | None = None
         self.received_chunk: ReceivedChunk | None = None
         """Snapshot chunk from the leader that the next write will store."""
         self._finalized_snapshot: SnapshotMetadata | None = None
-        """Metadata of the incoming snapshot, if `received_chunk` is its last chunk."""
+        """Metadata of the snapshot from the leader that the next disk write will complete, or `None`."""
         self._installing: tuple[Receipt, SnapshotMetadata] | None = None
-        """Write id and metadata of a fully received snapshot, while its last chunk is being synced to disk."""
+        """The received snapshot that is waiting to be synced to disk before it is installed, with the id of that
+        write."""
         self._compacting: tuple[Receipt, Compaction] | None = None
         self._keep_after: Index = NO_INDEX
         """Index up to which the log may be compacted. Later entries are kept."""
@@ -115,8 +126,7 @@ class RaftState:
         self._snapshot_to_install = snapshot
         """Snapshot that the next output asks the state machine to install."""
         self._apply_after = snapshot.index if snapshot is not None else NO_INDEX
-        """Index of the last snapshot given to the state machine. No entries are applied until that snapshot is
-        loaded."""
+        """Last log index of the snapshot that the state machine must load before it applies further entries."""
         self.commit = self._apply_after
         self.applying = self._apply_after
         """Index of the last entry that was passed to the state machine. It may not have been applied yet."""
@@ -126,7 +136,7 @@ class RaftState:
         self._loaded_entries: tuple[Entry, ...] = ()
         """Committed entries that were loaded from storage and are waiting to be applied."""
         self.accepted: dict[MemberId, Identity] = {}
-        """The process that this node has accepted in a handshake, for each peer name."""
+        """Identity of each peer whose handshake this node has accepted, by name."""
         self.connected: set[MemberId] = set()
         self.protocol_versions: dict[MemberId, VersionRange] = {}
         self.peer_histories: dict[MemberId, progress.PeerHistory] = {}
@@ -150,7 +160,7 @@ class RaftState:
 
         self.outbox = output.Outbox()
         self.own_votes: list[VoteResponse] = []
-        """This candidate's votes for itself that are synced to disk and waiting to be counted."""
+        """This node's votes for itself that are waiting to be counted. A vote is added once it is synced to disk."""
         self._messages: list[Message] = []
         self._handshakes: list[output.PeerAccepted | output.PeerRejected] = []
 
@@ -169,7 +179,9 @@ class RaftState:
 
     @property
     def may_campaign(self) -> bool:
-        """Whether this node is a voter in the last committed configuration or in a later one.
+        """Whether this node's membership allows it to stand for election.
+
+        The node must be a voter in the last committed configuration or in a later one.
 
         A removed voter may therefore campaign until it knows that its removal is committed. Its log may be the only one
         that is up-to-date enough to win (Raft dissertation §4.2.2).
@@ -188,9 +200,9 @@ class RaftState:
             self.adopt_configuration()
 
     def is_current_member(self, peer: MemberId) -> bool:
-        """Return whether the peer has completed the handshake with the incarnation that the configuration lists for it.
+        """Return whether the peer is a member and has completed a handshake.
 
-        Votes and acknowledgements count only from such peers.
+        Its incarnation must be the one in the configuration. Votes and acknowledgements count only from such peers.
         """
         accepted = self.accepted.get(peer)
         return accepted is not None and accepted.incarnation == self.configuration.incarnations.get(peer)
@@ -242,7 +254,7 @@ class RaftState:
         return [*self.accepted.values(), *waiting]
 
     def reject_process(self, process: Identity, rejection: Rejection) -> None:
-        """Reject a peer process, and revoke any earlier or pending acceptance of its handshake."""
+        """Reject the handshake of a peer process, even if this node accepted it earlier."""
         known = self.accepted.get(process.member)
         if known is not None and known.is_same_process(process):
             del self.accepted[process.member]
@@ -349,9 +361,10 @@ class RaftState:
             self._load_requests.append(request)
 
     def entries_loaded(self, request: LoadEntries, entries: tuple[Entry, ...]) -> tuple[Entry, ...]:
-        """Complete a load request. Return the loaded entries, or an empty tuple if they are no longer in the log.
+        """Mark a request to load log entries as finished, and return the entries if they are still in the log.
 
-        While they were loading, uncommitted entries may have been overwritten and committed ones compacted.
+        Otherwise return an empty tuple. While they were loading, uncommitted entries may have been overwritten and
+        committed ones compacted.
         """
         self._loads_in_progress.discard(request)
         if (

@@ -83,7 +83,8 @@ def send_timeout_now(state: RaftState) -> None:
 
 
 def transfer_after_removal(state: RaftState, leader: Leader, now: Instant) -> None:
-    """Make a leader that was removed as a voter step down, and tell the most up-to-date voter to start an election."""
+    """Step down after this leader was removed from the voters, and tell the most up-to-date voter to start an
+    election."""
     target = best_target(state, leader, state.configuration.voters)
     assert target is not None  # a configuration has at least one voter, and this node is not a voter
     state.send(TimeoutNow(state.me, target, state.term, TransferId(leader.last_transfer + 1)))

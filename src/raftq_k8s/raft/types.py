@@ -38,5 +38,7 @@ NO_TRANSFER = TransferId(0)
 """Stands for no leadership transfer. It is lower than every transfer id."""
 
 MAX_TERM_JUMP = 1 << 32
-"""Maximum amount by which a term seen outside of Raft, for example in a pod annotation, may exceed the current term.
-The limit keeps anyone who can edit a pod from jumping to the highest possible term."""
+"""Largest increase of the Raft term that a node accepts from an outside source, such as a pod annotation.
+
+The limit keeps anyone who can edit a pod from jumping to the highest possible term.
+"""
