@@ -49,13 +49,13 @@ _WITHOUT_CLUSTER = ("agent", "run", "demo", "storage", "certs", "simulate", "ver
 """Commands that never connect to a cluster. Passing `--context` or another kubeconfig option to them is an error."""
 
 _FIND_AGENTS_THEMSELVES = ("raftq services create", "raftq adopt")
-"""Commands that read the kubeconfig options themselves, so no connection to the agents is set up for them.
+"""Commands that connect to Kubernetes themselves, instead of using the shared connection to the agents.
 
 `raftq services create` needs no agent. `raftq adopt` may use agents in any namespace.
 """
 
 _WITHOUT_PODS = "doctor"
-"""Name of the command that works even if the namespace has no agent pods."""
+"""Name of the only cluster command that can run while the namespace has no agent pods."""
 
 
 if hasattr(typer.core.TyperOption, "display_type_rich"):

@@ -62,7 +62,10 @@ class Request(NamedTuple):
 
 
 class Load(msgspec.Struct):
-    """Throughput and latency of one measurement. `per_second` includes failed requests."""
+    """The result of one benchmark run: its throughput and latency.
+
+    The throughput (`per_second`) counts failed requests too.
+    """
 
     per_second: int
     p50_ms: float

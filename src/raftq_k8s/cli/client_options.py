@@ -105,7 +105,7 @@ def reachable_address(host: str, port: int) -> tuple[str, int]:
 
 
 def find_token(token_file: Path | None) -> Path | str | None:
-    """Return `token_file` if it is set, otherwise the API token from RAFTQ_TOKEN, otherwise `None`."""
+    """Return the path `token_file` if given, or else the API token in RAFTQ_TOKEN. Return `None` if neither is set."""
     return token_file or current_token(os.environ.get("RAFTQ_TOKEN", "")) or None
 
 
@@ -156,7 +156,7 @@ def client_command(
 
 @contextmanager
 def switched_on_or(advice: str) -> Iterator[None]:
-    """Catch an agent's "no such resource" error, and raise it again with `advice` as its message.
+    """Replace the message of an agent's "no such resource" error with `advice`.
 
     Agents return this error for a disabled feature, so `advice` should explain how to enable the feature.
     """

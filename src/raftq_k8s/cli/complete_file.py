@@ -11,7 +11,7 @@ from typing import BinaryIO, Final
 
 _SUFFIX: Final = ".incomplete"
 _FORGOTTEN_S: Final = 3600.0
-"""Age in seconds after which an unmodified temporary file is deleted as a leftover of a killed process."""
+"""Seconds without a modification after which a temporary file counts as abandoned and is deleted."""
 
 
 @contextmanager

@@ -287,5 +287,8 @@ def _read_json(argument: str) -> msgspec.Raw:
     except (msgspec.DecodeError, RecursionError) as error:
         reason = str(error).removeprefix("JSON is malformed: ")
         start = text[:60].decode(errors="replace")
-        hint = "to read a file, use - < FILE; to store a plain string, use raftq data put --text"
+        hint = (
+            "to read JSON from a file, pass it on standard input with - < FILE; only raftq data put accepts a "
+            "plain string, with --text"
+        )
         raise typer.BadParameter(f"{start!r} is not valid JSON: {reason} ({hint})") from None

@@ -41,7 +41,10 @@ class Ledger:
         """Number of puts that got no response or status 504, and so may or may not have been applied."""
         self.rejected = 0
         self.already_present: set[str] = set()
-        """Keys that already existed when their put was applied. Unless keys are reused, the put was applied twice."""
+        """Keys that already existed when the client wrote them.
+
+        If each key is written only once, a write was applied twice.
+        """
 
     async def put(self, agent: LocalAgent) -> bool:
         """Send the next put to `agent`, record the result, and return whether the put was acknowledged."""
@@ -76,7 +79,10 @@ def revision_of(response: HttpResponse) -> int:
 
 
 async def write_continuously(agents: Sequence[LocalAgent], ledger: Ledger, first: int, pause_s: float) -> None:
-    """Send puts until cancelled, starting with `agents[first]`. Switch to the next agent whenever a put fails."""
+    """Write keys continuously until cancelled.
+
+    Start with the agent `agents[first]`, and try the next one after a failure.
+    """
     turn = first
     while True:
         if await ledger.put(agents[turn % len(agents)]):
@@ -87,7 +93,7 @@ async def write_continuously(agents: Sequence[LocalAgent], ledger: Ledger, first
 
 
 async def first_accepting_agent(agents: Sequence[LocalAgent], ledger: Ledger, timeout_s: float) -> LocalAgent | None:
-    """Keep sending puts to all agents until one acknowledges a put. Return that agent, or `None` on timeout."""
+    """Keep sending writes to all agents, and return the first agent that acknowledges one. Return `None` on timeout."""
 
     async def put_until_accepted(agent: LocalAgent) -> LocalAgent:
         while True:
@@ -111,7 +117,7 @@ class AuditResult(NamedTuple):
 
 
 async def audit(agents: Sequence[LocalAgent], ledger: Ledger) -> AuditResult:
-    """Find puts that were lost or applied twice, by comparing `ledger` with each agent's copy of the data.
+    """Find writes that were lost or applied twice. Compares the writes recorded in `ledger` with each agent's data.
 
     Every agent must already have applied the whole Raft log.
     """

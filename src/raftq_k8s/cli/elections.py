@@ -24,7 +24,7 @@ from raftq_k8s.client import Client
 from raftq_k8s.programs.election_status import ElectionList, ElectionStatus
 
 _SILENT_MS = 3000.0
-"""Milliseconds without a heartbeat from a singleton's pod before the table shows "no heartbeat for …"."""
+"""Milliseconds without a heartbeat from a singleton's pod after which `raftq elections` shows a warning."""
 MOVE_TIMEOUT_S = 60.0
 """Seconds that `raftq elections move` waits for the singleton to stop and to start in another pod."""
 
@@ -145,7 +145,7 @@ def _silence(election: ElectionStatus) -> str:
 
 
 def _essentials(found: ElectionList) -> object:
-    """Return the fields that `--watch` monitors when its output is piped. A change in them reprints the table."""
+    """Return the fields whose change makes `raftq elections --watch` print again when its output is not a terminal."""
     return [(each.namespace, each.name, each.token, each.problem, bool(each.waiting)) for each in found.elections]
 
 
@@ -162,12 +162,15 @@ def draw(found: ElectionList) -> RenderableType:
     if problems:
         parts += [Text(), problem_paragraphs(problems)]
     if earlier := sorted({pod for each in found.elections for pod in each.earlier_wrappers}):
-        parts += [Text(), Text(f"pods whose raftq run is older than the agents: {', '.join(earlier)}", "dim")]
+        parts += [
+            Text(),
+            Text(f"pods that use an older version of raftq run than the agents: {', '.join(earlier)}", "dim"),
+        ]
     return Padding(Group(*parts), (1, 1), expand=False)
 
 
 def _describe_silence(election: ElectionStatus) -> str:
-    """Return a note such as ", no heartbeat for 5 s" if the pod that runs the singleton has stopped sending heartbeats.
+    """Return a suffix such as ", no heartbeat for 5 s" if the singleton's pod has stopped sending heartbeats.
 
     Returns an empty string if heartbeats still arrive, or if the silence is already reported as a problem.
     """

@@ -21,15 +21,18 @@ from raftq_k8s.client import Client, ClientError, Failover
 from raftq_k8s.node.status import TransferCause
 
 _ATTEMPTS = 5
-"""Number of times that `--watch` fetches the history after a leader change, until the change appears in it.
+"""Maximum number of times that `--watch` fetches the history while waiting for a new leader to appear in it.
 
 A member may announce a new leader just before it records the change. If all attempts fail, the change is printed
 together with the next one.
 """
 _ATTEMPTS_FOR_CAUSE = 3
-"""Number of attempts during which `--watch` holds back a leadership transfer whose cause is not yet recorded."""
+"""Number of times that `--watch` fetches the history while waiting for the cause of a leadership transfer.
+
+After that, the transfer is printed without its cause.
+"""
 _RETRY_S = 0.1
-"""Seconds added to the delay before each further attempt to fetch the history."""
+"""Seconds by which the delay between attempts to fetch the history grows with each attempt."""
 
 commands = typer.Typer()
 

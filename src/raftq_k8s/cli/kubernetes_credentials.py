@@ -80,7 +80,10 @@ class Credentials:
         return Identity(headers, self._tls)
 
     def reject(self) -> None:
-        """Discard credentials that the API has rejected, so that the next request runs the plugin again."""
+        """Discard the cached credentials after the Kubernetes API has rejected them.
+
+        The next request then runs the credential plugin again.
+        """
         self._issued = None
 
     def _has_expired(self) -> bool:

@@ -53,7 +53,7 @@ async def _fetch(client: Client) -> LeaseList:
 
 
 def _essentials(found: LeaseList) -> object:
-    """Return the fields that `--watch` monitors when its output is piped. A change in them reprints the table."""
+    """Return the fields whose change makes `raftq leases --watch` print again when its output is not a terminal."""
     return [(each.full_name, each.holder, each.last, each.problem, each.advice) for each in found.leases]
 
 

@@ -28,7 +28,7 @@ class LiveView(NamedTuple, Generic[_View]):
     fetch: Callable[[], Awaitable[_View]]
     draw: Callable[[_View], RenderableType]
     essentials: Callable[[_View], object]
-    """Function that extracts the fields to monitor when the output is piped. A change in them reprints the output."""
+    """Function that picks the important fields of a result. Piped output is printed again only when they change."""
 
     async def watch(self, *, as_json: bool) -> None:
         """Refresh the output once per second until cancelled.

@@ -91,7 +91,7 @@ def confirm(facts: Sequence[str], consequence: str, *, is_confirmed: bool) -> in
 
 
 def broken_pipe_exit_code() -> int:
-    """Discard the remaining output after a broken pipe, and return the exit code for that case."""
+    """Handle a closed pipe on standard output: discard the remaining output, and return the exit code to use."""
     discard_output()
     return _BROKEN_PIPE
 

@@ -48,7 +48,7 @@ async def read(api: KubernetesApi, namespace: str, pod: str, port: int) -> int:
 
 
 async def tell(answers: Mapping[str, Callable[[], Awaitable[object]]], pod: str, port: int) -> int:
-    """Start a loopback HTTP server that imitates an agent without contacting its pod, and return the server's port.
+    """Start a loopback HTTP server that stands in for an agent by serving the responses in `answers`. Return its port.
 
     `answers` maps each supported path to a function that returns the response body.
     """

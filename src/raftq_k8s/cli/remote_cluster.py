@@ -35,14 +35,14 @@ _NAME = "app.kubernetes.io/name"
 _RELEASE = "app.kubernetes.io/instance"
 _AGENT_CONTAINER = "agent"
 _TOKEN_FOLDERS = ("/etc/raftq/token", "/etc/raftq/auth")
-"""Mount paths at which an agent pod may have the Secret with the API token, in the order in which they are tried.
+"""Directories in which an agent pod may mount the Secret with the API token, in search order.
 
 The first is for a Secret that the user supplies, and the second for the chart's own Secret.
 """
 
 Pod = dict[str, Any]
 Listen: TypeAlias = Callable[[str, int], Coroutine[Any, Any, int]]
-"""A function that opens a loopback port for a given pod and port, and returns the loopback port's number."""
+"""Type of a function that makes a pod's port available on a loopback port, and returns the local port number."""
 T = TypeVar("T")
 
 

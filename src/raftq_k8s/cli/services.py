@@ -147,7 +147,7 @@ async def _fetch(client: Client) -> ServiceList:
 
 
 def _essentials(found: ServiceList) -> object:
-    """Return the fields that `--watch` monitors when its output is piped. A change in them reprints the table."""
+    """Return the fields whose change makes `raftq services --watch` print again when its output is not a terminal."""
     states = [
         (each.namespace, each.name, each.leader, bool(each.spares), describe_problem(each)) for each in found.services
     ]

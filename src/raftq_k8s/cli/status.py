@@ -59,7 +59,7 @@ async def status(
 
 
 def _essentials(view: ClusterView) -> tuple[object, ...]:
-    """Return the fields that `--watch` monitors when its output is piped. A change in them reprints the status."""
+    """Return the fields whose change makes `raftq status --watch` print again when its output is not a terminal."""
     members = tuple((each.name, each.role, each.pod_ready, each.application_healthy) for each in view.members)
     raft = view.cluster, view.waiting_for, view.term, view.leader, view.voters, view.tolerates, view.paused
     return raft, members, view.routing_problems
@@ -142,7 +142,10 @@ def _count(count: int, what: str) -> str:
 
 
 class _Facts:
-    """The headline of `raftq status`: short texts separated by " · ". Where possible, it wraps only between texts."""
+    """The summary line of `raftq status`, made of short items separated by " · ".
+
+    It wraps between items if possible.
+    """
 
     def __init__(self, *facts: Text) -> None:
         self._facts = facts

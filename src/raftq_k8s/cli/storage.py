@@ -120,7 +120,7 @@ def _read_volume(directory: Path) -> _Contents:
     if not report.sound:
         raise VolumeUnusable(f"the volume is damaged: {report.problems[0]}; run raftq storage check for details")
     if report.member is None or report.cluster is None or report.term is None:
-        raise VolumeUnusable("the volume is empty, because its member has not joined a cluster yet")
+        raise VolumeUnusable("the volume has no data to show, because its member has not joined a cluster yet")
     with copied_volume(directory) as copy, closing(SqliteVolume(copy, report.member, reserve_bytes=0)) as volume:
         state = offline_recovery.read_state(volume, volume.open())
     return _Contents(BackupHeader(report.cluster, Index(report.last_index), report.term), state, is_volume=True)

@@ -65,7 +65,7 @@ class Changeover:
         self.current = deployment
         """The Deployment as it was last read or written."""
         self.has_begun = False
-        """Whether this object may already have modified the Deployment. A write without a response counts too."""
+        """Whether an update of the Deployment has succeeded, or may have succeeded because its outcome is unknown."""
         self._api = api
         self._report = report
         self._sleep = sleep
@@ -94,7 +94,7 @@ class Changeover:
                 raise
 
     async def change(self, target: Manifest, record: Record) -> None:
-        """Stop all pods of the Deployment, and then restart the Deployment as the manifest `target`.
+        """Stop all pods of the Deployment, change it to the manifest `target`, and start it again.
 
         Until the last step, the annotation `raftq.io/adopted` holds `record`, so that an interrupted change can be
         undone. Raises `StepFailed`, `PodsRemain`, `ChangedMeanwhile` or `KubernetesError`.
@@ -114,7 +114,9 @@ class Changeover:
         await self._write(target, target["spec"].get("replicas", 1), read_record(target), is_last=True)
 
     async def strangers(self, target: Manifest) -> list[Manifest]:
-        """Return the Deployment's ReplicaSets whose pods could run the program alongside the pods of `target`.
+        """Return the Deployment's ReplicaSets that are unsafe to keep once the Deployment is changed to `target`.
+
+        A rollback to one of them could start a second instance of the program.
 
         These ReplicaSets differ from `target` in whether they use `raftq run`, or in its `--election` or `--server`.
         Raises `KubernetesError`.
@@ -123,7 +125,7 @@ class Changeover:
         return [each for each in (await self._replica_sets())[0] if guard_of(each["spec"]["template"]) != guard]
 
     async def delete_strangers(self) -> None:
-        """Delete the old ReplicaSets whose pods could run the program alongside the Deployment's current pods.
+        """Delete the Deployment's old ReplicaSets if a rollback to them could start a second instance of the program.
 
         Waits until the ReplicaSets are gone. Raises `StepFailed` or `KubernetesError`.
         """
@@ -141,7 +143,7 @@ class Changeover:
         await self._until(none_is_left, "timed out waiting for the old ReplicaSets to be deleted")
 
     async def finish(self) -> None:
-        """Mark the adoption as complete, by clearing the step ID in the annotation `raftq.io/adopted`."""
+        """Record in the Deployment's annotation `raftq.io/adopted` that the adoption is complete."""
         record = read_record(self.current)
         assert record is not None
         await self._write(self.current, None, msgspec.structs.replace(record, change=""), is_last=True)
@@ -186,7 +188,9 @@ class Changeover:
     async def _write(
         self, target: Manifest, replicas: int | None, record: Record | None, is_last: bool = False
     ) -> None:
-        """Update the Deployment to the spec of `target`, and store `record` in the annotation `raftq.io/adopted`.
+        """Update the Deployment so that it has the spec of the manifest `target`.
+
+        `record` describes how to undo the adoption, and is stored in the annotation `raftq.io/adopted`.
 
         `replicas` overrides the replica count unless it is `None`. Conflicts and transient errors are retried. Raises
         `StepFailed` if the Kubernetes API rejects the write, `ChangedMeanwhile` if another client changed the
@@ -252,7 +256,11 @@ class Changeover:
         return [pod for pod in await self.pods() if pod["metadata"].get("deletionTimestamp")]
 
     async def _remaining_pods(self) -> list[Manifest] | None:
-        """Return the Deployment's remaining pods, or `None` if there are none but a controller may still create one."""
+        """Return the pods that are left after the Deployment was scaled to 0.
+
+        Returns `None` if no pod is left, but the Kubernetes controllers have not yet seen the scale-down and may still
+        create one.
+        """
         # Check the controllers before listing the pods: once they have seen the scale-down, they create no more pods.
         is_settled = await self._is_observed() and all(map(_is_observed, (await self._replica_sets())[0]))
         pods = await self.pods()
@@ -277,7 +285,10 @@ class Changeover:
         return await self._asked(lambda: self._api.read(self._path))
 
     async def _replica_sets(self) -> tuple[list[Manifest], list[Manifest]]:
-        """Return two lists of ReplicaSets that have the Deployment's labels: those that it owns, and all others."""
+        """List the ReplicaSets that have the Deployment's labels.
+
+        Return those that it owns and the others separately.
+        """
         path, uid = f"{self._folder}/replicasets", self.current["metadata"]["uid"]
         found = (await self._asked(lambda: self._api.read(path, self._query))).get("items") or []
         own = [each for each in found if uid in _owners(each)]
@@ -300,14 +311,17 @@ class Changeover:
         return await request()
 
     def _check_unchanged(self, found: Manifest) -> None:
-        """Store `found` as the current Deployment, or raise `ChangedMeanwhile` if another client has changed it."""
+        """Raise `ChangedMeanwhile` if the freshly read Deployment `found` shows a change by another client.
+
+        Otherwise, store `found` as the current Deployment.
+        """
         if _essence(found) != _essence(self.current):
             raise ChangedMeanwhile(f"{find_last_writer(found)} changed the Deployment while this command was running")
         self.current = found
 
 
 def _essence(deployment: Manifest) -> object:
-    """Return a value for detecting whether another client has modified the Deployment.
+    """Return the parts of a Deployment that are compared to detect a change by another client.
 
     The value covers the UID, the annotation `raftq.io/adopted` and the spec. For the replica count, it only records
     whether the count is 0, so that an autoscaler may change a running Deployment's count.

@@ -103,8 +103,9 @@ class Conversation:
         notes = [*plan.notes]
         if has_unguarded_file(plan.original):
             notes.append(
-                "Your manifest file does not use raftq run yet, so the next kubectl apply would run two instances of "
-                f"the program. Replace the file with the output of: raftq adopt {self._title} --print"
+                "Your manifest file does not use raftq run yet, so the next kubectl apply could run two instances of "
+                "the program. In that file, replace the Deployment with the output of: "
+                f"raftq adopt {self._title} --print"
             )
             text += f"\n{notes[-1]}"
         result = {"deployment": self._title, "pod": started.holder, "waiting": started.waiting, "notes": notes}
@@ -200,7 +201,7 @@ class Conversation:
         return Exit.FAILURE
 
     async def _clean(self, changeover: Changeover) -> int:
-        """Delete the old ReplicaSets of an adopted Deployment, so that a rollback cannot start a second instance.
+        """Delete the old ReplicaSets of an already adopted Deployment. A rollback to them could run the program twice.
 
         Only ReplicaSets that do not use the Deployment's election are deleted. Asks for confirmation first, and returns
         the exit code.

@@ -118,10 +118,9 @@ def decide(
 def decide_again(
     found: Surroundings, agents: Agents, container: str | None = None, command: Sequence[str] = ()
 ) -> Adoption | Advice:
-    """Plan the adoption of a Deployment, even if `raftq adopt` has already adopted it.
+    """Plan the adoption of a Deployment. If it is already adopted, plan from its state before that adoption.
 
-    An existing adoption is first undone in memory. Returns `Advice` if another tool manages the Deployment. Raises
-    `CannotAdopt` or `InvalidRecord`.
+    Returns `Advice` if another tool manages the Deployment. Raises `CannotAdopt` or `InvalidRecord`.
     """
     record = read_record(found.deployment)
     original = found.deployment if record is None else _without_guard(found.deployment, record)
@@ -168,8 +167,8 @@ def decide_removal(found: Surroundings) -> Removal:
     notes = [*describe_removal(original, found.services, autoscalers)]
     if _is_file_guarded(found.deployment):
         notes.append(
-            "Your manifest file still uses raftq run. Remove it from the file before the next kubectl apply, which "
-            "would otherwise start a second instance of the program during the rollout."
+            "Your manifest file still uses raftq run. Remove raftq run from the file before the next kubectl apply. "
+            "Otherwise, that rollout could start a second instance of the program."
         )
     return Removal(original, record, tuple(notes))
 
@@ -217,7 +216,7 @@ def source_of(deployment: Manifest) -> Manifest:
 
 
 def _is_file_guarded(deployment: Manifest) -> bool:
-    """Return whether the last configuration that `kubectl apply` recorded uses `raftq run`."""
+    """Return whether the manifest that the user last applied with `kubectl apply` contains `raftq run`."""
     applied = (deployment["metadata"].get("annotations") or {}).get(_LAST_APPLIED)
     template = msgspec.json.decode(applied or "{}").get("spec", {}).get("template", {})
     return "containers" in template.get("spec", {}) and guard_of(template) is not None
@@ -253,7 +252,7 @@ def _choose_program(
     if container is None and len(names) > 1:
         raise CannotAdopt(
             f"the Deployment has several containers ({', '.join(names)}): use --container to select the one to run as "
-            "a singleton. The other containers will run in both pods"
+            "a singleton. The other containers will also run in the standby pod"
         )
     program = Program(container or names[0], tuple(command))
     if program.container not in names:
@@ -347,7 +346,7 @@ def _steps(patch: Manifest, scaler: str | None) -> Iterator[Step]:
         resume = {"metadata": {"annotations": {_PAUSED_REPLICAS: None}}, "spec": {"minReplicaCount": 2}}
         yield Step(f"Resume the ScaledObject {scaler} to start the pods again:", resume)
     yield Step(
-        "Run this command again to delete the old ReplicaSets, which kubectl rollout undo could start without raftq "
-        "run. Never roll back to a version from before these steps (helm rollback, git revert), because two "
-        "instances of the program would run."
+        "Run this command again, but without any program arguments after `--`. It deletes the old ReplicaSets, which "
+        "kubectl rollout undo could start without raftq run. Never roll back to a version from before these steps "
+        "(helm rollback, git revert), because two instances of the program would run."
     )

@@ -27,9 +27,9 @@ RECORD: Final = "raftq.io/adopted"
 PROBES: Final = ("livenessProbe", "readinessProbe", "startupProbe")
 _WRAPPER: Final = ("/raftq/raftq", "run")
 _STOP_TIMEOUT_S: Final = 30
-"""Seconds that a program gets to stop by default, both from Kubernetes and from `raftq run --stop-timeout`."""
+"""Default number of seconds that a program has to stop. Kubernetes and `raftq run --stop-timeout` share it."""
 _MIN_READY_S: Final = 5
-"""Minimum value for `minReadySeconds` of an adopted Deployment.
+"""Lowest `minReadySeconds` that `raftq adopt` gives a Deployment.
 
 During a rollout, this gives a new pod time to join the election before an old pod is stopped.
 """
@@ -67,7 +67,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     It includes the container's original `command` only if the user passed a different command to `raftq adopt`.
     """
     change: str = ""
-    """ID of the most recent step while an adoption or its removal is in progress. Otherwise an empty string."""
+    """Marks an adoption, or its removal, as unfinished: the ID of the last step taken. Empty once it has finished."""
 
 
 class InvalidRecord(ValueError):

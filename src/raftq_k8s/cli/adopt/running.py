@@ -17,19 +17,19 @@ from raftq_k8s.client import ClientError
 from raftq_k8s.programs.election_status import ElectionList, ElectionStatus
 
 _STARTS: Final = "starts"
-"""Step ID that marks an adoption as unfinished until its program is known to run (see `Record.change`)."""
+"""Value of `Record.change` while `raftq adopt` waits for the program to start. It marks the adoption as unfinished."""
 _POLLS: Final = 600
 """Maximum number of polls, 0.5 s apart, while waiting for the program to start. Image pulls count towards it.
 
 The limit is a count and not a deadline, because the user's machine may be suspended during the wait.
 """
 _IDLE_POLLS: Final = 180
-"""Number of polls, 0.5 s apart, after which the adoption fails if a container runs but its program has not started.
+"""Maximum number of polls, 0.5 s apart, to wait for the program to start once its container is running.
 
 The limit exceeds a minute, because agents may wait that long before they start their first singleton.
 """
 _STEADY_POLLS: Final = 6
-"""Number of consecutive polls, 0.5 s apart, for which the program must keep running before the adoption succeeds."""
+"""Number of consecutive polls, 0.5 s apart, that must find the program running before the adoption is complete."""
 _HOPELESS: Final = {
     "CrashLoopBackOff",
     "CreateContainerConfigError",
@@ -106,10 +106,9 @@ async def _until_it_runs(
 async def _find(
     elections: Callable[[], Awaitable[ElectionList]], namespace: str, name: str
 ) -> tuple[ElectionStatus | None, str]:
-    """Fetch the status of a singleton's election, and return it together with an error message.
+    """Fetch the status of a singleton's election. Also return the error to report if its program never starts.
 
-    The status is `None` if the request fails or the agents do not know the election. The caller reports the message
-    only if the program never starts.
+    The status is `None` if the request fails or the agents do not know the election.
     """
     try:
         listed = (await elections()).elections

@@ -68,7 +68,9 @@ def find_last_writer(deployment: Mapping[str, Any]) -> str:
 
 
 def _managers_of(entries: Iterable[Mapping[str, Any]], container: str) -> Iterable[str]:
-    """Yield the field managers that own the container's `name` field, according to the `managedFields` in `entries`.
+    """Yield the field managers (such as Helm or kubectl) that defined the container, according to `managedFields`.
+
+    `entries` are the Deployment's `managedFields`. A manager counts if it owns the container's `name` field.
 
     This excludes managers that changed only another field, such as the image.
     """

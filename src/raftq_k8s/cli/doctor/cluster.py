@@ -116,7 +116,7 @@ def check_members(
     present = [member for member in members if member.role != "away"]
     if slow := [f"{member.name} by {member.lag:,}" for member in present if (member.lag or 0) > _MAX_LAG_ENTRIES]:
         advice = "check these members for a slow disk or a throttled CPU; if the lag does not shrink, read their logs"
-        yield Finding.warning("lag", f"some members are behind the leader: {', '.join(slow)} log entries", advice)
+        yield Finding.warning("lag", f"some members lag behind the leader (in log entries): {', '.join(slow)}", advice)
     if unreachable := [member.name for member in present if member.name not in reports]:
         yield Finding.skipped(
             "http",
@@ -227,8 +227,8 @@ def _check_clocks(reports: Mapping[MemberId, MemberReport]) -> Finding:
     if not wrong:
         return Finding.ok("clocks", "the members' clocks agree with this machine's clock")
     advice = (
-        "run NTP on the nodes; Raft does not need synchronized clocks, but certificates and the timestamps in the "
-        "history and the logs do"
+        "run NTP on the nodes and on this machine; Raft does not need synchronized clocks, but certificates and the "
+        "timestamps in the history and the logs do"
     )
     return Finding.warning("clocks", f"these clocks differ from this machine's clock: {', '.join(wrong)}", advice)
 
@@ -239,7 +239,7 @@ def _check_labels(cluster: ClusterView, label: LabelReport) -> Finding:
         "not route to the leader"
     )
     if pending := [member.name for member in cluster.members if member.label == "pending"]:
-        return Finding.error("label", f"{', '.join(pending)} could not update the leader label", advice)
+        return Finding.error("label", f"{', '.join(pending)} did not finish updating the leader label", advice)
     if label.labelled_leaders == 0 and cluster.leader is not None:
         advice = (
             f"if the pod {cluster.leader} contains an application, it may not have started: read the application's "

@@ -176,6 +176,6 @@ async def _with_timeout(name: str, check: Awaitable[Sequence[Finding]]) -> Seque
             Finding.error(
                 name,
                 f"the check did not finish within {_CHECK_TIMEOUT_S:g} s",
-                "check this node for overload, a hung disk or network problems",
+                "check this machine for overload, a hung disk or network problems",
             )
         ]

@@ -29,7 +29,7 @@ class EndpointsUnreadable(Exception):
 
 
 class Mismatch(NamedTuple):
-    """A label that has one value in a Service's selector (`selected`) and another on the leader's pod (`actual`)."""
+    """A probable typo in a Service's selector, which requires `key=selected` while the leader has `key=actual`."""
 
     key: str
     selected: str
@@ -117,7 +117,7 @@ async def read_selecting_services(
 def _find_mismatch(
     selector: Mapping[str, str], label_key: str, labels: Mapping[str, str], in_use: Sequence[Mapping[str, str]]
 ) -> Mismatch | None:
-    """Find a probable typo in a selector: exactly one value that differs from the labels of the leader's pod.
+    """Find a probable typo in a Service's selector: a single label value that does not match the leader's pod.
 
     `labels` are an agent pod's labels, and `label_key` is the key of the leader label. Returns `None` if there is no
     such value, or if the selector seems intended for other pods. That is the case if it selects followers, lacks
@@ -134,7 +134,9 @@ def _find_mismatch(
 
 
 def selects_leader(selector: Mapping[str, str], label_key: str, labels: Mapping[str, str]) -> bool:
-    """Return whether `selector` is meant to match the agent pod with `labels` whenever that pod is the leader.
+    """Return whether a Service's `selector` is intended to select the leader of this Helm release.
+
+    `labels` are the labels of one agent pod, and `label_key` is the key of the leader label.
 
     The selector must require the leader label. It must also match either all other labels that it lists, or at least
     the Helm release's name and instance labels. In the second case, the caller reports the missing endpoint.

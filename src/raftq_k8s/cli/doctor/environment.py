@@ -64,8 +64,8 @@ def check_volume(folder: Path) -> list[Finding]:
         write_ms = _measure_write_ms(folder)
     except OSError as error:
         advice = (
-            "check that the volume is mounted at this path and writable by the agent's user (see fsGroup in the "
-            "pod's securityContext)"
+            "check that the volume is mounted at this path, is not full, and is writable by the agent's user (see "
+            "fsGroup in the pod's securityContext)"
         )
         return [Finding.error("volume", f"{folder}: {(error.strerror or str(error)).lower()}", advice)]
     found = f"{folder}: {usage.free / (1 << 30):.1f} of {usage.total / (1 << 30):.1f} GiB free"
@@ -207,7 +207,10 @@ async def check_certificates(planned: ResolvedConfig) -> list[Finding]:
     try:
         expires_at = PeerTls(files, planned.name, zone).expires_at
     except (UnusableFile, OSError) as error:
-        advice = "issue a new certificate from the certificate authority (CA) that all members trust"
+        advice = (
+            "check that the certificate, key and CA files are readable; if the certificate is invalid, issue a new "
+            "one from the certificate authority (CA) that all members trust"
+        )
         return [Finding.error("certificates", str(error), advice)]
     return [check_expiry(expires_at, time.time())]
 
@@ -272,8 +275,8 @@ async def check_rights(api: KubeClient, planned: ResolvedConfig) -> Finding:
         return Finding.error("kubernetes", str(error), advice)
     if missing := [" ".join(right).strip() for right, may in zip(needed, granted, strict=True) if not may]:
         advice = (
-            "bind the chart's Role to the service account (Helm value rbac.create); without it, the leader label "
-            "cannot move, and a new cluster cannot be bootstrapped"
+            "bind the chart's Role to the service account (Helm value rbac.create); a missing permission can keep the "
+            "leader label from moving, or a new cluster from being bootstrapped"
         )
         return Finding.error(
             "kubernetes", f"the service account lacks these RBAC permissions: {', '.join(missing)}", advice

@@ -17,7 +17,7 @@ _GUIDE = "docs/route-to-leader.md"
 
 
 def is_superseded(known: PodFinding, cluster: ClusterView) -> bool:
-    """Return whether a finding about unready pods can be omitted, because `check_routing` reports the same problem."""
+    """Return whether the finding `known` about unready pods duplicates a problem that `check_routing` reports."""
     unready = {each.name for each in cluster.members if each.pod_ready is False and each.role != "away"}
     if cluster.leader is not None and not _has_problem(cluster, routing_health.POD_NOT_READY):
         unready.discard(cluster.leader)
@@ -56,7 +56,7 @@ def _has_problem(cluster: ClusterView, code: str) -> bool:
 
 
 def _advise(cluster: ClusterView, known: Sequence[PodFinding], place: Place, *, is_diagnosed: bool) -> str:
-    """Return advice for the first of the cluster's routing problems. The agents list causes before their effects."""
+    """Return advice for the first routing problem that the agents report. They list root causes first."""
     leader = cluster.leader or "POD"
     problem = cluster.routing_problems[0]
     handover = _advise_handover(cluster, problem.handover_blocked, place)
@@ -70,7 +70,7 @@ def _advise(cluster: ClusterView, known: Sequence[PodFinding], place: Place, *, 
         case routing_health.APPLICATION_UNHEALTHY:
             advice = (
                 f"check the application's log in {leader}, and the Helm value applicationHealthCheck; the leader "
-                "hands over to a healthy pod after applicationHealthCheckToleranceSeconds"
+                "normally hands over to a healthy pod after applicationHealthCheckToleranceSeconds"
             )
             return "\n".join([advice, *handover])
         case routing_health.NO_ENDPOINT:
@@ -103,7 +103,10 @@ def _inspect(pod: str, known: Sequence[PodFinding], place: Place) -> Iterator[st
 def _check_standbys(
     cluster: ClusterView, known: Sequence[PodFinding], diagnosed: set[str], place: Place
 ) -> Iterator[Finding]:
-    """Warn of followers whose pod is not ready or whose application is unhealthy. Unreachable followers are skipped."""
+    """Warn about followers that could not serve traffic after a failover, because they are not ready or unhealthy.
+
+    Unreachable followers are skipped.
+    """
     followers = [each for each in cluster.members if each.name != cluster.leader and each.role != "away"]
     broken = [each for each in followers if each.is_unhealthy]
     reported = [each for each in broken if each.name not in diagnosed]
@@ -114,7 +117,7 @@ def _check_standbys(
     ]
     standbys = [each.name for each in followers if each.kind == "voter" and each not in broken]
     consequence = f"only {', '.join(standbys)} can" if standbys else "no standby can"
-    advice = "fix the application in these pods, so that they can serve traffic after a failover"
+    advice = "find and fix the cause in these pods, so that they can serve traffic after a failover"
     if any(each.application_healthy is False for each in reported):
         advice += "; also check the Helm value applicationHealthCheck"
     commands = [line for each in reported if each.pod_ready is False for line in _inspect(each.name, known, place)]

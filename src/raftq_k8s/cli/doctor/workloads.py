@@ -23,7 +23,9 @@ _T = TypeVar("_T")
 async def check_feature(
     name: str, fetch: Callable[[], Awaitable[_T]], check: Callable[[_T], Iterator[Finding]]
 ) -> list[Finding]:
-    """Fetch the state of the leader Services or the Kubernetes Leases with `fetch`, and run `check` on it.
+    """Check one optional feature (leader Services or Kubernetes Leases), and return the findings.
+
+    `fetch` reads the feature's state from an agent, and `check` evaluates that state.
 
     Returns no findings if that feature is disabled. If the request fails, the check `name` is reported as skipped.
     """

@@ -16,19 +16,22 @@ from raftq_k8s.cli.stuck_release.objects import AGENT, ContainerStatus, Event, T
 from raftq_k8s.cli.stuck_release.trouble import WAITS, Trouble, quote
 
 _EXIT_UNUSABLE = 2
-"""Exit code with which an agent reports that it cannot run with its current configuration (see `agent/main.py`)."""
+"""Exit code of an agent that cannot start because of a setting, a port or its volume (see `agent/main.py`)."""
 
 _STARTING = {"", "ContainerCreating", "PodInitializing"}
 _MISSING = (
-    "create the missing object, or correct the Helm value that refers to it; if the chart created the object, "
-    "upgrading the Helm release restores it"
+    "if a Secret, ConfigMap or key is missing, create it or correct the Helm value that refers to it (upgrading the "
+    "Helm release restores the chart's own objects); for other errors, see: kubectl describe pod POD"
 )
 _OBSTACLES = {
     "FailedMount": _MISSING,
-    "FailedAttachVolume": "wait for the volume to detach from its old node; if that node is lost, see docs/failures.md",
-    "FailedCreatePodSandBox": "this is a problem with the node or its network, so contact your cluster administrator",
+    "FailedAttachVolume": (
+        "if the volume is still attached to another node (a Multi-Attach error), wait for it to detach; for other "
+        "errors, read the logs of the storage driver"
+    ),
+    "FailedCreatePodSandBox": "the cause is usually the node or its network, so contact your cluster administrator",
 }
-"""Advice for each Event reason that means that a container cannot start."""
+"""Advice for a container that cannot start, keyed by the reason of the pod's Event."""
 
 
 def check_container(container: ContainerStatus, events: Sequence[Event], log: str) -> Trouble:
@@ -54,7 +57,7 @@ def _describe_waiting(name: str, waiting: Waiting, events: Sequence[Event]) -> T
         return Trouble("container", f"the {name} container cannot start: {_without_names(waiting.message)}", _MISSING)
     if waiting.reason not in _STARTING:
         found = f"the {name} container cannot start: {_without_names(waiting.message) or waiting.reason}"
-        return Trouble("container", found, "correct the container's image or command")
+        return Trouble("container", found, "check the container's image and command, and the node's container runtime")
     lasting = (event for event in events if "failed to sync" not in event.message)  # transient while a pod starts
     if obstacle := next((event for event in lasting if event.reason in _OBSTACLES), None):
         found = f"the {name} container cannot start: {_without_names(obstacle.message)}"
@@ -86,13 +89,14 @@ def _describe_crash(name: str, crash: Terminated, said: "LogMessage | None") -> 
         return Trouble(
             "container",
             found,
-            "correct the agent's configuration in your Helm values, including any settings in extraEnv and extraArgs",
+            "the agent cannot use a setting, a port or its volume; for a setting or a port, correct your Helm values, "
+            "including extraEnv and extraArgs; for the volume, see docs/storage.md",
         )
     return Trouble("container", found, f"read the full log: kubectl logs POD --previous --container {name}")
 
 
 def _describe_running(name: str, events: Sequence[Event], said: "LogMessage | None") -> Trouble:
-    """Diagnose a running container whose readiness probe fails or cannot be performed."""
+    """Diagnose a container that is running but not ready."""
     if events and events[0].reason == "NodeNotReady":
         return Trouble(
             "node",
@@ -122,7 +126,8 @@ _CAUSES = (
     (
         rf"{log_markers.ROLE_MISSING}|\b403\b",
         "rights",
-        "let the chart create the agents' Role, or bind an equivalent Role to their service account",
+        "if the Kubernetes API refused an agent's request, let the chart create the agents' Role, or bind an "
+        "equivalent Role to their service account",
         ("rbac.create=true",),
     ),
     (log_markers.DISCOVERY_FAILED, "DNS", "check the DNS pods in kube-system, and the Helm value clusterDomain", ()),

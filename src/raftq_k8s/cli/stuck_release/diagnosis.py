@@ -60,7 +60,7 @@ def diagnose(seen: Seen, place: Place, release: str | None = None) -> Diagnosis:
 
 
 def _relevant_records(seen: Seen, release: str | None, *, has_cause: bool) -> Iterator[HelmRecord]:
-    """Yield the failed or pending Helm revisions of raftq that should be reported to the user.
+    """Yield the failed or pending Helm revisions that `raftq doctor` should report.
 
     `has_cause` is true if another finding already explains why pods are not ready. In that case only pending revisions
     are yielded, because they would block the `helm upgrade` that fixes the cause. Otherwise only failed revisions are
@@ -114,7 +114,7 @@ def _check_release(release: ReleaseObjects, place: Place) -> Iterator[PodFinding
 
 
 def _rank(trouble: Trouble) -> tuple[bool, ...]:
-    """Return a sort key that puts root causes before possible consequences, and errors before warnings."""
+    """Return a key for sorting problems by importance: root causes come first, and then errors come before warnings."""
     return trouble.check == WAITS, trouble.severity is Severity.WARNING
 
 
@@ -137,7 +137,7 @@ def _find_troubles(release: ReleaseObjects) -> Iterator[tuple[str, Trouble]]:
 
 def _check_pod(release: ReleaseObjects, pod: Pod) -> Iterator[Trouble]:
     if pod.metadata.deletion_timestamp is not None:
-        advice = "wait for the pod to terminate; if its node is lost, see docs/failures.md"
+        advice = "wait for the pod to terminate; if its node is lost, see docs/failures.md#pod-and-node-failures"
         yield Trouble(WAITS, "the pod is terminating", advice, severity=Severity.WARNING)
     elif unscheduled := check_scheduling(pod):
         yield unscheduled

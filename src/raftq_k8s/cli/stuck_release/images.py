@@ -42,7 +42,8 @@ _CURES = {
         _REGISTRY,
     ),
     r"no such host|connection refused|timeout|no route to host|deadline exceeded|connection reset|EOF": _Cure(
-        "set image.repository to a registry that the nodes can reach", _REGISTRY
+        "check the nodes' connection to the registry, or set image.repository to a registry that the nodes can reach",
+        _REGISTRY,
     ),
     r"authoriz|authentication|denied|forbidden|\b40[13]\b": _Cure(
         "check image.repository, and add a Secret with credentials for this registry to imagePullSecrets", _LOGIN
@@ -59,7 +60,7 @@ wrong image name and missing credentials.
 _OTHERWISE = _Cure("check image.repository and image.tag", _NAME)
 _LOCAL = _Cure(
     "load the image into every node (with kind, use its load docker-image command), or push it to a registry and set "
-    "image.repository and image.tag",
+    "image.repository and image.tag (image.pullPolicy must then not be Never)",
     _NAME,
 )
 """Advice for an image that is in no registry, such as the `localhost/…` image that `make image` builds."""
@@ -76,7 +77,7 @@ def check_image(container: ContainerStatus, events: Sequence[Event]) -> Trouble 
     if waiting.reason == "InvalidImageName":
         found, cure = f"{image!r} is not a valid image name", _Cure("correct image.repository and image.tag", _NAME)
     elif waiting.reason == "ErrImageNeverPull":
-        found, cure = f"the image {image} is not on the node, and image.pullPolicy is Never", _LOCAL
+        found, cure = f"the image {image} is not on the node, and its pull policy is Never", _LOCAL
     elif waiting.reason in _PULL_FAILED:
         failures = [each.message for each in events if each.reason == "Failed" and image in each.message]
         answer = next(filter(None, map(_shorten, [waiting.message, *failures])), "")

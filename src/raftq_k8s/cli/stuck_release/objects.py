@@ -199,7 +199,7 @@ class Seen(msgspec.Struct, frozen=True, kw_only=True):
     helm: tuple[HelmRecord, ...] = ()
     """The failed or pending Helm releases in the namespace, including those of charts other than raftq."""
     elsewhere: tuple[str, ...] = ()
-    """Other namespaces in which raftq is installed. They are only searched if this namespace has no installation."""
+    """Other namespaces in which raftq is installed. Filled in only if the selected namespace has no installation."""
     denied: tuple[str, ...] = ()
     """RBAC permissions that the user lacks in the namespace, such as `list events`."""
 

@@ -13,7 +13,7 @@ import msgspec
 from raftq_k8s.cli.findings import Finding, Severity
 
 WAITS = "ready"
-"""Check name that `raftq doctor` shows for a pod that is not ready and may only be waiting for something else.
+"""Name of the `raftq doctor` check that reports an unready pod when no definite cause is known.
 
 Such a problem is reported only if no more specific problem was found.
 """
@@ -34,7 +34,7 @@ class Trouble(NamedTuple):
     """Helm values that fix the problem, in the syntax of `helm upgrade --set`."""
     severity: Severity = Severity.ERROR
     unready_container: str = ""
-    """Name of an application container that is running but not ready for an unknown reason. Otherwise empty."""
+    """Name of the application container, if the problem is that it runs but is not ready. Otherwise empty."""
     replaces_claim: bool = False
     """Whether the fix is to delete and recreate the PVC.
 
@@ -48,7 +48,7 @@ class PodFinding(NamedTuple):
     finding: Finding
     pods: tuple[str, ...]
     unready_container: str = ""
-    """Name of an application container that is running but not ready for an unknown reason. Otherwise empty."""
+    """Name of the application container, if the problem is that it runs but is not ready. Otherwise empty."""
 
 
 class Place(msgspec.Struct, frozen=True):
