@@ -134,7 +134,7 @@ class Bootstrap:
         if self._rule.only_cluster not in (None, record.cluster):
             return Rejection(
                 "other-cluster",
-                f"{name} belongs to cluster {record.cluster}, but {self._identity.member} may only join cluster "
+                f"{name} is in cluster {record.cluster}, but {self._identity.member} may only join "
                 f"{self._rule.only_cluster}",
             )
         self._blank.pop(name, None)

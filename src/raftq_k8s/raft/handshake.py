@@ -153,17 +153,14 @@ def _no_common_version(state: RaftState, hello: Hello, version: int) -> Rejectio
     own = state.config.supported_versions
     return Rejection(
         "version",
-        f"incompatible protocol versions: {hello.identity.member} supports {hello.protocol_min} to "
-        f"{hello.protocol_max}, {state.me} supports {own.oldest} to {own.newest}, and the cluster uses {version}; "
-        "upgrade one version at a time",
+        f"upgrade one version at a time: the cluster uses version {version}, {hello.identity.member} supports "
+        f"{hello.protocol_min} to {hello.protocol_max}, {state.me} {own.oldest} to {own.newest}",
     )
 
 
 def _name_conflict(name: MemberId) -> Rejection:
     return Rejection(
-        "name-conflict",
-        f"another process named {name} is connected and uses a different volume; check whether two members have the "
-        "same name",
+        "name-conflict", f"another {name} is connected with a different volume; check for duplicate member names"
     )
 
 
@@ -175,9 +172,8 @@ def _stale_process(state: RaftState, identity: Identity) -> Rejection | None:
         return None
     return Rejection(
         "stale-process",
-        f"this process of {identity.member} (generation {identity.generation}) is outdated, because another process "
-        f"has opened the same volume (generation {latest.generation}); if two processes share the volume, stop one; "
-        "if the volume is an old copy, empty it and restart the member",
+        "a newer process has opened the same volume; stop one of the two, or empty the volume if it is an old copy "
+        f"({identity.member} has generation {identity.generation}, the other process {latest.generation})",
     )
 
 

@@ -346,7 +346,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
 class Rejection(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Reason for rejecting a handshake.
 
-    `kind` is a fixed code, such as `removed`, and `reason` is the text for the log.
+    `kind` is a fixed code, such as `removed`, and `reason` is the text for the log. The rejected peer receives
+    only the first 123 bytes of both together, so put the remedy before the details.
     """
 
     kind: str

@@ -173,8 +173,8 @@ def _on_configuration_committed(state: RaftState, configuration: Configuration, 
 def unsupported_version(state: RaftState, member: MemberId, version: int) -> Rejection:
     return Rejection(
         "version",
-        f"{member} runs a raftq version that is too old for cluster {state.identity.cluster} (cluster version "
-        f"{version}); upgrade {member}",
+        f"upgrade {member}: its raftq version is too old for cluster {state.identity.cluster} (cluster version "
+        f"{version})",
     )
 
 

@@ -71,9 +71,8 @@ def check_protocol_version(theirs: Hello, mine: Hello) -> Rejection | None:
         return None
     return Rejection(
         "version",
-        f"no common protocol version: {theirs.identity.member} supports {theirs.protocol_min} to "
-        f"{theirs.protocol_max}, {mine.identity.member} supports {mine.protocol_min} to {mine.protocol_max}; upgrade "
-        "one version at a time",
+        f"upgrade one version at a time: {theirs.identity.member} supports protocol {theirs.protocol_min} to "
+        f"{theirs.protocol_max}, and {mine.identity.member} {mine.protocol_min} to {mine.protocol_max}",
     )
 
 

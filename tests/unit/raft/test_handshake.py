@@ -1,5 +1,7 @@
 """Handshakes: which processes a member accepts."""
 
+import re
+
 import msgspec
 import pytest
 
@@ -11,6 +13,7 @@ from raftq_k8s.raft.messages import AppendEntries, AppendResponse
 from raftq_k8s.raft.output import PeerAccepted, PeerRejected
 from raftq_k8s.raft.persistence import Receipt
 from raftq_k8s.raft.types import BootId, ClusterId, Generation, Incarnation, Index, MemberId, Term
+from raftq_k8s.transport.connection import close_reason
 from tests.support.raft.raft_cluster import CLUSTER, Cluster, heartbeat
 
 A, B, Z = MemberId("a"), MemberId("b"), MemberId("z")
@@ -53,6 +56,8 @@ def answer(cluster: Cluster, said: Hello) -> str:
         case PeerRejected(rejection=refusal):
             assert not core.is_current_process(said.identity)
             assert core.state.ignored_messages[f"hello-{refusal.kind}"] > 0
+            essential = re.sub(r" \([^)]*\)$", "", close_reason(refusal))
+            assert len(essential.encode()) <= 123, "the rejected peer would receive a truncated close reason"
             return refusal.kind
 
 
