@@ -40,7 +40,7 @@ JOIN_RETRY_INTERVAL: Milliseconds = 200.0
 
 
 class BootstrapRule(msgspec.Struct, frozen=True):
-    """Settings that decide how a node without a cluster bootstraps or joins one.
+    """Settings that decide how a new node bootstraps a cluster or joins an existing one.
 
     All initial members must use the same settings.
     """
@@ -48,7 +48,9 @@ class BootstrapRule(msgspec.Struct, frozen=True):
     expected: tuple[MemberId, ...]
     """Names of the initial members. All of them must be present to bootstrap the cluster."""
     proposer: MemberId | None
-    """The member that writes the bootstrap record. `None` on a node that only joins an existing cluster."""
+    """The member that writes the bootstrap record. It is `None` if this node may join a cluster but must not create
+    one.
+    """
     only_cluster: ClusterId | None = None
     """Id of the only cluster that this node may join, or `None` if it may join any cluster."""
     external_record: bool = False
@@ -75,8 +77,10 @@ class RecordFound(msgspec.Struct, frozen=True, tag="found"):
 
     record: BootstrapRecord
     advice: str
-    """Message for the administrator, shown if the cluster in `record` has lost its data: all initial members have empty
-    volumes."""
+    """Message that tells the administrator what to do if the cluster in `record` has lost its data.
+
+    It is shown when all initial members are connected and have empty volumes.
+    """
 
 
 class RecordUnavailable(msgspec.Struct, frozen=True, tag="unavailable"):
@@ -233,7 +237,10 @@ class Bootstrap:
 
 
 TERM_MARGIN = 1000
-"""Number of terms that a recovered or restored cluster skips, in case the lost members had reached a later term."""
+"""Minimum number of Raft terms that a recovered or restored cluster skips.
+
+The gap is needed because the lost members may have reached a later term.
+"""
 
 TERM_SPREAD = 1 << 20
 """Upper bound of a random number that is added to the first term of a recovered or restored cluster.
@@ -254,7 +261,9 @@ class VolumeNotRecoverable(ValueError):
 
 
 class NewClusterVolume(msgspec.Struct, frozen=True):
-    """Initial volume contents of a recovered or restored cluster: a single member, with all data in one snapshot."""
+    """Initial volume contents of a recovered or restored cluster. The cluster has one member, and all its data is in
+    one snapshot.
+    """
 
     bootstrap_record: BootstrapRecord
     membership: Membership
@@ -277,7 +286,8 @@ class NewClusterVolume(msgspec.Struct, frozen=True):
 
 
 def recover_single_member(restored: Restored, old: ClusterId, new: ClusterId) -> NewClusterVolume:
-    """Return the volume contents that turn a surviving member of cluster `old` into the single-member cluster `new`.
+    """Return the volume contents for a recovery of cluster `old`. The surviving member becomes the only member of
+    cluster `new`.
 
     Raises `VolumeNotRecoverable` if the volume does not belong to `old`, or if its term is too high.
     """

@@ -53,27 +53,31 @@ class RaftConfig(msgspec.Struct, frozen=True):
     """Maximum number of unacknowledged `AppendEntries` messages per peer. Use 1 if the transport can reorder
     messages."""
     max_uncommitted_bytes: int = 1 << 26
-    """Maximum size of the uncommitted entries. Proposals are rejected while it is exceeded."""
+    """Limit in bytes on the leader's uncommitted entries. Above this limit, proposals are rejected."""
     max_inflight_bytes: int = 1 << 22
-    """Size in bytes of unacknowledged entries at which the leader stops sending more entries to a peer."""
+    """Limit in bytes on the entries that a peer has not acknowledged yet. At this limit, the leader stops sending
+    entries to that peer.
+    """
     max_chunk_bytes: int = 1 << 16
     """Maximum size in bytes of one chunk of a snapshot that is sent to a peer."""
     cached_log_bytes: int = 1 << 22
     """Size in bytes of the in-memory cache of applied entries. Older entries are read from storage when a peer needs
     them."""
     entries_kept_behind_snapshot: int = 1024
-    """Maximum number of entries to keep in the log after a snapshot covers them.
+    """Maximum number of entries that stay in the log although a snapshot already covers them.
 
     They let a slow peer catch up without a snapshot. Entries that no longer fit into `cached_log_bytes` are not kept.
     """
     max_voters: int = 5
     """Maximum number of voters. Additional members remain learners."""
     replace_incarnation_after: Milliseconds = 10_000.0
-    """How long a member must be silent before a process with its name and an empty volume may replace it."""
+    """Milliseconds for which a member must be silent before it may rejoin with a new, empty volume."""
     replace_dead_after: Milliseconds | None = None
-    """How long a voter must be silent before a caught-up learner replaces it. `None` disables the replacement."""
+    """Milliseconds for which a voter must be silent before a caught-up learner replaces it. `None` disables the
+    replacement.
+    """
     lease_reads: bool = False
-    """Whether reads may be answered under the leader lease, without contacting a quorum.
+    """Whether the leader may answer reads without contacting a quorum while its leader lease is valid.
 
     If enabled, this member waits for the leader lease to expire before it votes, even if it knows that the leader has
     crashed.
@@ -124,7 +128,9 @@ class RaftConfig(msgspec.Struct, frozen=True):
 
     @property
     def vote_refusal_period(self) -> Milliseconds:
-        """How long a voter refuses votes after it last heard from a leader (Raft dissertation §4.2.3)."""
+        """Milliseconds for which a voter refuses votes, counted from a leader's last message (Raft dissertation
+        §4.2.3).
+        """
         return self.minimum_election_timeout
 
     @property

@@ -326,7 +326,7 @@ class Consensus:
         reads.start_read(self.state, context, now)
 
     def lease_read(self, now: Instant) -> Index | None:
-        """Return the log index for a read under the leader lease, or `None` if this node holds no usable lease.
+        """Return the commit index if the leader lease allows this node to answer a read. Otherwise return `None`.
 
         The read may be answered as soon as that index is applied, without contacting a quorum. This relies on bounded
         clock drift.
@@ -415,7 +415,7 @@ class Consensus:
         return self.state.take_output()
 
     def persisted(self, receipt: Receipt, now: Instant) -> None:
-        """Record that the write identified by `receipt`, and all earlier writes, are on stable storage.
+        """Record that the disk write with the id `receipt` is on stable storage, as are all earlier writes.
 
         Calling this late only delays progress. Raises `ValueError` for a receipt that was never issued.
         """
@@ -449,7 +449,9 @@ class Consensus:
         snapshots.send_chunk(self.state, request, data, now)
 
     def snapshot_saved(self, metadata: SnapshotMetadata) -> None:
-        """Record that storage has finalized a local snapshot, so the entries that it covers may be deleted."""
+        """Record that storage has finished saving this node's own snapshot. The log entries in that snapshot may now be
+        deleted.
+        """
         if self.state.snapshot is None or self.state.snapshot.index < metadata.index:
             self.state.snapshot_saved(metadata)
 
@@ -470,8 +472,10 @@ class Consensus:
 
     @property
     def quorum_until(self) -> Instant | None:
-        """Time at which this leader steps down unless a quorum responds again, or `None` if this node is not the
-        leader."""
+        """Deadline for the next response from a quorum. If it passes, this leader steps down.
+
+        The value is `None` if this node is not the leader.
+        """
         role = self.state.role
         return lease.quorum_until(self.state, role) if isinstance(role, Leader) else None
 
@@ -506,7 +510,7 @@ class Consensus:
         }
 
     def is_current_process(self, sender: Identity) -> bool:
-        """Return whether `sender` is the peer's latest process whose handshake this node has accepted."""
+        """Return whether `sender` is the process that this node currently accepts under that member name."""
         accepted = self.state.accepted.get(sender.member)
         return accepted is not None and accepted.is_same_process(sender)
 

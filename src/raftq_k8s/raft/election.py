@@ -30,7 +30,8 @@ from raftq_k8s.raft.state import RaftState
 from raftq_k8s.raft.types import NEVER, NO_TRANSFER, Index, Instant, MemberId, Milliseconds, Term, TransferId
 
 TURN: Milliseconds = 10.0
-"""Delay in milliseconds between one follower and the next when they start elections after losing the leader.
+"""Delay in milliseconds between the elections of different followers. When the leader is lost, the followers start
+their elections one after another.
 
 The delay avoids split votes. On fast disks, the first follower wins before the second one starts.
 """
@@ -41,7 +42,9 @@ An early retry waits at least this factor times the time since the crash was det
 slow networks.
 """
 RANDOM_STAGGER = 0.04
-"""Maximum random delay before a refused pre-vote is repeated, as a fraction of the minimum election timeout."""
+"""Maximum random delay that is added before a refused pre-vote is repeated. The value is a fraction of the minimum
+election timeout.
+"""
 MAX_DISK_ALLOWANCE: Milliseconds = 10_000.0
 """Maximum number of milliseconds by which an election waits longer because of slow disks."""
 
@@ -62,7 +65,8 @@ def campaign_if_due(state: RaftState, now: Instant) -> None:
 
 
 def _awaits_votes_until(state: RaftState, now: Instant) -> Instant:
-    """Return the deadline until which this candidate waits for votes from slow disks, or `NEVER` if not a candidate.
+    """Return the time at which this candidate stops waiting for voters with slow disks. Return `NEVER` if this node is
+    not a candidate.
 
     The deadline moves later while the candidate's own write is in progress. Voters' disks are assumed to be at least as
     slow as this node's disk, because their measurements may be out of date.
@@ -74,7 +78,8 @@ def _awaits_votes_until(state: RaftState, now: Instant) -> Instant:
 
 
 def leader_connection_lost(state: RaftState, peer: MemberId, now: Instant) -> None:
-    """Schedule an early election if `peer` is this follower's leader.
+    """Handle a broken connection to `peer`. If `peer` is the leader and this node is a voter, schedule an early
+    election.
 
     The election still waits until this node stops refusing votes, because the leader may be alive.
     """
@@ -104,7 +109,9 @@ def _campaign_in_turn(state: RaftState, lost: MemberId, now: Instant) -> None:
 
 
 def _rank(state: RaftState, lost: MemberId) -> int:
-    """Return this node's zero-based position among the voters, sorted by name and without the former leader `lost`."""
+    """Return this node's zero-based position in the sorted list of voter names. The former leader `lost` is not
+    counted.
+    """
     return [voter for voter in state.configuration.all_voters if voter != lost].index(state.me)
 
 
@@ -134,7 +141,7 @@ def start_pre_vote(state: RaftState, now: Instant) -> None:
 
 
 def on_timeout_now(state: RaftState, message: TimeoutNow, now: Instant) -> None:
-    """Start an election without a pre-vote, because the leader is transferring leadership to this node.
+    """Start an election, because the leader is transferring leadership to this node. The pre-vote is skipped.
 
     The message is ignored if this node may not campaign or the transfer was cancelled.
     """
@@ -189,7 +196,7 @@ def on_vote_response(state: RaftState, response: VoteResponse, now: Instant) -> 
 
 
 def _is_answer_to_pre_vote(state: RaftState, response: VoteResponse) -> bool:
-    """Return whether the response can be an answer to this node's current pre-vote, judging by its term.
+    """Return whether the term in `response` fits this node's current pre-vote.
 
     A granted pre-vote must carry the next term. A refusal carries the voter's own term, which may be the current term
     or any earlier one.

@@ -36,7 +36,8 @@ from raftq_k8s.raft.state import RaftState
 from raftq_k8s.raft.types import Instant, MemberId, Term
 
 MAX_KNOWN_NON_MEMBERS = 64
-"""Maximum number of earlier handshakes from non-members that the volume keeps when a new handshake is recorded.
+"""Limit on the stored handshakes of peers that are not members. When a new handshake is recorded, older ones beyond
+this limit are deleted.
 
 The limit keeps peers with arbitrary names from filling the volume.
 """
@@ -86,7 +87,7 @@ def peer_lost(state: RaftState, peer: MemberId) -> None:
 
 
 def rejected_by(state: RaftState, peer: Identity, rejection: Rejection, now: Instant) -> None:
-    """Handle a peer's rejection of this node's handshake, which may stop this process from taking part in Raft.
+    """Handle a peer's rejection of this node's handshake. Some rejections make this process stop taking part in Raft.
 
     That happens if the peer belongs to the same cluster, and the rejection is `removed`, `stale-process` or
     `rolled-back`.
@@ -153,8 +154,8 @@ def _no_common_version(state: RaftState, hello: Hello, version: int) -> Rejectio
     own = state.config.supported_versions
     return Rejection(
         "version",
-        f"upgrade one version at a time: the cluster uses version {version}, {hello.identity.member} supports "
-        f"{hello.protocol_min} to {hello.protocol_max}, {state.me} {own.oldest} to {own.newest}",
+        f"upgrade one version at a time: {hello.identity.member} supports protocol {hello.protocol_min} to "
+        f"{hello.protocol_max}, {state.me} supports {own.oldest} to {own.newest} (the cluster uses {version})",
     )
 
 
@@ -178,7 +179,8 @@ def _stale_process(state: RaftState, identity: Identity) -> Rejection | None:
 
 
 def _is_rolled_back(state: RaftState, hello: Hello) -> bool:
-    """Return whether a restarted peer has lost a term, vote or entries that it confirmed to this node earlier.
+    """Return whether a restarted peer has lost data that it had already confirmed to this node. That data can be its
+    term, its vote or log entries.
 
     Only a new process is checked. The hello of a known process may simply be older than its other messages.
     """
@@ -207,7 +209,9 @@ def record_vote(state: RaftState, peer: MemberId, term: Term) -> None:
 
 
 def record_acknowledgement(state: RaftState, peer: MemberId, term: Term) -> None:
-    """Remember how much of the log a peer has acknowledged, so that a rollback of its volume can be detected later."""
+    """Remember how much of the log a peer has acknowledged. This is used later to detect that the peer's volume was
+    replaced with an old copy.
+    """
     leader = state.role
     if isinstance(leader, Leader) and term == state.term and peer in leader.progress:
         match = leader.progress[peer].match_index

@@ -34,7 +34,7 @@ limit."""
 
 
 class JoinClient:
-    """Asks an existing cluster to add this node, and tracks the members of that cluster that this node has found."""
+    """Asks an existing cluster to add this node. It also tracks the cluster members found so far."""
 
     def __init__(self, identity: Identity, retry_interval: Milliseconds) -> None:
         self._identity = identity
@@ -57,7 +57,8 @@ class JoinClient:
         return {cluster for _, cluster in self._met.values()}
 
     def may_remember(self, cluster: ClusterId) -> bool:
-        """Return whether to track a newly found member of `cluster` as a peer through which this node can join.
+        """Return whether this joining node may remember another member of `cluster`. Join requests go to the remembered
+        members.
 
         The first member found is always tracked. Later ones must belong to a known cluster, and are limited by
         `MAX_KNOWN_MEMBERS`. The caller tracks the initial members without this check.
@@ -156,8 +157,8 @@ def _add_or_replace(state: RaftState, leader: Leader, member: Member, now: Insta
         silence = state.config.replace_incarnation_after
         if previous is not None and now < leader.catch_up_rounds[member.name].last_heard_at + silence:
             return (
-                f"{member.name} cannot rejoin with a new volume until the leader has had no response from its "
-                f"previous incarnation ({previous}) for {silence:g} ms"
+                f"{member.name} cannot rejoin with a new volume yet: its previous incarnation ({previous}) must first "
+                f"be silent for {silence:g} ms"
             )
         change = membership.AddLearner(member) if previous is None else membership.ReplaceIncarnation(member)
         if (rejection := _try_change(state, leader, change, now)) is not None:
@@ -185,7 +186,9 @@ def on_leave_request(state: RaftState, request: LeaveRequest) -> None:
 
 
 def manage_members(state: RaftState, now: Instant) -> None:
-    """Propose the next automatic membership change, if this node is the leader and a change is due and allowed."""
+    """Propose the next automatic membership change, if one is due and allowed. Do nothing unless this node is the
+    leader.
+    """
     leader = state.role
     if not isinstance(leader, Leader) or reconfiguration.blocked_reason(state, leader) is not None:
         return
@@ -216,7 +219,10 @@ def _due_changes(state: RaftState, leader: Leader, now: Instant) -> list[Configu
 
 
 def _promotable_learners(state: RaftState, leader: Leader, now: Instant) -> list[Member]:
-    """Return the learners that have caught up and have not asked to leave, in the order in which they caught up."""
+    """Return the learners that may become voters: they have caught up, and their removal has not been requested.
+
+    The learner that caught up first comes first.
+    """
     names = [name for name in state.configuration.learners if reconfiguration.has_caught_up(state, leader, name, now)]
     names.sort(key=lambda name: (leader.catch_up_rounds[name].caught_up_since, name))
     return [member for member in map(state.member, names) if member not in state.removal_requests]
@@ -240,7 +246,9 @@ def _replace_voter(state: RaftState, dead: Member, successor: Member) -> members
 
 
 def _common_version(state: RaftState) -> int:
-    """Return the highest version that every member supports, or 0 while the version of any member is unknown."""
+    """Return the highest protocol version that every member supports. Return 0 if any member has not completed a
+    handshake.
+    """
     known = [state.protocol_versions[peer].newest if state.is_current_member(peer) else 0 for peer in state.peers]
     return min([state.config.supported_versions.newest, *known])
 
@@ -254,7 +262,9 @@ def request_removal(state: RaftState, name: MemberId, now: Instant) -> None:
 
 
 def send_leave_request_if_due(state: RaftState, now: Instant) -> None:
-    """Send a `LeaveRequest` to the leader if this member wants to leave, at most once per heartbeat interval."""
+    """Send a `LeaveRequest` to the leader if this member wants to leave. At most one request is sent per heartbeat
+    interval.
+    """
     if now < wake_at(state):
         return
     state.leave_request_at = now + state.config.heartbeat

@@ -66,7 +66,7 @@ def vote_refusal_remaining(state: RaftState, now: Instant) -> Milliseconds:
 
 
 def restart_refusal_remaining(state: RaftState, now: Instant) -> Milliseconds:
-    """Return the remaining milliseconds of the period after startup in which this node refuses all votes.
+    """Return for how many more milliseconds this node refuses all votes because it has just started.
 
     That includes votes for the target of a leadership transfer.
     """
@@ -109,7 +109,8 @@ def accept_response(
 def _record_acknowledgement(
     state: RaftState, leader: Leader, response: AppendResponse | SnapshotResponse, now: Instant
 ) -> None:
-    """Record a peer's acknowledgement of a heartbeat, and its promise not to elect another leader for a while.
+    """Record that a peer has acknowledged a heartbeat. With that response, the peer promises not to vote for another
+    leader for a while.
 
     The duration of the promise is measured from when the leader sent the heartbeat.
     """
@@ -131,7 +132,9 @@ def _record_acknowledgement(
 
 
 def reset_lease(leader: Leader) -> None:
-    """Discard the leader lease after a cancelled leadership transfer. Only heartbeats sent from now on can renew it."""
+    """Discard the leader lease when a leadership transfer is cancelled. Responses to earlier heartbeats can no longer
+    renew the lease.
+    """
     leader.lease_refusals.clear()
     leader.lease_after_round = leader.round
 

@@ -33,10 +33,12 @@ One call of `Log.trim` marks at most this many applied entries as evictable, and
 """
 
 COMPACTION_STEP = 1 << 14
-"""Maximum number of entries that one write deletes during log compaction, so that other writes do not wait long."""
+"""Maximum number of entries that log compaction deletes in one write. The limit keeps other writes from waiting long.
+"""
 
 TRIM_SHARE = 16
-"""Controls when entries evicted from the log cache are freed: once they exceed 1/`TRIM_SHARE` of the cache.
+"""Threshold for freeing memory in the log cache. Evicted entries are freed in a batch once they exceed 1/`TRIM_SHARE`
+of the entries in memory.
 
 They are also freed once their number reaches `TRIM_STEP`.
 """
@@ -48,7 +50,7 @@ def encoded_size(entries: Sequence[Entry]) -> int:
 
 
 class Log:
-    """The Raft log of one member, with only the most recent entries in memory.
+    """The Raft log of one member. Only the most recent entries are kept in memory.
 
     `entries` are those recent entries. `base` and `base_term` identify the last entry that compaction deleted.
     `term_starts` gives the terms of the entries that are only in storage.
@@ -99,7 +101,7 @@ class Log:
         Evicted entries stay in `_entries` until they are deleted in a batch.
         """
         self._evictable_bytes = 0
-        """Size in bytes of the entries that may be evicted from memory but have not been yet."""
+        """Size in bytes of the cached entries that are ready to be evicted from memory."""
 
     def _record_term(self, index: Index, term: Term) -> None:
         if term != self._terms[-1]:
@@ -115,8 +117,7 @@ class Log:
         return self._terms[-1]
 
     def term_at(self, index: Index) -> Term | None:
-        """Return the term of the entry at `index`, or `None` unless `index` is between `base` and `last_index`
-        inclusive."""
+        """Return the term of the entry at `index`. Return `None` if `index` is below `base` or above `last_index`."""
         if not self.base <= index <= self.last_index:
             return None
         if index >= self._starts[-1]:
@@ -124,7 +125,8 @@ class Log:
         return self._terms[bisect_right(self._starts, index) - 1]
 
     def matches(self, index: Index, term: Term) -> bool:
-        """Return whether this log matches the leader's log up to `index`, given the `term` of the leader's entry there.
+        """Return whether this log matches the leader's log up to `index`. `term` is the term of the leader's entry at
+        that index.
 
         By the log matching property, comparing that one entry is enough (Raft paper §5.3). Compacted entries always
         match.
@@ -132,7 +134,10 @@ class Log:
         return index < self.base or self.term_at(index) == term
 
     def is_up_to_date(self, last_index: Index, last_term: Term) -> bool:
-        """Return whether a log with this last entry is at least as up-to-date as this log (Raft paper §5.4.1)."""
+        """Return whether a candidate's log is at least as up-to-date as this log (Raft paper §5.4.1).
+
+        `last_index` and `last_term` identify the candidate's last entry.
+        """
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def last_possible_match(self, index: Index, term: Term) -> tuple[Index, Term]:
@@ -182,7 +187,7 @@ class Log:
                 self._record_term(entry.index, entry.term)
 
     def overwrite(self, entries: Sequence[Entry]) -> None:
-        """Append `entries`, after deleting all existing entries from the index of the first one onwards."""
+        """Delete any existing entries from `entries[0].index` onwards, then append `entries`."""
         keep = Index(entries[0].index - 1)
         if keep < self.last_index:
             self._invalidate_writes_after(keep)
@@ -195,7 +200,7 @@ class Log:
         self.append(entries)
 
     def _invalidate_writes_after(self, keep: Index) -> None:
-        """Mark the entries after index `keep` as not stored on disk, because they are being replaced.
+        """Mark all entries above the index `keep` as no longer stored on disk. They are being replaced.
 
         A write of the old entries that completes later does not mark them as stored again.
         """
@@ -221,7 +226,7 @@ class Log:
         return Compaction(index, term, keep_rest=True)
 
     def compact(self, index: Index) -> None:
-        """Record that storage has deleted the entries up to `index`, so that the log starts after it."""
+        """Record that storage has deleted the entries up to `index`. The log now starts at `index + 1`."""
         if index <= self.base:
             return
         runs = bisect_right(self._starts, index) - 1
@@ -229,7 +234,7 @@ class Log:
         self._starts[0] = self.base = index
 
     def reset_to_snapshot(self, index: Index, term: Term, committed: Index) -> None:
-        """Discard all entries and continue the log after a snapshot that ends at `index` and `term`.
+        """Replace the whole log with a snapshot. `index` and `term` identify the last entry that the snapshot covers.
 
         Until the next write is synced, only the old entries up to the index `committed` count as being on stable
         storage.
@@ -240,7 +245,7 @@ class Log:
         self._reset_cache(index)
 
     def trim(self, applied: Index, max_bytes: int) -> None:
-        """Evict the oldest applied entries from memory while the applied entries take more than `max_bytes`.
+        """Shrink the cache of applied entries towards `max_bytes` by evicting the oldest ones.
 
         Only entries on stable storage are evicted. One call evicts at most `2 * TRIM_STEP` entries.
         """
@@ -271,8 +276,9 @@ class Log:
         return self._written < self.last_index
 
     def take_unwritten(self, receipt: Receipt) -> tuple[Entry, ...]:
-        """Return the entries that have not been passed to storage yet, and record that the write `receipt` contains
-        them."""
+        """Return the entries that have not been passed to storage yet. They are recorded as part of the disk write with
+        the id `receipt`.
+        """
         entries = tuple(self._entries[self._written + 1 - self.first_cached :])
         self._written = self.last_index
         self._writes_in_progress.append((receipt, self._written))

@@ -42,8 +42,11 @@ class BootstrapRecord(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_valid(self) -> bool:
-        """Whether the record has at least one member, unique and non-empty member names, and a first term within
-        range."""
+        """Whether the bootstrap record is well formed.
+
+        It must list at least one member, and the names must be unique and non-empty. `first_term` must be between 1 and
+        `MAX_TERM_JUMP`.
+        """
         names = {member.name for member in self.members}
         each_once = len(names) == len(self.members) > 0 and "" not in names
         return each_once and 0 < self.first_term <= MAX_TERM_JUMP
@@ -81,7 +84,12 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_valid(self) -> bool:
-        """Whether the membership is well formed: it has a voter, its lists are sorted, and no member has two roles."""
+        """Whether the membership is well formed.
+
+        There must be at least one voter, and `cluster_version` must be at least 1. `voters`, `outgoing` and `learners`
+        must be sorted and free of duplicates. Each member's name must be non-empty and have only one incarnation. A
+        learner must not also be a voter, and no member may be in `tombstones`.
+        """
         groups = (self.voters, self.outgoing, self.learners)
         in_order = all(_sorted_members(set(group)) == group for group in groups)
         names = [member.name for member in self.members]
@@ -128,7 +136,7 @@ class PromoteLearner(msgspec.Struct, frozen=True, gc=False, tag="promote"):
 
 
 class RemoveMember(msgspec.Struct, frozen=True, gc=False, tag="remove"):
-    """Remove a voter or learner permanently. Its incarnation can never rejoin."""
+    """Remove a voter or learner. It cannot rejoin with the same volume while `Membership.tombstones` lists it."""
 
     member: Member
 
@@ -160,7 +168,7 @@ ConfigurationChange: TypeAlias = (
 
 
 def apply_change(membership: Membership, change: ConfigurationChange) -> Membership:
-    """Return the membership after a change. Raises `ChangeRejected` if the change is invalid.
+    """Return the membership that results from `change`. Raises `ChangeRejected` if the change is invalid.
 
     Except for `ReplaceVoters`, at most one voter is added or removed. So every majority before the change shares a
     voter with every majority after it (Raft dissertation §4.1).
@@ -196,7 +204,7 @@ def apply_change(membership: Membership, change: ConfigurationChange) -> Members
             previous = membership.incarnation_of(member.name)
             if previous in (None, member.incarnation):
                 raise ChangeRejected(
-                    f"cannot replace {member.name}: the cluster has no member with that name and a different volume"
+                    f"cannot replace {member.name}: either it is not a member, or it already uses this volume"
                 )
             rest = _without_member(membership, Member(member.name, previous))
             return msgspec.structs.replace(rest, learners=_added(rest.learners, member))
@@ -211,7 +219,7 @@ def apply_change(membership: Membership, change: ConfigurationChange) -> Members
 
 
 def leave_joint_configuration(membership: Membership) -> Membership:
-    """Return the membership that completes a replacement of voters, in which only the new voters remain.
+    """Complete a replacement of voters, and return the resulting membership.
 
     This ends the joint configuration. Old voters that are not in the new set are recorded as removed.
     """
@@ -220,7 +228,9 @@ def leave_joint_configuration(membership: Membership) -> Membership:
 
 
 def add_tombstones(tombstones: tuple[Member, ...], removed: tuple[Member, ...]) -> tuple[Member, ...]:
-    """Return `tombstones` with the `removed` members appended, keeping only the last `MAX_TOMBSTONES`."""
+    """Return `tombstones` with the `removed` members appended. If the result has more than `MAX_TOMBSTONES` members,
+    the oldest are dropped.
+    """
     return (*tombstones, *removed)[-MAX_TOMBSTONES:]
 
 
@@ -257,7 +267,7 @@ def _joint_configuration(membership: Membership, voters: tuple[Member, ...]) -> 
                 "incarnation; replace that member first"
             )
     if len({voter.name for voter in incoming}) != len(incoming) or not incoming:
-        raise ChangeRejected("the list of voters must not be empty or contain duplicates")
+        raise ChangeRejected("the list of voters must not be empty, and each name in it must have only one incarnation")
     if incoming == membership.voters:
         raise ChangeRejected("cannot replace the voters: the new list is the same as the current one")
     learners = _sorted_members(set(membership.learners) - set(incoming))

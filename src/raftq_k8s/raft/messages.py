@@ -79,8 +79,10 @@ class VoteResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="
     granted: bool
     pre_vote: bool
     refusal_remaining: Milliseconds
-    """Milliseconds until the voter is willing to vote again. It is 0 unless the voter refused because it recently heard
-    from a leader or restarted."""
+    """Milliseconds until the voter is willing to vote again.
+
+    It is above 0 only if the voter refused because it is the leader, recently heard from one, or has just started.
+    """
     sync_time: Milliseconds = 0.0
     """Estimated time in milliseconds for the voter to sync a write to disk."""
 
@@ -122,7 +124,8 @@ class AppendResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag
     vote_refusal_period: Milliseconds
     """Milliseconds for which the sender promises to refuse votes, counted from when it received the request."""
     firm: bool = False
-    """Whether the sender's promise not to vote for a new leader holds even if the current leader crashes.
+    """Whether the sender refuses votes for the whole `vote_refusal_period`, even if it learns that the leader has
+    crashed.
 
     Only responses with this flag extend the leader lease.
     """
@@ -304,9 +307,10 @@ def _is_duration(duration: Milliseconds) -> bool:
 
 
 def _is_valid_transfer_vote(request: VoteRequest) -> bool:
-    """Return whether the request's `transfer_id` is valid. It must be 0, or positive in a real vote for a term above 1.
+    """Return whether the request's `transfer_id` is valid.
 
-    A positive id marks a leadership transfer, which never uses a pre-vote.
+    The id 0 is always valid. A positive id marks a leadership transfer. It is valid only if the request is not a
+    pre-vote and its term is above 1.
     """
     return request.transfer_id == 0 or (request.transfer_id > 0 and not request.pre_vote and request.term > 1)
 

@@ -27,16 +27,20 @@ The limit keeps peers with arbitrary names from filling the memory.
 """
 
 REMEMBERED: Milliseconds = 60_000.0
-"""How long a node remembers a peer from another cluster after the peer's last connection attempt, in milliseconds."""
+"""Milliseconds for which a node remembers a peer from another cluster. The time restarts with each connection attempt
+of that peer.
+"""
 
 MEETING_ELECTION_TIMEOUTS = 3
-"""Time for which a recovered or restored cluster waits for peers before its first election, as a multiple of the
-maximum election timeout."""
+"""Minimum delay before the first election of a recovered or restored cluster. The value is a multiple of the maximum
+election timeout.
+
+The delay gives the node time to find its peers.
+"""
 
 
 def is_new_cluster(record: BootstrapRecord, member: Member, term: Term, vote: MemberId | None) -> bool:
-    """Return whether `member` belongs to a cluster that was just recovered or restored and has not held an election
-    yet.
+    """Return whether the cluster of `member` is a recovered or restored one that still awaits its first election.
 
     `term` and `vote` are the values on the member's volume. A bootstrapped cluster never matches, because its term
     stays below `record.first_term` until its first election.
@@ -57,7 +61,9 @@ def met(state: RaftState, hello: Hello) -> None:
 
 
 def present(state: RaftState) -> dict[MemberId, ClusterId]:
-    """Return the cluster id of each member of another cluster that tried to connect in the last 60 seconds."""
+    """Return the peers that belong to other clusters, each with its cluster id. A peer is listed if it tried to connect
+    in the last 60 seconds.
+    """
     return {name: hello.identity.cluster for name, hello in _present(state).items() if hello.identity.cluster}
 
 
@@ -112,7 +118,7 @@ def _is_obstacle(state: RaftState, hello: Hello) -> bool:
 
 
 def _continues_this_cluster(state: RaftState, hello: Hello) -> bool:
-    """Return whether a peer's handshake shows that this node's cluster was replaced by a recovery or a restored backup.
+    """Return whether the peer has replaced this node's cluster with a new one, by recovering it or restoring a backup.
 
     That is the case if the peer is listed as a member here, but has since started a newer single-member cluster and
     held an election in it.

@@ -91,8 +91,9 @@ class FailedRead(msgspec.Struct, frozen=True, gc=False):
 
 class Output(msgspec.Struct, frozen=True):
     receipt: Receipt | None = None
-    """Id of `write`, or `None` without a write. Pass it to `Consensus.persisted` once the write is on stable
-    storage."""
+    """Id of the disk write in `write`, or `None` if there is nothing to write. Pass the id to `Consensus.persisted`
+    once the write is on stable storage.
+    """
     write: Write | None = None
     messages: tuple[Message, ...] = ()
     committed: tuple[Entry, ...] = ()
@@ -127,10 +128,9 @@ class FollowerStatus(msgspec.Struct, frozen=True, gc=False):
     match_index: Index
     """Last index up to which the member has the leader's log on stable storage."""
     last_heard_at: Instant
-    """Time of the last response or, before the first response, the time when the leader started to track the member."""
+    """Time of the member's last response. Initially, it is the time at which the leader started to track the member."""
     round_trip: Milliseconds | None
-    """Round-trip time in milliseconds of the last heartbeat that the member acknowledged, or `None` before the
-    first."""
+    """Latest heartbeat round-trip time in milliseconds, or `None` if none has been measured yet."""
 
 
 Outgoing: TypeAlias = Message | PeerAccepted | PeerRejected
@@ -172,13 +172,13 @@ class Outbox:
         `assign_receipts` decides that.
         """
         self._held: deque[tuple[Receipt, Outgoing]] = deque()
-        """Waiting messages, each with the id of the write that it waits for, sorted by that id."""
+        """Messages that wait for a disk write, as pairs of write id and message. The pairs are sorted by write id."""
 
     def may_send_now(self, outgoing: Outgoing, dropped: Callable[[], None]) -> bool:
         """Return `True` if the message may be sent now. Otherwise queue it and return `False`.
 
-        A message must wait until this node's term and vote are synced to disk. `dropped` is called if the queue is
-        full.
+        A message must wait until this node's term and vote are synced to disk. If the queue is full, the message may be
+        discarded instead, which is reported by calling `dropped`.
         """
         if self.hard_state_changed:
             self._without_receipt.append(outgoing)
@@ -211,8 +211,11 @@ class Outbox:
         return self._last_receipt
 
     def assign_receipts(self, dropped: Callable[[], None]) -> list[Outgoing]:
-        """Hold the newly queued messages until the latest disk write is synced. Return the messages that can be sent
-        now.
+        """Return the newly queued messages if all disk writes are synced. Otherwise hold them until the latest write is
+        synced, and return an empty list.
+
+        At most `MAX_HELD_MESSAGES` messages are held. Any further message is discarded, and the callback `dropped` is
+        called once for it. A `PeerAccepted` is never discarded.
 
         Call this only after every pending change has been included in a write.
         """
@@ -236,8 +239,8 @@ class Outbox:
                 self._under_way.popleft()
 
     def sync_time(self, now: Instant) -> Milliseconds:
-        """Return an estimate of how many milliseconds this node's disk takes to sync a write, or 0 before the first
-        write.
+        """Estimate how many milliseconds this node's disk takes to sync a write. Return 0 if nothing has been written
+        yet.
 
         This is the duration of the last synced write, or the age of the oldest unsynced write if that is longer.
         """
@@ -248,8 +251,7 @@ class Outbox:
         return now - self._under_way[0][1] if self._under_way else 0.0
 
     def take_released(self) -> list[Outgoing]:
-        """Remove and return the queued messages that can now be sent, because the disk writes they waited for are
-        synced."""
+        """Remove and return the queued messages that no longer have to wait for a disk write."""
         released = []
         while self._held and self._held[0][0] <= self.persisted:
             released.append(self._held.popleft()[1])

@@ -29,7 +29,8 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
     term: Term = NO_TERM
     vote: MemberId | None = None
     longest_refusal_period: Milliseconds = 0.0
-    """Longest time in milliseconds for which this member has ever promised a leader not to vote in an election.
+    """Longest vote refusal period that this member has ever used, in milliseconds. With each heartbeat response, a
+    member promises not to vote for that period.
 
     After a restart, the member refuses votes for at least this long, because it does not know when it last made that
     promise.
@@ -50,7 +51,7 @@ class ReceivedChunk(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Compaction(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Instruction to delete the log entries up to and including the one with this `index` and `term`.
+    """Instruction to delete all log entries up to and including `index`. `term` is the term of the entry at `index`.
 
     With `keep_rest=False`, all later entries are deleted too, because they conflict with a snapshot.
     """
@@ -106,10 +107,9 @@ class Restored(msgspec.Struct, frozen=True):
     base: Index = NO_INDEX
     base_term: Term = NO_TERM
     term_starts: tuple[TermStart, ...] = ()
-    """Index at which each term begins, for the older log entries that were not loaded into `entries`."""
+    """Log index at which each term begins. This supplies the terms of the older entries that are not in `entries`."""
     configurations: tuple[Entry, ...] = ()
-    """Membership changes (`CONFIGURATION` entries) from the older part of the log, which was not loaded into
-    `entries`."""
+    """Membership changes (`CONFIGURATION` entries) that are in the log but too old to be in `entries`."""
     snapshot: SnapshotMetadata | None = None
     """Metadata of the volume's snapshot, if it has one. The snapshot covers at least all entries up to `base`."""
     known_processes: tuple[KnownProcess, ...] = ()

@@ -82,7 +82,9 @@ class Progress:
         self._max_inflight = max_inflight
         self._max_inflight_bytes = max_inflight_bytes
         self._in_flight: deque[tuple[Index, int]] = deque()
-        """Last entry index and size in bytes of each append that the peer has not acknowledged yet."""
+        """Appends that the peer has not acknowledged yet. Each is stored as the index of its last entry and its size in
+        bytes.
+        """
         self._in_flight_bytes = 0
 
     @property
@@ -118,7 +120,8 @@ class Progress:
         self._probe_sent = False
 
     def record_rejected(self, previous: Index, possible_match: Index) -> bool:
-        """Go back in the log after the peer has rejected an append, so that replication resumes after `possible_match`.
+        """Handle the peer's rejection of an append by going back in the log. The next append starts at `possible_match
+        + 1`, or at `match_index + 1` if that is higher.
 
         `previous` is the index at which the logs did not match. Return `False` and change nothing if the rejection is
         outdated. That includes a rejection at or below `match_index`, from a peer that lost synced entries. Such a peer
@@ -162,7 +165,7 @@ class CatchUpRounds:
         self._goal = goal
         self._started_at = now
         self.last_heard_at = now
-        """Time of the last response or, before the first response, when the leader started to track the peer."""
+        """Time of the peer's last response. Initially, it is the time at which the leader started to track the peer."""
         self.caught_up_since: Instant = FOREVER
 
     def record_acknowledged(self, match: Index, last_index: Index, max_duration: Milliseconds, now: Instant) -> None:
@@ -254,8 +257,9 @@ class Follower:
 
 
 class PreCandidate:
-    """Role of a node that asks whether it could win an election before it increments its term (Raft dissertation
-    §9.6)."""
+    """Role of a node during a pre-vote (Raft dissertation §9.6). The node asks whether it could win an election, and
+    increments its term only if it could.
+    """
 
     __slots__ = ("voters_sync_time", "votes")
 
@@ -303,14 +307,16 @@ class Leader:
         self.commit_broadcast_at = FOREVER
         """Time at which to send an extra heartbeat that tells the followers the new commit index."""
         self.refusals: dict[MemberId, Instant] = {}
-        """For each peer, the time until which it has promised not to vote for another leader. A leadership transfer
-        overrides the promise."""
+        """For each peer, the expiry time of its promise not to vote for another leader. A leadership transfer overrides
+        the promise.
+        """
         self.quorum_until_configuration: Configuration | None = None
         """Cluster configuration for which the cached `quorum_until` is valid, or `None` if it must be recomputed."""
         self.quorum_until: Instant = NEVER
         """Cached result of `lease.quorum_until`. Call that function instead of reading this attribute."""
         self.lease_refusals: dict[MemberId, Instant] = {}
-        """For each peer, the time until which it supports the leader lease by refusing to vote for a new leader.
+        """For each peer, the expiry time of its promise not to vote for another leader. The leader lease is computed
+        from these times.
 
         Only `firm` responses to heartbeats after `lease_after_round` count.
         """
@@ -376,7 +382,7 @@ class CrashEvidence:
         self.heard: Identity | None = None
         """Leader process that this node last heard from."""
         self.earlier_refusals_until: Instant = NEVER
-        """Time until which this node refuses votes even if the current leader crashes.
+        """Earliest time at which this node may vote again if the current leader crashes.
 
         That refusal period began with a message from an earlier leader, or with this node's own restart.
         """

@@ -202,8 +202,8 @@ def acknowledged_round(rounds: Mapping[MemberId, int], configuration: Configurat
 
 
 def refused_by_quorum_until(refusals: Mapping[MemberId, Instant], configuration: Configuration) -> Instant:
-    """Return the time until which a quorum of voters has promised not to elect a new leader, or `NEVER` if no quorum
-    has.
+    """Return the time at which a quorum's promise not to elect a new leader expires. Return `NEVER` if no quorum has
+    made that promise.
 
     `refusals` gives that time for each voter. No other leader can be elected before the result, because any two quorums
     share a voter.

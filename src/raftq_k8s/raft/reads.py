@@ -146,7 +146,9 @@ def on_read_index_response(state: RaftState, response: ReadIndexResponse, now: I
 
 
 def retry_if_due(state: RaftState, now: Instant) -> None:
-    """Repeat an unanswered `ReadIndexRequest` when a retry is due, and fail the reads that are past their deadline."""
+    """Retry the reads that the leader has not answered, if a retry is due. Reads that are past their deadline fail
+    instead.
+    """
     if now < wake_at(state):
         return
     reads = state.reads

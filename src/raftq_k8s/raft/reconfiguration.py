@@ -1,5 +1,5 @@
-"""Membership changes (dissertation chapter 4): proposed by the leader, replicated in the log, in force as soon as they
-are in the log.
+"""Membership changes (Raft dissertation chapter 4). The leader proposes a change as a log entry. The change takes
+effect on each member as soon as the entry is in that member's log.
 
 **One change at a time.** Configurations that differ by a single voter have no disjoint majorities (§4.1). A joint
 configuration requires both majorities (§4.3). Neither argument holds for configurations that are two changes apart, so
@@ -123,7 +123,9 @@ def track_new_peers(state: RaftState, leader: Leader, now: Instant) -> None:
 
 
 def record_acknowledgement(state: RaftState, peer: MemberId, term: Term, now: Instant) -> None:
-    """Update a member's catch-up progress after it answered an append or a snapshot chunk in `term`."""
+    """Record how far `peer` has caught up with the leader's log. Call this when the peer answers an append or a
+    snapshot chunk.
+    """
     leader = state.role
     if isinstance(leader, Leader) and term == state.term:
         leader.catch_up_rounds[peer].record_acknowledged(
@@ -150,7 +152,8 @@ def _may_leave_joint(state: RaftState, leader: Leader) -> bool:
 
 
 def _on_configuration_committed(state: RaftState, configuration: Configuration, now: Instant) -> None:
-    """Reject the peers that the committed configuration has removed, or that do not support its cluster version.
+    """Enforce a newly committed configuration. Reject each peer that was removed or does not support the cluster
+    version.
 
     If either applies to this node, it stops taking part in Raft. A leader that is no longer a voter transfers its
     leadership.
@@ -173,8 +176,8 @@ def _on_configuration_committed(state: RaftState, configuration: Configuration, 
 def unsupported_version(state: RaftState, member: MemberId, version: int) -> Rejection:
     return Rejection(
         "version",
-        f"upgrade {member}: its raftq version is too old for cluster {state.identity.cluster} (cluster version "
-        f"{version})",
+        f"upgrade raftq on {member}: it does not support cluster version {version} (required by cluster "
+        f"{state.identity.cluster})",
     )
 
 

@@ -23,14 +23,14 @@ from raftq_k8s.raft.state import RaftState
 from raftq_k8s.raft.types import FOREVER, NO_INDEX, NO_TERM, Index, Instant, MemberId, Milliseconds, Term
 
 COMMIT_BROADCAST_DELAY: Milliseconds = 5.0
-"""Milliseconds that the leader waits before it sends an extra heartbeat to announce a new commit index.
+"""Delay in milliseconds before the leader announces a new commit index with an extra heartbeat.
 
 If a new proposal arrives first, its append carries the commit index instead.
 """
 
 
 def send_round(state: RaftState, leader: Leader, now: Instant) -> None:
-    """Start a new heartbeat round: send every peer an append, with missing entries where flow control allows."""
+    """Send a heartbeat to every peer. Also send each peer the entries that it lacks, within its in-flight limits."""
     lease.start_round(state, leader, now)
     for peer in state.peers:
         sent = replicate(state, leader, peer)
@@ -146,7 +146,9 @@ def on_append_response(state: RaftState, response: AppendResponse, now: Instant)
 
 
 def continue_replication(state: RaftState, peer: MemberId, now: Instant) -> None:
-    """Resume replication to a peer after it has answered a snapshot chunk, and advance the commit index if possible."""
+    """Advance the commit index if possible, and send `peer` any entries that it lacks. Call this when the peer answers
+    a snapshot chunk.
+    """
     if isinstance(state.role, Leader):
         advance_commit(state, now)
         replicate(state, state.role, peer)
@@ -198,7 +200,7 @@ def on_append_entries(state: RaftState, append: AppendEntries, now: Instant) -> 
 
 
 def _acknowledge(state: RaftState, append: AppendEntries, match: Index) -> None:
-    """Send a successful `AppendResponse` that covers only entries which are synced to disk.
+    """Send a successful `AppendResponse`. It never acknowledges an entry that is not synced to disk.
 
     If the append carried entries that are not synced yet, the response waits for their write.
     """

@@ -141,7 +141,7 @@ def on_snapshot_chunk(state: RaftState, chunk: SnapshotChunk, now: Instant) -> N
 
 
 def _incoming_snapshot(state: RaftState, chunk: SnapshotChunk) -> IncomingSnapshot | None:
-    """Return the object that tracks the incoming snapshot of this chunk, and create it if the snapshot is new.
+    """Return the download progress of the snapshot that `chunk` belongs to. If the snapshot is new, start tracking it.
 
     Return `None` if the chunk belongs to an outdated snapshot.
     """

@@ -74,7 +74,7 @@ class RaftState:
         self.vote = hard_state.vote
         self.longest_refusal_period = hard_state.longest_refusal_period
         self.known_processes = {Member(peer.member, peer.incarnation): peer for peer in known_processes}
-        """The latest process of each peer whose handshake this node has accepted, by peer name and incarnation.
+        """For each peer name and incarnation, the latest process that this node has accepted in a handshake.
 
         It is stored on the volume.
         """
@@ -90,10 +90,14 @@ class RaftState:
         """Reason why this process has permanently stopped taking part in Raft, such as its removal. Otherwise
         `None`."""
         self.refuse_votes_until: Instant = NEVER
-        """Time until which this node refuses votes, because it recently heard from a leader or has just started."""
+        """Time at which this node stops refusing votes. A node refuses votes for a while when it starts or hears from a
+        leader.
+        """
         self.crash_evidence = progress.CrashEvidence()
         self.refuse_forced_votes_until: Instant = NEVER
-        """End of the period after startup in which this node refuses all votes, even during a leadership transfer."""
+        """Earliest time at which this node may vote in a leadership transfer. A node that has just started refuses even
+        those votes.
+        """
         self.last_cancelled_transfer: tuple[Term, TransferId] = (NO_TERM, types.NO_TRANSFER)
         """Term and id of the last leadership transfer that is known to be cancelled.
 
@@ -102,7 +106,9 @@ class RaftState:
         self.election_at: Instant = NEVER
         """When the election timeout expires."""
         self.yield_until: Instant = NEVER
-        """Time until which this node starts no election, so that a candidate that it voted for has time to win."""
+        """Earliest time at which this node may start its own election. It is set when the node grants a vote or
+        pre-vote, to give that candidate time to win.
+        """
         self.now: Instant = NEVER
         """The current time, as last passed to a method of `Consensus`."""
         self.snapshot = snapshot
@@ -116,8 +122,9 @@ class RaftState:
         self._finalized_snapshot: SnapshotMetadata | None = None
         """Metadata of the snapshot from the leader that the next disk write will complete, or `None`."""
         self._installing: tuple[Receipt, SnapshotMetadata] | None = None
-        """The received snapshot that is waiting to be synced to disk before it is installed, with the id of that
-        write."""
+        """Write id and metadata of a snapshot from the leader that is being synced to disk. The snapshot is installed
+        when that write completes.
+        """
         self._compacting: tuple[Receipt, Compaction] | None = None
         self._keep_after: Index = NO_INDEX
         """Index up to which the log may be compacted. Later entries are kept."""
@@ -126,7 +133,9 @@ class RaftState:
         self._snapshot_to_install = snapshot
         """Snapshot that the next output asks the state machine to install."""
         self._apply_after = snapshot.index if snapshot is not None else NO_INDEX
-        """Last log index of the snapshot that the state machine must load before it applies further entries."""
+        """Index of the last entry in the snapshot to load. The state machine gets no further entries until it has
+        loaded that snapshot.
+        """
         self.commit = self._apply_after
         self.applying = self._apply_after
         """Index of the last entry that was passed to the state machine. It may not have been applied yet."""
@@ -145,14 +154,16 @@ class RaftState:
         self.meets_peers_until: Instant | None = None
         """Earliest time for the first election of a recovered or restored cluster. `None` in all other clusters."""
         self.wanted_version = config.automatic_version
-        """Version to which the leader raises the cluster version once every member supports it."""
+        """Highest cluster version that this node activates as the leader. It activates only a version that every member
+        supports.
+        """
         self.removal_requests: dict[Member, None] = {}
         """Members to remove as soon as that is possible, in the order of their requests."""
         self.leave_request_at: Instant = NEVER
 
         self.reads = progress.ReadState(identity.generation)
         self.elections = {"won": 0, "lost": 0, "pre-vote-lost": 0}
-        """Number of elections that this node started, by outcome."""
+        """Number of this node's own elections, by outcome. Elections that end without a result are not counted."""
         self.leader_changes = 0
         self.ignored_messages: dict[str, int] = {}
         """Number of ignored messages by reason."""
@@ -192,8 +203,9 @@ class RaftState:
         )
 
     def replace_entries(self, entries: Sequence[Entry]) -> None:
-        """Write `entries` to the log in place of all entries from their first index onwards, and update the
-        configuration."""
+        """Replace the log from `entries[0].index` onwards with `entries`. Then update the cluster configuration from
+        the log.
+        """
         self.log.overwrite(entries)
         truncated = self.configurations.truncate(entries[0].index)
         if self.configurations.append(entries) or truncated:
@@ -209,8 +221,10 @@ class RaftState:
 
     @property
     def change_in_progress(self) -> bool:
-        """Whether a membership change is unfinished: the latest configuration is joint, or not known to be
-        committed."""
+        """Whether a membership change is unfinished.
+
+        That is the case if the latest configuration is joint, or if it is not known to be committed.
+        """
         return self.configurations.latest_index > self.commit or self.configuration.is_joint
 
     @property
@@ -248,8 +262,9 @@ class RaftState:
 
     @property
     def accepted_processes(self) -> list[Identity]:
-        """Peer processes whose handshake was accepted, including those whose acceptance is still being written to
-        disk."""
+        """Peer processes whose handshake this node has accepted. A process is included even if its identity is not
+        synced to disk yet.
+        """
         waiting = [each.identity for each in self.outbox.waiting if isinstance(each, output.PeerAccepted)]
         return [*self.accepted.values(), *waiting]
 
@@ -268,7 +283,8 @@ class RaftState:
     # ------------------------------------------------------------------------------------------------ terms and leaders
 
     def become_follower(self, term: Term, leader: MemberId | None, now: Instant) -> None:
-        """Become a follower of `leader` (`None` if unknown) in `term`, which must not be below the current term.
+        """Become a follower in `term`, which must not be below the current term. `leader` is `None` if the leader is
+        unknown.
 
         The vote is kept unless the term increases.
         """
@@ -361,7 +377,7 @@ class RaftState:
             self._load_requests.append(request)
 
     def entries_loaded(self, request: LoadEntries, entries: tuple[Entry, ...]) -> tuple[Entry, ...]:
-        """Mark a request to load log entries as finished, and return the entries if they are still in the log.
+        """Record that storage has answered `request`. Return the loaded `entries` if they are still in the log.
 
         Otherwise return an empty tuple. While they were loading, uncommitted entries may have been overwritten and
         committed ones compacted.

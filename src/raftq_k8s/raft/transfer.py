@@ -41,7 +41,8 @@ def invalid_target_reason(state: RaftState, target: MemberId) -> str | None:
 
 
 def best_target(state: RaftState, leader: Leader, candidates: Collection[MemberId]) -> MemberId | None:
-    """Return the voter among `candidates` that has replicated the most of the log, or `None` if there is no voter.
+    """Return the voter in `candidates` that has replicated the most log entries. Return `None` if no candidate is
+    another voter.
 
     The leader itself is excluded. A tie goes to the voter that acknowledged the most recent heartbeat, because the
     other one may have just failed.
@@ -83,8 +84,9 @@ def send_timeout_now(state: RaftState) -> None:
 
 
 def transfer_after_removal(state: RaftState, leader: Leader, now: Instant) -> None:
-    """Step down after this leader was removed from the voters, and tell the most up-to-date voter to start an
-    election."""
+    """Tell the most up-to-date voter to start an election, then step down. Call this when the leader's own removal is
+    committed.
+    """
     target = best_target(state, leader, state.configuration.voters)
     assert target is not None  # a configuration has at least one voter, and this node is not a voter
     state.send(TimeoutNow(state.me, target, state.term, TransferId(leader.last_transfer + 1)))
@@ -114,7 +116,7 @@ def wake_at(leader: Leader) -> Instant:
 
 
 def vote_refusal_remaining(state: RaftState, request: VoteRequest, now: Instant) -> Milliseconds:
-    """Return for how many more milliseconds this node refuses this vote request, or 0 if it may consider it.
+    """Return the milliseconds until this node may consider the vote request, or 0 if it may do so now.
 
     A node normally refuses votes for a while after it hears from a leader. A request that belongs to an active
     leadership transfer is refused only if this node has just restarted.

@@ -40,5 +40,7 @@ NO_TRANSFER = TransferId(0)
 MAX_TERM_JUMP = 1 << 32
 """Largest increase of the Raft term that a node accepts from an outside source, such as a pod annotation.
 
+It is also the upper limit of a cluster's first term, and of the generation and protocol versions in a handshake.
+
 The limit keeps anyone who can edit a pod from jumping to the highest possible term.
 """
