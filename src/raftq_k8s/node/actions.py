@@ -14,7 +14,9 @@ Token = NewType("Token", int)
 """Identifier of a pending request in this process: a command, a read, a membership change or a leadership transfer."""
 
 ReadOutcome: TypeAlias = Index | ProposalRejected
-"""Outcome of a linearizable read: the applied log index at which it may be answered, or a rejection.
+"""Outcome of a linearizable read: a log index on success, or a rejection.
+
+On success, this node has applied the log up to that index.
 
 A read is rejected if it times out or if too many reads are pending.
 """
@@ -43,7 +45,7 @@ WriteReceipt: TypeAlias = Receipt | BootstrapReceipt | SnapshotReceipt
 
 
 class LoadStateChunk(msgspec.Struct, frozen=True, gc=False, tag="own-snapshot"):
-    """Request to read one chunk of a snapshot from the volume, so that this node can restore its state from it."""
+    """Request to read one snapshot chunk from the volume. This node uses the chunks to restore its own state."""
 
     index: Index
     offset: int
@@ -86,7 +88,7 @@ class Actions(msgspec.Struct):
 
     @property
     def call_again(self) -> bool:
-        """Whether the caller must call `Driver.next_actions` again after it has carried out these actions.
+        """Whether `Driver.next_actions` must be called again once these actions have been carried out.
 
         If this is false, there is no further work until the next event arrives.
         """

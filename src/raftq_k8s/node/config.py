@@ -13,7 +13,7 @@ from raftq_k8s.raft.types import BootId, ClusterId, Milliseconds
 from raftq_k8s.storage.persist_agent import RaftPersistentData
 
 _ENVELOPE_BYTES = 1024
-"""Bytes of each message that are set aside for everything except commands, such as sender, term and indexes.
+"""Bytes reserved in each peer message for metadata, such as the sender, the term and log indexes.
 
 This is enough for member names of up to 120 characters.
 """
@@ -22,7 +22,9 @@ _MIN_MESSAGE_BYTES = 4096
 
 _PERSIST_AGENT_SNAPSHOT_BOUNDS = SnapshotBounds(after_bytes=1 << 16, after_entries=256)
 _PERSIST_AGENT_KEPT_ENTRIES = 64
-"""Number of log entries to keep although a snapshot already covers them, if a `PersistAgent` is the storage.
+"""Number of log entries that compaction keeps although a snapshot covers them.
+
+This value applies to nodes that use a `PersistAgent`.
 
 The number is small because every `persist` call writes all remaining entries.
 """
@@ -32,7 +34,7 @@ class PersistAgent(Protocol):
     """Storage provided by the application: it persists and restores the whole state of a node."""
 
     async def persist(self, node: RaftNode, data: RaftPersistentData) -> None:
-        """Write the state to stable storage atomically, and raise an exception if that fails.
+        """Write the node's state (`data`) to stable storage atomically. Raise an exception if the write fails.
 
         The node sends nothing that depends on this state until the call returns.
         """
@@ -65,7 +67,7 @@ class RaftqOptions(msgspec.Struct, frozen=True):
     replace_dead_after: Milliseconds | None = None
     """Milliseconds for which a voter must be unresponsive before a learner replaces it. `None` disables this."""
     lease_reads: bool = False
-    """Whether the leader may answer `lease_read` without contacting a quorum while it holds the leader lease.
+    """Whether `lease_read` may use the leader lease. A leader that holds the lease answers without contacting a quorum.
 
     The drawback is slower failover: a crashed leader is replaced only after an election timeout. The option has an
     effect only while a quorum of the voters has it enabled.
@@ -79,7 +81,7 @@ class RaftqOptions(msgspec.Struct, frozen=True):
 
 
 class NodeConfig(msgspec.Struct, frozen=True):
-    """All inputs that are needed to create a node's `Driver`. A trace file stores them, so that it can be replayed."""
+    """The settings and the restored state from which a node's `Driver` is created. Trace files include a copy."""
 
     restored: Restored
     boot: BootId
@@ -91,7 +93,10 @@ class NodeConfig(msgspec.Struct, frozen=True):
     http_address: str
     max_command_bytes: int
     session_clock_interval: Milliseconds = 5_000.0
-    """Milliseconds between the leader's updates of the replicated clock that expires client sessions."""
+    """Milliseconds between the leader's updates of the session clock.
+
+    That replicated clock is used to expire client sessions.
+    """
     snapshots: SnapshotBounds = DEFAULT_SNAPSHOT_BOUNDS
     volume: str = "the volume"
     """Location of the volume, for log messages."""
@@ -113,7 +118,7 @@ def stream_limits(options: RaftqOptions) -> TransportLimits:
 
 
 def event_bus_limits(options: RaftqOptions) -> TransportLimits:
-    """Return the Raft settings and the maximum command size for a node whose messages travel as JSON events.
+    """Return the Raft settings and the maximum command size for the event bus transport, which sends JSON events.
 
     The event bus may reorder messages, so only one `AppendEntries` message may be in flight.
 

@@ -57,7 +57,9 @@ from raftq_k8s.state.machine import StateMachine
 from raftq_k8s.storage.volume import DiskSpace
 
 MAX_MERGED_BYTES: Final = 4 << 20
-"""Bytes of JSON that a node processes for merge patches before it pauses applying the log to do other work.
+"""Bytes of JSON that merge patches may process in one go.
+
+At this limit, the node pauses applying the log so that other work can run.
 
 The limit applies to each call of `next_actions`, and the remaining entries are applied in the next call. This keeps a
 batch of large patches from delaying heartbeats.
@@ -86,9 +88,9 @@ class Driver:
         self._state = state
         self._connected = connected
         self._reported_full = False
-        """Whether this node last told its peers that its disk is full."""
+        """The disk state that this node last reported to its peers: `True` means that its disk was full."""
         self._resign_at: Instant = FOREVER
-        """When this node should next try to give up leadership because its disk is full. `FOREVER` if it has space."""
+        """Time of the next attempt to give up leadership because of a full disk. `FOREVER` while the disk has space."""
         self._proposals = PendingProposals(
             member,
             config.max_command_bytes,
@@ -259,7 +261,10 @@ class Driver:
             consensus.request_removal(member, now)
 
     def request_version(self, version: int, now: Instant) -> None:
-        """Request a higher cluster version. If this node leads, it raises the version once all members support it."""
+        """Request `version` as the new cluster version.
+
+        While this node leads, it raises the cluster version once all members support the new one.
+        """
         if (consensus := self.consensus) is not None:
             consensus.request_version(version, now)
 
@@ -269,7 +274,7 @@ class Driver:
         return 0 if (consensus := self.consensus) is None else consensus.state.cluster_version
 
     def transfer_leadership(self, token: Token, target: MemberId | None, deadline: Instant, now: Instant) -> None:
-        """Start transferring leadership to `target`. If it is `None`, choose the most up-to-date connected voter.
+        """Start transferring leadership to `target`. If `target` is `None`, choose the most up-to-date connected voter.
 
         The outcome appears later in `Actions.transfers`. New commands wait until the transfer is over. Raises
         `NotLeader` or `InvalidTransferTarget` if the transfer was not started.
@@ -294,14 +299,17 @@ class Driver:
             consensus.set_eligible(eligible, now)
 
     def observe_term(self, term: Term, now: Instant) -> None:
-        """Adopt a Raft term that was seen elsewhere, such as in a pod annotation, if it is above the current term."""
+        """Handle a Raft term from an external source, such as a pod annotation.
+
+        A higher term is adopted, unless it is implausibly high.
+        """
         if term <= MAX_TERM_JUMP:  # a newly bootstrapped core would ignore a higher term
             self._observed_term = max(self._observed_term, term)
         if (consensus := self.consensus) is not None:
             consensus.observe_term(term, now)
 
     def observe_bootstrap(self, lookup: RecordLookup) -> None:
-        """Handle the result of looking up the cluster's bootstrap record in an external store, such as a ConfigMap.
+        """Handle the result of reading the cluster's initial configuration from an external store, such as a ConfigMap.
 
         The result is ignored if this node already belongs to a cluster.
         """
@@ -309,11 +317,11 @@ class Driver:
             self._phase.record_looked_up(lookup)
 
     def count_ignored(self, kind: str) -> None:
-        """Add one to the number of ignored peer messages of this `kind`, for the node's status."""
+        """Count one ignored peer message under `kind`. The counts appear in `NodeStatus.ignored_messages`."""
         self._ignored_messages[kind] = self._ignored_messages.get(kind, 0) + 1
 
     def stop(self, now: Instant) -> list[tuple[Token, ProposalOutcome]]:
-        """Stop permanently, and return the outcomes of all pending commands.
+        """Stop this node permanently, and return the outcomes of all pending commands.
 
         The result does not include pending reads and leadership transfers. The caller must resolve those itself.
         """
@@ -329,7 +337,7 @@ class Driver:
 
     @property
     def wake_at(self) -> Instant:
-        """Time at which the caller must next call `tick` and `next_actions`, unless another event arrives first."""
+        """Time of the node's next timeout or retry. Call `tick` and `next_actions` no later than this."""
         leader, established = self.leadership.leader, self.leadership.established
         wake_at = min(
             self._reads.wake_at(leader is not None),
@@ -345,7 +353,7 @@ class Driver:
         self._snapshots.space_changed(space)
 
     def _report_full_disk(self, now: Instant) -> None:
-        """Notify the peers and log a message when the disk has become full or has space again."""
+        """Check whether the disk has become full or has space again. If so, notify the peers and log a message."""
         is_full = self._snapshots.is_disk_full
         if is_full != self._reported_full:
             self._reported_full = is_full
@@ -369,12 +377,10 @@ class Driver:
                         f"{snapshot.index}"
                     )
             case _:
-                raise ValueError(
-                    f"cannot complete the write with receipt {receipt}: this node does not expect such a write now"
-                )
+                raise ValueError(f"internal error: unexpected completion of the volume write with ID {receipt}")
 
     def loaded(self, load: VolumeRead, data: VolumeData, now: Instant) -> None:
-        """Handle the `data` that was read from the volume for a request in `Actions.loads`."""
+        """Handle a completed volume read. `load` is the request from `Actions.loads`, and `data` is its result."""
         match self._phase, load, data:
             case Consensus() as consensus, LoadEntries(), tuple():
                 consensus.entries_loaded(load, data, now)
@@ -385,8 +391,7 @@ class Driver:
                     self._applied(consensus, snapshot.index, snapshot.term)
             case _:
                 raise ValueError(
-                    f"cannot process the result of {load}: this node does not expect such a read now, or the result "
-                    f"has the wrong type ({type(data).__name__})"
+                    f"internal error: unexpected result for the volume read {load} (result type: {type(data).__name__})"
                 )
 
     def _start_consensus(self, bootstrap: Bootstrap, now: Instant) -> None:
@@ -508,7 +513,9 @@ class Driver:
         self._reads.applied(self.applied_index)
 
     def _resign_if_disk_full(self, consensus: Consensus, now: Instant) -> None:
-        """If this node is the leader and its disk is full, start transferring leadership to a voter with free space.
+        """Try to give up leadership if this node's disk is full.
+
+        The successor must be a connected voter with free space.
 
         This node remains the leader if there is no such voter, or if the cluster is paused. It then still serves reads
         and accepts commands that need almost no space, such as deleting a key.

@@ -106,7 +106,10 @@ class VolumeIO:
         self._clock = clock
         self._wake = wake
         self._results: deque[DriverEvent | BaseException] = deque()
-        """Results of volume operations that await `process_results`, oldest first. A failure is an exception."""
+        """Results of completed volume reads and writes, queued for `process_results`.
+
+        A failed operation is stored as its exception.
+        """
         self._is_woken = False
 
     def watch_disk_space(self) -> None:

@@ -37,20 +37,22 @@ from raftq_k8s.raft.types import MemberId
 FIRST_BACK_OFF_S: Final = 10.0
 MAX_BACK_OFF_S: Final = 600.0
 CALM_S: Final = 600.0
-"""Seconds without a leadership handover after which the back-off between handovers is reset.
+"""Length of the quiet period, in seconds, that resets the back-off between leadership handovers.
 
-The time counts from the end of the last back-off delay.
+The period starts at the end of the last back-off delay, and must pass without a handover.
 
 This value and `MAX_BACK_OFF_S` are twice the kubelet's longest restart back-off (five minutes). If an application needs
 even longer to recover from a role change, leadership may move repeatedly.
 """
 STARTUP_S: Final = 10.0
-"""Seconds that a newly started leader waits for its pod to become Ready before it hands over leadership.
+"""Grace period, in seconds, for a newly started leader's pod to become Ready.
+
+During this period, an unready pod causes no leadership handover.
 
 The value is the default period of a Kubernetes readiness probe.
 """
 ROLE_CHANGE_S: Final = 90.0
-"""Seconds that a pod's readiness is assumed to lag behind when the pod gains or loses leadership.
+"""Assumed delay, in seconds, between a pod gaining or losing leadership and the resulting change in its readiness.
 
 The value allows 60 seconds for the application to learn its role, plus 30 seconds for three failed probes.
 """
@@ -72,7 +74,7 @@ class LeaderHealth(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the application's health check has been failing for longer than the configured tolerance."""
     paused: bool = False
     unready_for_s: float = 0.0
-    """Seconds since the leader's pod was last Ready. Infinite if this process has never seen it Ready."""
+    """Seconds since the leader's pod was last Ready. Infinite if this process has never seen the pod Ready."""
     leader_for_s: float = math.inf
     member_for_s: float = math.inf
     """Approximate number of seconds for which this process has been part of the cluster.
@@ -134,7 +136,9 @@ class HandOver(msgspec.Struct, frozen=True):
 
 
 def find_cause(leader: LeaderHealth) -> TransferCause | None:
-    """Return why the leader should hand over its leadership, or `None` if there is no reason.
+    """Return why the leader should hand over: its application is unhealthy, or its pod is not Ready.
+
+    Return `None` if neither applies.
 
     The readiness of a terminating pod is ignored, because the agent hands over anyway when it shuts down.
     """
@@ -173,7 +177,7 @@ def decide_handover(
 
 
 def back_off_left_s(handover_ages_s: Iterable[float]) -> float:
-    """Return the seconds to wait before another handover is allowed, or 0 if one is allowed now.
+    """Return the remaining back-off, in seconds, before the next leadership handover. 0 means that no wait is needed.
 
     `handover_ages_s` contains the seconds since each recent handover. The wait doubles with each repeated handover,
     from `FIRST_BACK_OFF_S` up to `MAX_BACK_OFF_S` (rule 4).

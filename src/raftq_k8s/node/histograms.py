@@ -45,8 +45,8 @@ class NodeHistograms:
 
     def __init__(self) -> None:
         self.persist = Histogram(_WRITE_BUCKETS_S)
-        """Durations of writes to the volume, from starting the write until the event loop has received its result."""
+        """Durations of writes to the volume. Each includes the time until the event loop has received the result."""
         self.commit = Histogram(_WRITE_BUCKETS_S)
-        """Durations from submitting a command on this node to its result. Calls that raise are omitted."""
+        """Durations of the `Raftq.submit` calls on this node. Calls that raise an exception are not counted."""
         self.election = Histogram(_ELECTION_BUCKETS_S)
         """Durations of failovers, from the last contact with the previous leader until the new leader is known."""

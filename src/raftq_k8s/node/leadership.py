@@ -36,7 +36,7 @@ class LeadershipTransfers:
     def start(
         self, consensus: Consensus, token: Token, target: MemberId | None, deadline: Instant, now: Instant
     ) -> None:
-        """Start a transfer to `target`, or to the connected voter with the smallest lag if `target` is `None`.
+        """Start transferring leadership to `target`. If `target` is `None`, choose the most up-to-date connected voter.
 
         Raises `NotLeader` or `InvalidTransferTarget`.
         """
@@ -65,7 +65,7 @@ class LeadershipTransfers:
         return consensus.best_transfer_target([voter for voter in candidates if self._connected(voter)], now)
 
     def update(self, leadership: LeadershipState, transferring: bool, now: Instant) -> None:
-        """Resolve the transfers that have succeeded, failed or expired."""
+        """Record the outcome of each pending leadership transfer that has succeeded, failed or timed out."""
         for token, pending in list(self._pending.items()):
             if leadership.leader is not None and leadership.term > pending.term:
                 self._resolve(token, None if leadership.leader == self._member else leadership.leader)
@@ -86,7 +86,7 @@ class LeadershipTransfers:
 
 
 class FailoverHistory:
-    """Tracks who the current leader is, and remembers the most recent changes of leader that this node has seen."""
+    """Tracks the current leader and the most recent leader changes, as seen by this node."""
 
     def __init__(self, member: MemberId, now: Instant, durations: Histogram) -> None:
         """Create an empty history.
@@ -97,7 +97,10 @@ class FailoverHistory:
         self.leadership = NO_LEADERSHIP
         self.leaderless_since: Instant | None = now
         self.caught_up = False
-        """Whether this node has caught up with a leader's committed log at least once since the process started."""
+        """Whether this node has caught up with a leader's committed log.
+
+        Once true, the value stays true until the process exits.
+        """
         self._member = member
         self._leader_commit: tuple[Term, Index] = (NO_TERM, NO_INDEX)
         self._last_leader: LeadershipState | None = None
@@ -122,7 +125,9 @@ class FailoverHistory:
         )
 
     def message_received(self, message: Message, leadership: LeadershipState, now: Instant) -> None:
-        """Note from a received Raft message that the leader is alive, or that a leadership transfer has begun.
+        """Update the failover tracking from a received Raft message.
+
+        The message may show that the leader is alive, or that a leadership transfer has begun.
 
         `leadership` is the Raft state after the message was processed. The commit index in a new leader's first message
         is recorded immediately, because those entries are applied before `leadership_changed` is called.
@@ -144,7 +149,9 @@ class FailoverHistory:
             self._leader_seen_at, self._reason = now, "connection-lost"
 
     def applied(self, index: Index, term: Term) -> None:
-        """Set `caught_up` if this node, having applied the log up to `index`, has caught up with the leader.
+        """Set `caught_up` if this node has caught up with the leader.
+
+        `index` and `term` identify the last applied log entry.
 
         To catch up, the node must have applied the log up to the leader's commit index, including an entry from the
         leader's own term. The second condition is needed because a new leader's commit index may be outdated until it

@@ -39,7 +39,7 @@ class Members:
         errors.result_of(await running.request(running.driver.change, change, timeout_s, ProposalUnknown()))
 
     async def raise_version(self, version: int, timeout_s: float) -> bool:
-        """Raise the cluster version, and return whether the cluster reached it within `timeout_s` seconds.
+        """Try to raise the cluster version to `version`. Return whether that succeeded within `timeout_s` seconds.
 
         Call this on the leader. Afterwards, no member can run a raftq release that does not support the version.
         """

@@ -1,4 +1,4 @@
-"""Reads backup files, and creates a new cluster from a backup or a surviving volume while no agent is running.
+"""Reads backup files, and creates a new cluster from a backup or a surviving volume. No agent may be using the volume.
 
 A backup file contains the whole state of a cluster, as returned by `GET /v1/snapshot`. It has one line of metadata,
 followed by a snapshot. The checksum at the end of the snapshot reveals a truncated file.
@@ -95,7 +95,7 @@ class RecoveredCluster(msgspec.Struct, frozen=True):
 
 
 def recover(volume: Volume, old: ClusterId, new: ClusterId) -> RecoveredCluster:
-    """Convert a volume of cluster `old` into the only member of a new cluster `new`, keeping its data.
+    """Create the single-member cluster `new` on a volume that belongs to cluster `old`. The replicated data is kept.
 
     Use this when `old` has permanently lost its quorum. The call blocks, and the conversion is atomic. Raises
     `VolumeNotRecoverable`, `VolumeUnusable` or `WriteFailed`.
@@ -108,7 +108,7 @@ def recover(volume: Volume, old: ClusterId, new: ClusterId) -> RecoveredCluster:
 def start_from_backup(
     volume: Volume, header: BackupHeader, state: StateMachine, cluster: ClusterId
 ) -> RecoveredCluster:
-    """Restore a backup into an empty volume, and make that volume the only member of a new cluster.
+    """Create a new single-member cluster by restoring a backup into an empty volume.
 
     The call blocks. Raises `VolumeNotRecoverable`, `VolumeUnusable` or `WriteFailed`.
     """

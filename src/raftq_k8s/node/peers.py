@@ -23,7 +23,10 @@ class KnownPeers:
         """The `Hello` of each peer that has started a handshake and has not been accepted or rejected yet."""
         self._http_addresses = {member: http_address}
         self._boots: dict[MemberId, BootId] = {}
-        """Boot ID of the most recently accepted process of each member. A different ID shows that it has restarted."""
+        """For each member, the random process ID (boot ID) from its last accepted handshake.
+
+        A new ID shows that the member has restarted.
+        """
         self._rejections: dict[MemberId, str] = {}
         """Why each peer's connection was last rejected, kept to avoid repeating log messages.
 
@@ -32,7 +35,10 @@ class KnownPeers:
 
     @property
     def can_add(self) -> bool:
-        """Whether there is room to track a peer that is not a member. The limit is `MAX_UNKNOWN_PEERS` peers in all."""
+        """Whether another non-member peer can be tracked.
+
+        This is true while fewer than `MAX_UNKNOWN_PEERS` peers are tracked, counting members too.
+        """
         return len(self.hellos) < MAX_UNKNOWN_PEERS
 
     def add_hello(self, hello: Hello) -> None:
@@ -74,7 +80,10 @@ class KnownPeers:
         return f"accepted a connection from {member} after rejecting its earlier attempts"
 
     def accepted(self, identity: Identity) -> bool:
-        """Record that a member's connection was accepted. Return whether it restarted since it last connected."""
+        """Record that a member's connection was accepted.
+
+        Return whether the member has restarted since its previous connection.
+        """
         replaced = self._boots.setdefault(identity.member, identity.boot) != identity.boot
         self._boots[identity.member] = identity.boot
         hello = self.hellos.get(identity.member)

@@ -26,16 +26,16 @@ from raftq_k8s.raft.types import FOREVER, Index, Instant, MemberId, Milliseconds
 from raftq_k8s.state import commands
 
 MAX_PENDING = 8192
-"""Maximum number of commands that are waiting, forwarded or uncommitted. Further ones are rejected as overloaded."""
+"""Maximum number of pending commands on one node. Further commands are rejected as overloaded."""
 
 MAX_PENDING_BYTES = 64 << 20
-"""Maximum total size, in bytes, of the commands that were submitted on this node and have no outcome yet.
+"""Maximum total size, in bytes, of the pending commands that were submitted on this node.
 
 The limit bounds memory use while there is no leader. Further commands are rejected as overloaded.
 """
 
 _MAX_KNOWN_FORWARDS = 4096
-"""Maximum number of recently received forwarded commands that a node remembers, to detect duplicates."""
+"""Size of the cache that detects duplicates among the commands that peers forward to this node."""
 
 _NO_REQUEST_ID = -1
 
@@ -47,7 +47,7 @@ class Proposal(msgspec.Struct, frozen=True, gc=False):
     command: bytes
     deadline: Instant
     only_in: Term | None = None
-    """If set, the command is rejected unless this node is the leader in exactly this Raft term."""
+    """Raft term in which this node must be the leader for the command to be accepted. `None` means no restriction."""
 
 
 class ForwardOrigin(msgspec.Struct, frozen=True, gc=False):
@@ -99,7 +99,10 @@ class PendingProposals:
         self._pending: dict[Token, Proposal] = {}
         self._pending_bytes = 0
         self._deadlines: list[tuple[Instant, Token]] = []
-        """Min-heap of the commands' deadlines. A finished command is removed only when it reaches the top."""
+        """Min-heap of the commands' deadlines.
+
+        The deadline of a finished command stays here until it reaches the top of the heap.
+        """
         self._waiting: dict[Token, Proposal] = {}
         self._bound_to_term: dict[Token, Term] = {}
         """The required Raft term (`Proposal.only_in`) of each pending command that has one."""
@@ -202,7 +205,7 @@ class PendingProposals:
             self._waiting.clear()
 
     def _reject_outside_of_term(self, term: Term | None) -> None:
-        """Reject the waiting commands whose required term (`only_in`) differs from `term`.
+        """Reject each waiting command that is restricted to a Raft term (`Proposal.only_in`) other than `term`.
 
         `term` is the current term if this node is the leader, and otherwise `None`.
         """
@@ -245,7 +248,7 @@ class PendingProposals:
         return is_quorum(others, configuration) and not is_quorum(set(others).difference(full), configuration)
 
     def _return_to_waiting(self, batch: _Batch) -> None:
-        """Requeue the commands in `batch` for a retry, after they could not be appended to the log.
+        """Handle commands that could not be appended to the log. Those submitted on this node are requeued for a retry.
 
         Commands that a peer forwarded are rejected as `not-leader` instead, because a command is never forwarded twice
         in a row.
@@ -263,7 +266,7 @@ class PendingProposals:
         return ForwardRequest(self._member, leader, self._last_request_id, proposal.command)
 
     def leadership_changed(self, now: Instant) -> None:
-        """Cancel the retry delay after a leadership change, so that waiting commands are retried immediately."""
+        """Handle a leadership change by allowing the waiting commands to be retried immediately."""
         self._retry_at = now
 
     def wake_at(self, leader: MemberId | None) -> Instant:
@@ -286,7 +289,9 @@ class PendingProposals:
     # --------------------------------------------------------------------------------------------------------- outcomes
 
     def committed(self, index: Index, term: Term, result: ProposalOutcome | None) -> None:
-        """Complete the pending commands at log index `index`, after the entry at that index has been applied.
+        """Report the outcome of the commands that this node proposed at log index `index`.
+
+        Call this once that entry has been applied.
 
         A command that was proposed in `term` gets `result`. Any other was overwritten, and is rejected. `result` is
         `None` if the entry is a no-op.
@@ -296,7 +301,7 @@ class PendingProposals:
             self.resolve(proposed.origin, outcome)
 
     def covered_by_snapshot(self, index: Index) -> None:
-        """Fail the pending commands at or before log index `index` with the outcome "unknown".
+        """Report an unknown outcome for each pending command whose log index is `index` or lower.
 
         Call this when a snapshot from the leader replaces that part of the log. The snapshot does not show which of the
         commands took effect.
@@ -312,7 +317,7 @@ class PendingProposals:
         return decided
 
     def _drop_proposed(self, origin: ProposalOrigin) -> None:
-        """Stop tracking the log entry of a command. Do nothing if this node has not appended the command to its log."""
+        """Stop waiting for a command's log entry to be committed. Do nothing if the command has no tracked entry."""
         index = self._index_of.pop(origin, None)
         if index is None:
             return
@@ -335,7 +340,9 @@ class PendingProposals:
             self.resolve(proposal.token, response.outcome)
 
     def peer_replaced(self, peer: MemberId) -> None:
-        """Forget the commands that were forwarded to or from a peer, because that peer has restarted or left.
+        """Handle a peer that has restarted or left the cluster.
+
+        Forget the commands that were forwarded to or from that peer.
 
         A new process of the peer does not know those commands, and numbers its own requests differently.
         """
@@ -367,7 +374,10 @@ class PendingProposals:
                 self._give_up(token)
 
     def _give_up(self, token: Token) -> None:
-        """Stop waiting for a command, and report its outcome as rejected (if it was still queued) or unknown."""
+        """Stop waiting for a command, and report its outcome.
+
+        If the command was still queued, it is rejected. Otherwise its outcome is unknown.
+        """
         request_id = self._request_id_of.get(token)
         if request_id is not None:
             self._take_forwarded(request_id)
@@ -466,9 +476,11 @@ class SessionClock:
             self._pending = None
 
     def propose_if_due(self, consensus: Consensus, now: Instant) -> None:
-        """Advance the clock that expires client sessions, if that is due, by appending `AdvanceTime` to the log.
+        """Append an `AdvanceTime` command to the log if one is due.
 
-        This is due once per interval, but not while the previous `AdvanceTime` command is pending.
+        The command advances the clock that expires client sessions.
+
+        A command is due once per interval, but not while the previous `AdvanceTime` command is pending.
 
         If the command is rejected, the next one includes the unreported time, up to a total of two intervals.
         """

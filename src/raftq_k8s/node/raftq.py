@@ -61,7 +61,10 @@ class _Stage(Enum):
     This also holds if startup failed after the volume was opened.
     """
     STOPPED = auto()
-    """The node was stopped and cannot be started again. A startup that is still in progress is undone."""
+    """The node was stopped and cannot be started again.
+
+    If it was still starting, it shuts down as soon as startup finishes.
+    """
 
 
 class Raftq:
@@ -140,7 +143,10 @@ class Raftq:
         return role_of(self.leadership())
 
     def get_node(self) -> RaftNode:
-        """Return this node's own `RaftNode`, as passed with `serviceStarted`. Raises `NotStarted` before that event."""
+        """Return the `RaftNode` that the `serviceStarted` event supplied for this node.
+
+        Raises `NotStarted` if the node has not been started.
+        """
         if self._node is None:
             raise errors.NotStarted("get_node() is not available until serviceStarted has been dispatched")
         return self._node
@@ -153,7 +159,7 @@ class Raftq:
         return [node for node in self._known_nodes.values() if node.time]
 
     def get_data(self) -> Any:
-        """Return a decoded copy of the replicated document. It is read locally, so it may lack the latest writes."""
+        """Return a decoded copy of the replicated document. The copy is local, so it may lack the latest writes."""
         return msgspec.json.decode(self.state.document.whole()[0])
 
     def subscribe(self, event: RaftEvent | str, listener: bus.Listener) -> bus.Unsubscribe:
@@ -303,7 +309,9 @@ class Raftq:
         return result
 
     async def read(self, timeout_s: float) -> None:
-        """Wait until `state` contains every write that was acknowledged on any node before this call.
+        """Wait until `state` is up to date, for a linearizable read.
+
+        `state` then contains every write that any node had acknowledged when this call began.
 
         Raises `Overloaded`, or `NoLeader` if the read is not complete within `timeout_s` seconds.
         """
@@ -313,7 +321,9 @@ class Raftq:
         errors.result_of(await outcome)
 
     async def lease_read(self, timeout_s: float) -> None:
-        """Wait until `state` contains every acknowledged write, using the leader lease to avoid a network round trip.
+        """Wait until `state` is up to date, like `read`.
+
+        If this node holds the leader lease, the call can return without contacting other members.
 
         If this node does not hold the leader lease, this is the same as `read`. The lease is safe only if the members'
         clocks run at nearly the same rate.
@@ -323,7 +333,7 @@ class Raftq:
             await self.read(timeout_s)
 
     async def next_applied(self, index: Index) -> Index:
-        """Wait until this node has applied a log entry after `index`, and return the last applied index."""
+        """Wait until the last applied log index is higher than `index`, and return that applied index."""
         running = self._running or errors.raise_not_started()
         while running.driver.applied_index <= index:
             await running.wait(running.applied_waiters)
@@ -340,14 +350,14 @@ class Raftq:
         return self._running.driver.leadership if self._running else NO_LEADERSHIP
 
     async def next_leadership(self, seen: LeadershipState) -> LeadershipState:
-        """Wait until the leadership state differs from `seen`, and return it."""
+        """Wait until the leadership state differs from `seen`, and return the new state."""
         running = self._running or errors.raise_not_started()
         while running.driver.leadership == seen:
             await running.wait(running.leadership_waiters)
         return running.driver.leadership
 
     def failovers(self) -> tuple[Failover, ...]:
-        """Return up to 50 of the most recent leader changes that this process has seen, oldest first."""
+        """Return the leader changes that this process has seen, oldest first. Only the latest 50 are kept."""
         return self._running.driver.failovers.recent(self._clock(), time.time()) if self._running else ()
 
     async def transfer_leadership(
@@ -377,7 +387,7 @@ class Raftq:
         return leader
 
     def set_eligible(self, eligible: bool) -> None:
-        """Allow or forbid this node to start Raft elections. They are allowed by default.
+        """Set whether this node may start Raft elections. By default, it may.
 
         If this node is already the leader, it remains the leader.
         """
@@ -410,7 +420,9 @@ class Raftq:
         return self._running.driver.bootstrap_proposal if self._running else None
 
     def observe_bootstrap(self, lookup: RecordLookup) -> None:
-        """Report the result of looking up the cluster's bootstrap record in an external store, such as a ConfigMap."""
+        """Give this node the result of reading the cluster's initial configuration from an external store, such as a
+        ConfigMap.
+        """
         running = self._running or errors.raise_not_started()
         running.enqueue(lambda _: running.driver.observe_bootstrap(lookup))
 
@@ -418,7 +430,10 @@ class Raftq:
 
     @property
     def failure(self) -> "asyncio.Future[None]":
-        """A future that raises the error if a fatal error stops this node. The process should then exit."""
+        """A future that reports a fatal error.
+
+        If such an error stops this node, awaiting the future raises it, and the process should exit.
+        """
         if self._failure is None:
             self._failure = asyncio.get_running_loop().create_future()
             self._failure.add_done_callback(_retrieve_exception)
@@ -526,7 +541,10 @@ def _close_unused(volume: Volume, opening: "asyncio.Task[Restored]") -> None:
 
 
 def _retrieve_exception(failure: "asyncio.Future[None]") -> None:
-    """Mark the exception as retrieved, so that asyncio does not warn about it. It has already been logged."""
+    """Mark the exception in `failure` as retrieved, so that asyncio does not warn about it.
+
+    The node has already logged the error.
+    """
     if not failure.cancelled():
         failure.exception()
 

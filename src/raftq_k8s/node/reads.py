@@ -24,11 +24,15 @@ class PendingReads:
         self._pending: dict[Token, Instant] = {}
         """Deadline of each pending read."""
         self._deadlines: list[tuple[Instant, Token]] = []
-        """Min-heap of the reads' deadlines. The entry of a finished read is removed only when it reaches the top."""
+        """Min-heap of the reads' deadlines.
+
+        The deadline of a finished read stays here until it reaches the top of the heap.
+        """
         self._waiting: dict[Token, None] = {}
         self._retry_at: Instant = -FOREVER
         self._confirmed: list[tuple[Index, Token]] = []
-        """Min-heap of the reads that wait for this node to apply the log, ordered by the log index that each needs."""
+        """Min-heap of the reads that wait for log entries to be applied. The key is the log index that each read needs.
+        """
         self._resolved: list[tuple[Token, ReadOutcome]] = []
 
     def add(self, token: Token, deadline: Instant) -> None:
@@ -64,7 +68,7 @@ class PendingReads:
                 self._retry_at = now + self._retry_interval
 
     def applied(self, index: Index) -> None:
-        """Complete the waiting reads that can be answered now that the log is applied up to `index`."""
+        """Record that the log is applied up to `index`, and complete the reads that were waiting for those entries."""
         while self._confirmed and self._confirmed[0][0] <= index:
             self._resolve(heappop(self._confirmed)[1], index)
 

@@ -31,7 +31,9 @@ from raftq_k8s.raft.types import Instant, Milliseconds
 from raftq_k8s.storage.volume import Volume
 
 MAX_TURN_MS: Milliseconds = 10.0
-"""Milliseconds of continuous work after which the node yields to the event loop and continues later.
+"""Time limit, in milliseconds, for uninterrupted work.
+
+At this limit, the node yields to the event loop and continues later.
 
 This keeps long jobs, such as applying the log after a restart, from delaying heartbeats.
 """
@@ -42,7 +44,7 @@ _log = logging.getLogger(__name__)
 
 
 class _Call(NamedTuple):
-    """A pending request: the future that its caller awaits, and the result to give it if the node stops first."""
+    """A pending request. The caller awaits `future`. If the node stops first, the future gets `outcome_if_stopped`."""
 
     future: "asyncio.Future[Any]"
     outcome_if_stopped: object
@@ -63,7 +65,10 @@ class RunningNode:
         event_bus: EventBus,
         failed: Callable[[BaseException], None],
     ) -> None:
-        """Prepare to run `driver` on an open `volume`. After a fatal error, the node stops and calls `failed`."""
+        """Prepare to run `driver`. The `volume` must already be open.
+
+        After a fatal error, the node stops and calls `failed`.
+        """
         self.driver = driver
         self.clock = clock
         self.is_stopped = False
@@ -131,7 +136,10 @@ class RunningNode:
         return token, self.clock() + timeout_s * 1000.0, future
 
     def submit(self, proposal: Proposal) -> None:
-        """Queue a command. All commands that are queued in one iteration of the event loop are proposed as a batch."""
+        """Queue a command.
+
+        Commands that arrive in the same event loop iteration are passed to the `Driver` as one batch.
+        """
         self._submitted.append(proposal)
         self._schedule_turn()
 
@@ -142,7 +150,9 @@ class RunningNode:
         timeout_s: float,
         outcome_if_stopped: object,
     ) -> Any:
-        """Start a request, such as a membership change, by calling the `Driver`'s `method`, and wait for its outcome.
+        """Start a request, such as a membership change, and wait for its outcome.
+
+        `method` is the `Driver` method that starts the request.
 
         Raises `NotLeader`, `InvalidTransferTarget` or `ChangeRejected` if the method refuses the request.
         """
@@ -167,7 +177,7 @@ class RunningNode:
             future.set_exception(error)
 
     async def wait(self, waiters: set["asyncio.Future[None]"]) -> None:
-        """Add a future to the set `waiters`, and wait until the node resolves it.
+        """Wait until the node wakes the futures in `waiters`. The call adds its own future to that set.
 
         Pass `applied_waiters` to wait for applied entries, or `leadership_waiters` to wait for a leadership change. The
         call also returns when the node stops, and raises `NotStarted` if the node has already stopped.
@@ -210,7 +220,7 @@ class RunningNode:
             self._set_timer()
 
     def _process_events(self) -> None:
-        """Pass the queued events and commands to the `Driver`, and then let it handle any expired timeouts.
+        """Pass the queued events and commands to the `Driver`. Then call `Driver.tick` if a timeout has expired.
 
         The order matters after this process has stalled. A heartbeat that has already arrived must be handled before
         the election timeout, or the node would start an unnecessary election.

@@ -17,7 +17,10 @@ from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds, Term
 
 
 class Leading(msgspec.Struct, frozen=True):
-    """The role of a member that serves clients as the leader, with its term, its cluster and the current voters."""
+    """The role of a member that serves clients as the leader.
+
+    It includes the Raft term, the cluster ID and the current voters.
+    """
 
     term: Term
     cluster: ClusterId
@@ -34,7 +37,7 @@ class NotLeading(msgspec.Struct, frozen=True):
 
 
 class ReportedQuorum(Protocol):
-    """The status fields that show whether a member is the leader and is still in contact with a quorum.
+    """The status fields that show whether a member is a confirmed leader that has recently heard from a quorum.
 
     `leads_for_sure` uses them. The member may be this one or a peer.
     """
@@ -45,7 +48,10 @@ class ReportedQuorum(Protocol):
 
     @property
     def quorum_left_ms(self) -> Milliseconds:
-        """Milliseconds until the member steps down unless it hears from a quorum again. 0 if it is not the leader."""
+        """Milliseconds until the leader's last contact with a quorum expires. The leader then steps down.
+
+        0 if the member is not the leader.
+        """
 
 
 def leads_for_sure(status: ReportedQuorum) -> bool:
@@ -53,10 +59,16 @@ def leads_for_sure(status: ReportedQuorum) -> bool:
 
 
 class PromotedApplication(Protocol):
-    """The user's application in this pod, which must switch to its leader role before the pod gets the leader label."""
+    """The user's application in this pod.
+
+    The pod gets the leader label only after the application has switched to its leader role.
+    """
 
     def promoted_in(self) -> Term | None:
-        """Return the term in which the application serves as the leader, or `None` if it does not."""
+        """Return the Raft term for which the application was promoted.
+
+        Return `None` if it is not serving as the leader.
+        """
 
     async def next_promoted(self, seen: Term | None) -> None:
         """Wait until the result of `promoted_in()` differs from `seen`."""
@@ -79,7 +91,9 @@ def serving_role(node: Raftq, application: PromotedApplication | None) -> Leadin
 async def watch_serving_role(
     node: Raftq, application: PromotedApplication | None, on_change: Callable[[], None]
 ) -> None:
-    """Call `on_change` immediately, and again whenever `serving_role` or the leader may have changed.
+    """Watch for changes of the leader and of this member's `serving_role`.
+
+    Call `on_change` once at the start, and then after each possible change.
 
     `on_change` is also called when the node stops. If `application` is `None`, this function then returns. Otherwise it
     runs until it is cancelled.

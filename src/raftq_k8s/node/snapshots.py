@@ -38,7 +38,7 @@ from raftq_k8s.state.machine import SnapshotRestore, StateMachine
 from raftq_k8s.storage.volume import DiskSpace
 
 OVERDUE_FACTOR = 4
-"""Multiple of the normal snapshot threshold at which the log is so large that a new snapshot is urgent.
+"""A new snapshot becomes urgent when the log has grown to this many times the normal snapshot threshold.
 
 While a peer is receiving the previous snapshot, only an urgent snapshot starts. Others are postponed, because a new
 snapshot would restart the transfer to the peer.
@@ -46,10 +46,10 @@ snapshot would restart the transfer to the peer.
 
 
 PACE = 2
-"""Target speed of writing a snapshot, as a multiple of the speed at which the log grows (both in bytes)."""
+"""Target number of snapshot bytes to write for each byte by which the log grows during the snapshot."""
 
 MAX_STEP_BYTES = 1 << 22
-"""Bytes of snapshot data after which the node waits for the disk before it writes more chunks."""
+"""Approximate limit on the snapshot bytes that are queued for writing at a time. The node then waits for the disk."""
 
 
 class SnapshotBounds(msgspec.Struct, frozen=True):
@@ -123,28 +123,36 @@ class SnapshotManager:
         """Number of log entries that were applied since the latest complete snapshot."""
         self._bytes_since = 0
         self._paced_bytes = 0
-        """Log size (`_bytes_since`) at the last write of snapshot chunks. It shows how much the log has grown since."""
+        """Value of `_bytes_since` when snapshot chunks were last queued.
+
+        The difference from the current value is the log's growth since then.
+        """
         self._covered = (0, 0)
-        """Number and total size of the log entries between the previous snapshot and the one being written."""
+        """Count and total bytes of the log entries that the snapshot in progress adds to the previous snapshot."""
         self._writer: _SnapshotWriter | None = None
         self._last_receipt = SnapshotReceipt(0)
         self._is_writing = False
-        """Whether a write of this node's own snapshot has been started and is not on stable storage yet."""
+        """Whether this node is waiting for a write of its own snapshot to reach stable storage."""
         self._restore: _StateRestore | None = None
         self.disk_space = DiskSpace()
         self._refused_bytes = 0
-        """Disk space, in bytes, needed to receive the rest of the leader's snapshot. 0 unless it did not fit."""
+        """Remaining size, in bytes, of a snapshot from the leader that did not fit on the disk.
+
+        0 if no snapshot is being refused.
+        """
         self._frees_enough = False
         """Whether replacing the log and the previous snapshot with a new snapshot would free significant disk space."""
         self._frees_scarce_space = False
-        """Whether disk space is scarce and a new snapshot would free enough of it to be worth writing."""
+        """Whether a new snapshot is urgent because of disk space: space is scarce, and the snapshot would free a
+        significant amount.
+        """
         self._has_earlier_tags = False
         """Whether the latest snapshot uses the legacy type names of the first 0.1.0 release.
 
         If so, a new snapshot is due immediately. The second 0.1.0 release could not read those tags after a rollback.
         """
         self.is_disk_full = False
-        """Whether the disk is full, or so nearly full that the remaining space must be kept for a snapshot."""
+        """Whether the disk counts as full. It also counts as full if the remaining space is needed for a snapshot."""
 
     @property
     def index(self) -> Index:
@@ -158,7 +166,7 @@ class SnapshotManager:
 
     @property
     def log_bytes(self) -> int:
-        """Size of the log entries that were applied since the latest complete snapshot."""
+        """Size, in bytes, of the log entries that were applied since the latest complete snapshot."""
         return self._bytes_since
 
     def applied(self, entries: tuple[Entry, ...]) -> None:
@@ -226,7 +234,9 @@ class SnapshotManager:
         self._paced_bytes = self._bytes_since
 
     def next_writes(self) -> list[tuple[SnapshotReceipt, Write]]:
-        """Return the next writes for the snapshot in progress, each with an ID (receipt) to pass to `persisted`.
+        """Return the next volume writes for the snapshot in progress.
+
+        Each comes with a receipt, to pass to `persisted` when the write completes.
 
         The list is empty if no snapshot is in progress, or if the previous writes are not on stable storage yet.
         """
@@ -247,7 +257,10 @@ class SnapshotManager:
         return self._last_receipt
 
     def persisted(self, receipt: SnapshotReceipt) -> SnapshotMetadata | None:
-        """Record that a snapshot write has completed. If it finished the snapshot, return the snapshot's metadata."""
+        """Record that a snapshot write has completed.
+
+        If that write finalized the snapshot, return the snapshot's metadata.
+        """
         if receipt != self._last_receipt:
             return None  # not the last write of a step, or part of a cancelled snapshot
         self._is_writing = False
@@ -260,7 +273,7 @@ class SnapshotManager:
         return self._last
 
     def cancel(self) -> None:
-        """Cancel this node's own snapshot when one arrives from the leader.
+        """Stop writing this node's own snapshot. Call this when a snapshot starts to arrive from the leader.
 
         Do nothing if the local snapshot is already being finalized.
         """

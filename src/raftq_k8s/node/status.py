@@ -1,4 +1,4 @@
-"""The status structures that a node reports, and the texts of its log messages about leadership, members and disks."""
+"""Defines a node's status structures. Also builds its log messages about leadership, members and disks."""
 
 from collections.abc import Mapping, Sequence
 from enum import IntEnum, StrEnum
@@ -69,12 +69,14 @@ class NodeStatus(msgspec.Struct, frozen=True):
     leader_http: str | None = None
     """HTTP address of the leader, `host:port`. `None` if it is unknown."""
     caught_up: bool = False
-    """Whether this member has caught up with a leader's committed log at least once since the process started."""
+    """Whether this member has caught up with a leader's committed log. Once true, the value stays true until the
+    process exits.
+    """
     leaderless_ms: Milliseconds = 0.0
-    """Milliseconds since this member last knew a leader, or since it started. 0 while it knows a leader."""
+    """Milliseconds for which this member has known no leader. 0 while it knows a leader."""
     quorum_left_ms: Milliseconds = 0.0
-    """Milliseconds for which this member remains the leader without further contact with a quorum. 0 if it is not the
-    leader.
+    """Milliseconds until the leader's last contact with a quorum expires. The leader then steps down. 0 if this member
+    is not the leader.
     """
     lease_left_ms: Milliseconds = 0.0
     """Milliseconds until the leader lease expires. 0 if this member holds no leader lease."""
@@ -90,9 +92,9 @@ class NodeStatus(msgspec.Struct, frozen=True):
     elections: dict[str, int] = msgspec.field(default_factory=dict)
     """Number of this member's election campaigns by outcome: `won`, `lost` or `pre-vote-lost`."""
     leader_changes: int = 0
-    """Number of leader changes that this process has seen, including the first leader after it started."""
+    """Number of leader changes that this process has seen. The first leader that it learns of counts as a change."""
     ignored_messages: dict[str, int] = msgspec.field(default_factory=dict)
-    """Number of ignored messages and rejected handshakes, by kind. Some are normal, such as `late-vote` after an
+    """Number of ignored messages and rejected handshakes, by kind. Some kinds are normal, such as `late-vote` after an
     election.
     """
     proposals: dict[str, int] = msgspec.field(default_factory=dict)
@@ -106,7 +108,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     snapshot_age_ms: Milliseconds | None = None
     """Milliseconds since this process last took a snapshot. `None` if it has not taken one."""
     log_bytes: int = 0
-    """Size of the log entries that were applied since the latest snapshot."""
+    """Size, in bytes, of the log entries that were applied since the latest snapshot."""
     incarnation: Incarnation | None = None
     """Random ID of this member's volume. It changes if the volume is replaced or emptied."""
     fenced: str | None = None
@@ -114,12 +116,14 @@ class NodeStatus(msgspec.Struct, frozen=True):
     `version`. `None` if it is not excluded.
     """
     other_clusters: dict[MemberId, ClusterId] = msgspec.field(default_factory=dict)
-    """Peers that belong to a different cluster than this member, each with the ID of that cluster. Normally empty."""
+    """Peers that belong to another cluster. Maps each peer's name to the ID of its cluster. Normally empty."""
     volume_full: bool = False
-    """Whether this member's disk is full, or so nearly full that the remaining space must be kept for a snapshot."""
+    """Whether this member's disk counts as full. It also counts as full if the remaining space is needed for a
+    snapshot.
+    """
     slow_sync_ms: Milliseconds = 0.0
-    """Duration of the last slow write in milliseconds, if the disk is currently slow enough to delay Raft elections. It
-    returns to 0 after a minute without a slow write.
+    """Duration of the last slow disk write, in milliseconds. 0 unless the disk is slow enough to delay Raft elections.
+    The value returns to 0 after a minute without a slow write.
     """
 
 
@@ -140,9 +144,9 @@ class MemberStatus(msgspec.Struct, frozen=True):
     connected: bool
     """Whether the reporting member has an open connection to this member. Always true for the reporting member."""
     match_index: Index | None
-    """Index of the last entry of the leader's log that the member is known to have on stable storage."""
+    """Highest index of the leader's log that the member has confirmed as stored on its disk."""
     lag: int | None
-    """Number of entries of the leader's log that the member lacks."""
+    """Number of entries of the leader's log that the member has not confirmed yet."""
     rtt_ms: Milliseconds | None
     """Round-trip time of the latest acknowledged heartbeat."""
     last_seen_ms: Milliseconds | None
@@ -152,7 +156,9 @@ class MemberStatus(msgspec.Struct, frozen=True):
     http_address: str | None
     """HTTP address of the member, `host:port`. `None` if it is unknown."""
     volume_full: bool = False
-    """Whether this member's disk is full. Always false in the entry of the member that produced the report."""
+    """Whether the member has reported that its disk is full. Always false for a disconnected member, and for the member
+    that returns this status.
+    """
 
 
 MAX_FAILOVERS: Final = 50
@@ -205,13 +211,13 @@ class Failover(msgspec.Struct, frozen=True, rename={"from_": "from"}):
     """
     cause: str | None = None
     """Why leadership was transferred: `requested`, `shutdown`, `pod-not-ready`, `application-unhealthy`, `preference`
-    or `disk-full`. Only the previous leader knows the cause. `None` if this was not a transfer, or if the previous
-    leader's history is not included.
+    or `disk-full`. Only the previous leader knows the cause. `None` if this was not a transfer, or if the information
+    comes from other members only.
     """
 
 
 def merge_failovers(histories: Mapping[MemberId, Sequence[Failover]]) -> tuple[Failover, ...]:
-    """Merge the members' failover histories into one, and return its latest entries, oldest first.
+    """Merge the members' failover histories into one. Return the latest `MAX_FAILOVERS` failovers, oldest first.
 
     Several members may describe the same failover differently, so one description is chosen for each term. Descriptions
     that include the previous leader are preferred. Among those, the new leader's own is preferred, and then the
@@ -240,7 +246,10 @@ def time_left(until: Instant | None, now: Instant) -> Milliseconds:
 
 
 def describe_leadership_change(member: MemberId, before: LeadershipState, after: LeadershipState) -> str:
-    """Return a log message for a change of the leadership state, or an empty string if it is not worth logging."""
+    """Return a log message for a change of the leadership state.
+
+    Return an empty string if the change is not worth logging.
+    """
     if after.role == "leader":
         if before.role != "leader":
             return f"{member} is elected leader in term {after.term}"
@@ -310,7 +319,7 @@ class SlowDisk:
             self._slow_at = now
 
     def update(self, write_age: Milliseconds, now: Instant) -> str | None:
-        """Reassess the disk, and return a log message if it has just become slow or has just recovered.
+        """Check whether the disk counts as slow. If that has changed since the last call, return a log message.
 
         `write_age` is the age in milliseconds of the oldest write that is not on stable storage yet.
         """

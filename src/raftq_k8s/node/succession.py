@@ -24,7 +24,7 @@ from raftq_k8s.node.status import MemberStatus
 from raftq_k8s.raft.types import MemberId
 
 MAX_SUCCESSOR_LAG: Final = 1000
-"""Maximum number of log entries by which a voter may lag behind and still be chosen as the next leader.
+"""Maximum replication lag, in log entries, of a voter that is chosen as the next leader.
 
 The limit is needed because writes wait during a leadership transfer until the voter has caught up.
 """
@@ -38,7 +38,10 @@ class Candidate(msgspec.Struct, frozen=True):
     terminating: bool = False
     unready: bool = False
     last_tried: float = 0.0
-    """When the member last was the leader or was asked to take over, on any time scale. Earlier is preferred."""
+    """Time at which the member last led or was asked to take over.
+
+    The value is used only for ranking: an earlier time is preferred.
+    """
     outdated: bool = False
     """Whether the member's pod has yet to be replaced by a rolling update."""
     preference: tuple[int, bool] = (0, False)
@@ -46,7 +49,10 @@ class Candidate(msgspec.Struct, frozen=True):
 
 
 def successor_candidates(me: MemberId, members: Sequence[MemberStatus]) -> list[MemberStatus]:
-    """Return the other voters that are connected and lag behind by at most `MAX_SUCCESSOR_LAG` log entries."""
+    """Return the voters that could take over from `me`.
+
+    Each is connected, and is at most `MAX_SUCCESSOR_LAG` log entries behind.
+    """
     others = (member for member in members if member.name != me and member.kind == "voter" and member.connected)
     return [member for member in others if (member.lag or 0) <= MAX_SUCCESSOR_LAG]
 

@@ -1,4 +1,4 @@
-"""Records all inputs of a node's `Driver` in a trace file, so that `python -m simulator --replay FILE` can replay them.
+"""Records the inputs of a node's `Driver` in a trace file. `python -m simulator --replay FILE` replays such a file.
 
 A trace begins with the driver's constructor arguments. One frame follows for each call that changes the driver. It
 contains the method, its arguments, the results of `connected` during the call, and a checksum of all outputs so far.
@@ -59,7 +59,7 @@ RECORDED_METHODS = (
     Driver.stop,
     Driver.next_actions,
 )
-"""The `Driver` methods whose calls are written to a trace. These are all methods that change the driver.
+"""The `Driver` methods whose calls are written to a trace. Every public method that changes the driver must be listed.
 
 Their arguments must be passed by position, and must have types that msgspec can encode and decode.
 """
@@ -89,7 +89,7 @@ class TracedCall(msgspec.Struct, frozen=True, array_like=True, tag="call"):
     connected: tuple[tuple[MemberId, bool], ...]
     """Each peer whose connection the `Driver` checked during this call, and whether that peer was connected."""
     digest: int
-    """CRC-32 of everything that the `Driver` has returned or raised so far, including in this call."""
+    """Running CRC-32 of the `Driver`'s outputs, up to and including this call. See `OutputDigest`."""
 
 
 class TraceEnding(StrEnum):
@@ -112,7 +112,10 @@ class TraceWriter:
     """Writes a trace file. If a write fails, recording stops and the node continues."""
 
     def __init__(self, path: Path, start: TraceStart, max_bytes: int = MAX_TRACE_BYTES) -> None:
-        """Create the file, and rename an existing one to `FILE.1`. Raises `TraceNotWritable`."""
+        """Create the trace file at `path`. If that file already exists, first rename it by appending `.1`.
+
+        Raises `TraceNotWritable`.
+        """
         try:
             if path.exists():
                 path.replace(path.with_name(path.name + ".1"))

@@ -1,4 +1,6 @@
-"""The interface between a node and its network transport, and the messages that forward commands to the leader.
+"""Defines the interface between a node and its network transport.
+
+Also defines the messages that forward commands to the leader.
 
 A follower forwards its clients' commands directly to the leader. If the connection is lost before the response arrives,
 the command is not sent again, and the client is told that the outcome is unknown.
@@ -27,7 +29,10 @@ class ProposalRejected(msgspec.Struct, frozen=True, array_like=True, gc=False, t
 
 
 class ProposalUnknown(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="unknown"):
-    """Outcome of a command whose result is unknown: it may have taken effect, may do so later, or may never do so."""
+    """Outcome of a command whose result is unknown.
+
+    The command may have taken effect, may do so later, or may never do so.
+    """
 
 
 ProposalOutcome: TypeAlias = CommandResult | ProposalRejected | ProposalUnknown
@@ -71,7 +76,10 @@ class Receiver(Protocol):
         """
 
     def receive(self, sender: Identity, messages: Sequence[PeerMessage]) -> None:
-        """Handle messages, in the order in which they were sent. `sender` is the identity from the handshake."""
+        """Handle a batch of messages from a peer, in the order of sending.
+
+        `sender` is the identity from that peer's handshake.
+        """
 
     def peer_lost(self, peer: MemberId) -> None:
         """Handle a broken connection to a peer. This suggests that the peer has failed, but does not prove it."""
@@ -99,7 +107,7 @@ class Transport(Protocol):
         """Return whether a connection to the peer is open and its handshake has completed."""
 
     def disconnect(self, process: Identity, rejection: Rejection) -> None:
-        """Close the connections to a previously accepted peer process, and send it `rejection` as the reason."""
+        """Disconnect a peer process that was accepted earlier. The peer receives `rejection` as the reason."""
 
     def hello_changed(self) -> None:
         """Send this node's changed handshake message (`Hello`) to all connected peers."""

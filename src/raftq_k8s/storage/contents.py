@@ -1,4 +1,7 @@
-"""Reads a volume's whole database and verifies its checksums, both at startup and before a migration commits."""
+"""Reads the Raft state from a volume's database and verifies its checksums.
+
+This runs at startup and during a migration.
+"""
 
 import sqlite3
 from typing import NamedTuple
@@ -25,7 +28,7 @@ class VolumeContents(NamedTuple):
 
     @property
     def end(self) -> DurablePosition:
-        """The position of the last write in the database, which is used to check for lost data.
+        """How far the database has been written. The position is used to check for lost data.
 
         If it is behind the position in the watermark file, the volume has lost data.
         """
@@ -33,7 +36,7 @@ class VolumeContents(NamedTuple):
 
 
 def read_contents(connection: sqlite3.Connection) -> VolumeContents:
-    """Read all tables of the database and verify their checksums.
+    """Read the Raft state, the log and the snapshot from the database, and verify their checksums.
 
     Raises `DamagedRecord` or one of `schema.READ_ERRORS`.
     """

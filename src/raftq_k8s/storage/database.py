@@ -34,7 +34,9 @@ from raftq_k8s.storage.schema import DamagedRecord, LogBase, Statement, VolumeOw
 from raftq_k8s.storage.volume import PLENTY_BYTES, DiskSpace, VolumeLocked, VolumeUnusable, check_compaction
 
 CHECKPOINT_BYTES = 1 << 20
-"""Size of SQLite's write-ahead log, in bytes, that triggers a checkpoint. Each member uses 50% to 150% of this value.
+"""Average size limit of SQLite's write-ahead log, in bytes.
+
+Each member runs a checkpoint at its own limit, between 50% and 150% of this value.
 
 The limits differ because all members write the same data. With equal limits, they would all checkpoint at the same time
 and stall writes (see `checkpoint_bytes`).
@@ -48,7 +50,10 @@ _ADVICE = (
 
 
 class Database:
-    """The open database of a volume. After any method has raised an exception, only `close` may be called."""
+    """The open database of a volume.
+
+    If a method raises an exception, the caller must close the database without using it further.
+    """
 
     def __init__(self, directory: Path, member: MemberId, reserve_bytes: int = RESERVE_BYTES) -> None:
         """Lock the volume, and initialize or migrate it if necessary.
@@ -150,7 +155,9 @@ class Database:
         return [*removed, schema.write_log_base(LogBase(self._log.start, snapshot), batch)]
 
     def advance_watermark(self) -> None:
-        """Record the last committed transaction in a separate file (the watermark), so that data loss can be detected.
+        """Record the last committed transaction in the file `raftq.watermark`.
+
+        The next startup uses that file to detect data loss.
 
         Writes are acknowledged before this call, so the watermark may lag behind them.
         """
@@ -175,7 +182,9 @@ class Database:
         return self._log.has_garbage or self._snapshots.has_garbage or self._has_unneeded_pages
 
     def delete_garbage(self, steps: int = 1) -> None:
-        """Do a limited amount of cleanup: delete obsolete rows or, if there are none, release free database pages.
+        """Delete a limited number of obsolete rows.
+
+        If none are left, return some unused database pages to the file system instead.
 
         `steps` multiplies the limits `STEP_ROWS`, `STEP_BYTES` and `STEP_PAGES` of `disk_space.py`.
         """
@@ -222,7 +231,10 @@ class Database:
             self._wal_bytes = 0
 
     def restore_reserve(self) -> None:
-        """Reserve emergency disk space again if a full disk has enough free space now. Raises `OSError`."""
+        """Try to recreate the emergency space reserve after the disk was full. On success, clear `is_full`.
+
+        Raises `OSError`.
+        """
         self.is_full = self.is_full and not self._reserve.refill()
 
     def measure_space(self) -> DiskSpace:
@@ -246,7 +258,7 @@ class Database:
             self._connection.close()
 
     def _check_directory(self, member: MemberId) -> DurablePosition | None:
-        """Check, without modifying any file, that this process can access the volume and that it belongs to `member`.
+        """Check that this process can access the volume, and that the volume belongs to `member`. No file is modified.
 
         Return the last write position from the watermark file, or `None` if that file is missing. Raises
         `VolumeUnusable`.
@@ -307,7 +319,9 @@ class Database:
             self._wal_bytes += _PAGE_BYTES + sum(len(field) for field in fields if isinstance(field, bytes))
 
     def _with_reserve(self, work: Callable[[], object]) -> None:
-        """Call `work`. If it fails because the disk is full, release the emergency disk space and retry once.
+        """Call `work`.
+
+        If it fails because the disk is full, release the emergency reserve and, if possible, retry once.
 
         There is no retry after a failed sync, or if the reserve file is already gone.
         """
@@ -389,7 +403,7 @@ def _transactions(writes: Sequence[Write]) -> Iterator[Sequence[Write]]:
 
 
 def checkpoint_bytes(incarnation: Incarnation) -> int:
-    """Return how large a volume's SQLite write-ahead log may grow, in bytes, before a checkpoint runs.
+    """Return the size, in bytes, at which this volume's SQLite write-ahead log triggers a checkpoint.
 
     The size is derived from the volume's random ID (`incarnation`), so that members checkpoint at different times.
     """

@@ -1,4 +1,4 @@
-"""Manages the disk space of a volume: it reserves space for emergencies, and paces the deletion of obsolete rows.
+"""Reserves emergency disk space on a volume, and paces the deletion of obsolete database rows.
 
 On a full disk, a volume could neither record votes nor shrink through compaction. A *reserve* file therefore
 preallocates some blocks. When a write finds no space, the reserve is deleted and the write is retried once. The volume
@@ -36,7 +36,7 @@ STEP_BYTES = 1 << 18
 """Approximate limit on the bytes of obsolete rows that are deleted at a time. `STEP_ROWS` limits their number."""
 
 IDLE_S = 0.02
-"""Seconds between deletions of obsolete database rows while the volume has no other work."""
+"""Seconds between deletions of obsolete database rows while the volume is idle."""
 
 STEP_PAGES = 64
 """Maximum number of unused database pages that are released to the file system at a time.
@@ -45,14 +45,14 @@ The number is small because SQLite may have to move a used page for each release
 """
 
 KEPT_PAGES = 1 << 13
-"""Number of unused database pages (32 MiB) that are kept for reuse instead of shrinking the file.
+"""Number of unused database pages (32 MiB) that are kept for reuse when the database file is shrunk.
 
-No pages are kept while the disk is full.
+Twice the number of used pages is kept in addition. No pages are kept while the disk is full.
 """
 
 _BATCHES_PER_STEP = STEP_ROWS // 4
 _BYTES_PER_STEP = STEP_BYTES // 2
-"""Number of bytes that are written to the database between two deletions of obsolete rows.
+"""Number of written bytes that triggers the next deletion of obsolete database rows.
 
 A deletion is also due after `_BATCHES_PER_STEP` commits. A commit adds at most one row to the log, so rows are deleted
 faster than they are written.
@@ -84,7 +84,10 @@ def is_disk_full(error: BaseException, directory: Path) -> bool:
 
 
 def is_failed_sync(error: BaseException) -> bool:
-    """Return whether `error` is a failed SQLite sync, after which the content of stable storage is unknown."""
+    """Return whether `error` reports a failed `fsync` in SQLite.
+
+    After that error, it is unknown which data reached the disk.
+    """
     return getattr(error, "sqlite_errorcode", None) in _FAILED_SYNCS
 
 
@@ -129,7 +132,10 @@ class DiskReserve:
         return True
 
     def refill(self) -> bool:
-        """Recreate the deleted reserve file if at least twice its size is free. Return whether that succeeded."""
+        """Try to recreate the reserve file, and return whether that succeeded.
+
+        The disk's free space must be at least twice the file's size.
+        """
         return free_bytes(self._path.parent) >= 2 * self.size_bytes and self.fill()
 
     def release(self) -> bool:
@@ -174,7 +180,7 @@ def free_bytes(directory: Path) -> int:
 
 
 def used_bytes(directory: Path) -> int:
-    """Return the disk space, in bytes, that the files directly in `directory` occupy.
+    """Return the disk space, in bytes, that the files in `directory` occupy. Subdirectories are not counted.
 
     This includes the file that reserves emergency space.
     """

@@ -1,4 +1,6 @@
-"""Detects damaged and lost data on a volume, with row checksums and a separate file that records the latest write.
+"""Detects damaged and lost data on a volume. Row checksums reveal damage.
+
+A separate file records the latest write, which reveals loss.
 
 Log entries that were written together are stored in one row (see `log_table.py`). The checksum of each such row
 continues the checksum of the previous row. A row that is modified, missing, moved or left over from an earlier log
@@ -66,7 +68,7 @@ def run_checksum(first: Index, batch: BatchNumber, summary: bytes, run: bytes, p
 
 
 def base_checksum(base: Index, term: Term, previous: Checksum) -> Checksum:
-    """Return the seed for the log's chained checksums after all entries are discarded.
+    """Return the initial checksum for a Raft log whose entries have all been discarded.
 
     The log restarts after index `base`.
 
@@ -81,7 +83,7 @@ def chunk_checksum(snapshot_id: int, offset: int, data: bytes) -> Checksum:
 
 
 def row_checksum(table: str, *fields: str | int | bytes | None) -> Checksum:
-    """Return the checksum of a row in one of the tables that have exactly one row, such as `hard_state`."""
+    """Return the checksum for the row of a single-row table, such as `hard_state`."""
     return Checksum(crc32(_encoder.encode((table, *fields))))
 
 
@@ -100,7 +102,9 @@ EMPTY_POSITION = DurablePosition(BatchNumber(0), NO_INDEX, Checksum(0))
 
 
 def describe_loss(found: DurablePosition, watermark: DurablePosition) -> str | None:
-    """Return a description of the data that the database has lost, or `None` if it has lost nothing.
+    """Check whether the database has lost writes. If so, return a text that says where the database ends.
+
+    Otherwise return `None`.
 
     `found` is the last write in the database, and `watermark` is the last write that was recorded in the separate
     watermark file. The description is meant for an error message.
@@ -137,7 +141,7 @@ def read_watermark(directory: Path) -> DurablePosition | None:
 
 
 def create_watermark(directory: Path) -> None:
-    """Create the file that records how far the database has been written, for a new volume.
+    """Create the watermark file of a new volume. That file records how far the database has been written.
 
     The file is created atomically. The caller must sync the directory afterwards.
     """
@@ -151,7 +155,7 @@ def create_watermark(directory: Path) -> None:
 
 
 def rename_earlier_watermark(directory: Path) -> None:
-    """Rename `raftq.mark` (volume format 1) to `raftq.watermark`, unless that file already exists.
+    """Rename `raftq.mark` (volume format 1) to `raftq.watermark`, unless `raftq.watermark` already exists.
 
     The caller must sync the directory afterwards.
     """

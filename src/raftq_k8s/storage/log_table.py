@@ -55,7 +55,7 @@ class RestoredLog(msgspec.Struct):
     term_starts: tuple[TermStart, ...]
     configurations: tuple[Entry, ...]
     batch: BatchNumber
-    """Sequence number of the transaction that wrote the last row of the log, or 0 if the log has no rows."""
+    """Sequence number of the database transaction that wrote the log's last row. 0 if the log has no rows."""
 
 
 def initial_log_start(incarnation: Incarnation) -> LogStart:
@@ -77,10 +77,15 @@ class LogTable:
         """Checksum of the last log row. The checksum of the next row continues from this value."""
         self.has_garbage = True
         self._cached_run: list[Entry] = []
-        """The entries of the most recently loaded row, cached because the next `load` usually continues there."""
+        """Cache of the log entries in the most recently loaded database row.
+
+        The next `load` usually starts in the same row.
+        """
 
     def read(self, tail_bytes: int) -> RestoredLog:
-        """Verify the checksums of the whole log, and return the part that a node needs in memory at startup.
+        """Read the log at startup and verify its checksums.
+
+        Return the newest entries in full, and a summary of the older ones.
 
         The newest rows are decoded up to a total of `tail_bytes`, and the last row always is. Raises `DamagedRecord`.
         """
@@ -170,7 +175,9 @@ class LogTable:
             yield from entries[max(0, first - begin) : last + 1 - begin]
 
     def append(self, logs: Sequence[Sequence[Entry]], batch: BatchNumber) -> list[Statement]:
-        """Return the SQL statements that append the lists of entries in `logs` to the log, as a single row.
+        """Return the SQL statements that append entries to the Raft log.
+
+        All lists in `logs` are merged into one database row.
 
         Existing entries from the first written index onwards are replaced. Raises `ValueError` if a write would leave a
         gap in the log.
@@ -192,7 +199,9 @@ class LogTable:
         return statements
 
     def compact(self, compaction: Compaction) -> list[Statement]:
-        """Discard the log up to `compaction.index`, and return the SQL statements that this requires, if any.
+        """Discard the log up to `compaction.index`.
+
+        Return the SQL statements that the caller must execute; the list may be empty.
 
         The discarded rows are deleted later by `delete_garbage`. The caller must store the updated `self.start` in the
         same transaction.
@@ -234,7 +243,7 @@ class LogTable:
         return row
 
     def _checksum_before(self, first: Index) -> Checksum:
-        """Return the checksum of the log row that precedes the row whose first entry has index `first`."""
+        """Return the checksum of the preceding log row. `first` is the index of the first entry in the current row."""
         if first == self.start.rows_after + 1:
             return self.start.previous_checksum
         row: tuple[Checksum] = self._connection.execute(
@@ -249,7 +258,9 @@ def _summary_of(run: Sequence[Entry]) -> RunSummary:
 
 
 def _term_starts_after(base: Index, starts: list[TermStart]) -> tuple[TermStart, ...]:
-    """Remove the compacted part of the log (up to index `base`) from `starts`, the first index of each term.
+    """Return `starts` without the terms that were compacted away.
+
+    `starts` lists the first log index of each term, and `base` is the last compacted index.
 
     A term that spans `base` is reported as starting at `base + 1`.
     """

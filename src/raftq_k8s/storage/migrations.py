@@ -64,7 +64,7 @@ def take_steps(connection: sqlite3.Connection) -> None:
 
 
 class _HardStateWithProcesses(msgspec.Struct, frozen=True, array_like=True):
-    """The legacy layout (volume format 1) of the `hard_state` row, which also listed the peers' processes."""
+    """The `hard_state` row as stored in volume format 1. It also lists the known peer processes."""
 
     term: Term
     vote: MemberId | None

@@ -1,4 +1,4 @@
-"""Inspects, copies and archives volumes that no process has open.
+"""Inspects, copies and archives volumes that are not in use.
 
 An inspection reads a copy of the files, because opening a database after a crash modifies it. A shared lock is held on
 the original while it is copied. The copy is refused if a process has the volume open, because a copy that is made
@@ -39,7 +39,9 @@ ARCHIVE_FOLDER = "archive"
 
 _FILES = (DATABASE_FILE, DATABASE_FILE + "-wal", WATERMARK_FILE, EARLIER_WATERMARK_FILE)
 _JOURNAL = "raftq.archiving"
-"""Name of the file that marks a volume as being archived. It contains the name of the destination folder.
+"""Name of the marker file that exists while a volume is being archived.
+
+The file contains the name of the destination folder.
 
 The file allows the move to be completed after a crash.
 """
@@ -98,7 +100,10 @@ def inspect_volume(directory: Path) -> VolumeReport:
 
 
 def owner_of_volume(directory: Path) -> VolumeOwner | None:
-    """Return the identity stored in a volume, or `None` if it is blank or unreadable. No file is modified."""
+    """Return the member and cluster to which a volume belongs. Return `None` if the volume is blank or unreadable.
+
+    No file is modified.
+    """
     path = directory / DATABASE_FILE
     try:
         with closing(sqlite3.connect(f"{path.resolve().as_uri()}?mode=ro&immutable=1", uri=True)) as connection:
@@ -125,7 +130,10 @@ def copied_volume(directory: Path) -> Iterator[Path]:
 
 @contextmanager
 def _locked(database: Path) -> Iterator[None]:
-    """Hold SQLite's read lock on the database file, so that no process can write to it during the `with` block."""
+    """Hold SQLite's read lock on the database file during the `with` block.
+
+    The lock keeps agents from opening the volume.
+    """
     # Imported here because Windows has no `fcntl`, and `raftq snapshot save` imports this module there too.
     import fcntl
 
@@ -237,7 +245,7 @@ def _inspect_log(
 
 @contextmanager
 def _collecting_problems(report: VolumeReport) -> Iterator[None]:
-    """Catch a database damage error in the `with` block, and add it to `report.problems` instead of raising it."""
+    """Catch errors in the `with` block that indicate a damaged database. Describe them in `report.problems`."""
     try:
         yield
     except DamagedRecord as damage:
@@ -261,7 +269,7 @@ def _describe_damage(error: Exception) -> str:
 
 
 def archive_volume(directory: Path, name: str) -> Path:
-    """Move a volume's files to a new folder in its `archive` directory, and return that folder.
+    """Move a volume's files to a new folder under `directory/archive`, and return that folder.
 
     The volume is blank afterwards. Raises `VolumeUnusable`.
     """
@@ -281,7 +289,7 @@ def finish_archiving(directory: Path) -> Path | None:
 
 
 def copy_to_archive(directory: Path, name: str) -> Path:
-    """Copy a volume's files to a new folder in its `archive` directory, and return that folder.
+    """Copy a volume's files to a new folder under `directory/archive`, and return that folder.
 
     Raises `VolumeUnusable` if the copy fails. The original files are never modified.
     """
@@ -326,7 +334,7 @@ def _finish_move(directory: Path, folder_name: str) -> Path:
 
 
 def _make_folder(folder: Path) -> None:
-    """Create `folder` and its parent, the `archive` directory, if they do not exist."""
+    """Create `folder` if it does not exist. Also create its parent (the `archive` directory) if necessary."""
     for each in (folder.parent, folder):
         if not each.exists():
             each.mkdir()
@@ -334,7 +342,10 @@ def _make_folder(folder: Path) -> None:
 
 
 def _unused_folder(directory: Path, name: str) -> Path:
-    """Return an unused path in the archive: `name`, or `name-2`, `name-3` and so on if that exists."""
+    """Return a path for a new folder in the `archive` directory.
+
+    Use `name` if it is free, and otherwise `name-2`, `name-3` and so on.
+    """
     folder, number = directory / ARCHIVE_FOLDER / name, 1
     while folder.exists():
         number += 1

@@ -1,4 +1,4 @@
-"""Sets and checks the permissions of a volume's files. Only their owner and their group may access them.
+"""Sets and checks the permissions of a volume's files. Access is limited to the files' owner and group.
 
 In a pod, that group is `fsGroup`. Group access lets a pod that runs as a different user take over the volume.
 Kubernetes does not always grant it: with `fsGroupChangePolicy: OnRootMismatch`, it corrects the files only if the
@@ -23,7 +23,9 @@ class VolumeAccessDenied(VolumeUnusable):
 
 
 def share_with_group(path: Path) -> None:
-    """Give the owner and the group read and write access to a new file or directory, and deny access to others.
+    """Set the mode of a new file or directory.
+
+    The owner and the group can read and write it; other users get no access.
 
     A file gets mode 0660. A directory gets mode 0770 and keeps its setgid bit. A failure is ignored, because some file
     systems do not support modes.
@@ -34,7 +36,7 @@ def share_with_group(path: Path) -> None:
 
 
 def check_access(directory: Path) -> None:
-    """Raise `VolumeUnusable` unless this process may read and write the directory and the files of the volume."""
+    """Check that this process may read and write the volume's directory and files. Raises `VolumeUnusable`."""
     try:
         is_directory = stat.S_ISDIR(directory.stat().st_mode)
     except FileNotFoundError:

@@ -1,4 +1,4 @@
-"""A `Volume` that stores a node's whole state as one value in storage that the application provides.
+"""A `Volume` that uses storage provided by the application. The node's whole state is stored as one value.
 
 The application supplies two coroutine functions, `persist` and `restore`. The value is JSON-compatible. Its fields
 `term`, `votedFor` and `data` are for human readers, and `raft` holds everything that a node must not forget. Every
@@ -71,11 +71,11 @@ class _PersistedState(msgspec.Struct, frozen=True, rename="camel"):
     snapshot: SnapshotMetadata | None
     snapshot_data: bytes
     data_index: Index
-    """Log index at which the stored copy of the document (the `data` field) was taken."""
+    """Index of the last log entry that is reflected in the stored document (`RaftPersistentData.data`)."""
 
 
 class _PersistedStateFormat1(msgspec.Struct, frozen=True, rename="camel"):
-    """The legacy layout (format 1) of `_PersistedState`. It stored the peers' known processes inside `hard_state`."""
+    """The legacy layout (format 1) of `_PersistedState`. It stores the peers' known processes inside `hard_state`."""
 
     format: int
     member: MemberId
@@ -274,7 +274,9 @@ def _completed(result: _T) -> "Future[_T]":
 
 
 def _decode(found: RaftPersistentData) -> _PersistedState:
-    """Decode and verify the state that the persist agent's `restore` returned, and convert it to the current format.
+    """Decode and verify the value that the persist agent's `restore` method returned.
+
+    Return the state in the current format.
 
     Raises `VolumeUnusable` if the value is malformed, is damaged or has a newer format.
     """

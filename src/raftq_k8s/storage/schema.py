@@ -83,8 +83,9 @@ class DamagedRecord(Exception):
 
 
 class VolumeOwner(msgspec.Struct, frozen=True):
-    """The member and cluster to which a volume belongs, with the volume's random ID and the number of times it was
-    opened.
+    """The member and cluster to which a volume belongs. `incarnation` is the volume's random ID.
+
+    `generation` counts how often the volume has been opened.
     """
 
     member: MemberId
@@ -94,7 +95,9 @@ class VolumeOwner(msgspec.Struct, frozen=True):
 
 
 class LogStart(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The position at which the Raft log starts after compaction, and the first database row that is still needed.
+    """Where the compacted Raft log starts.
+
+    It records both the log position and the first database row that is still needed.
 
     A row holds several entries and compaction keeps a row whole, so that row may begin before the log does. The log
     consists of the entries after index `base`. The row begins after index `rows_after`, which is at most `base`. Its
@@ -150,7 +153,7 @@ def is_damage(error: Exception) -> bool:
 
 
 def connect(path: Path) -> sqlite3.Connection:
-    """Open the SQLite database at `path`, and lock it exclusively for this process. Create it if it does not exist."""
+    """Open or create the SQLite database at `path`, and lock it exclusively for this process."""
     is_new = not path.exists() or path.stat().st_size == 0
     connection = sqlite3.connect(path, timeout=0, isolation_level=None)
     try:
@@ -204,7 +207,7 @@ def create_tables(connection: sqlite3.Connection, owner: VolumeOwner, base: LogB
 
 
 def is_blank(connection: sqlite3.Connection, path: Path) -> bool:
-    """Return whether the database has no tables, which means that the volume has never been used.
+    """Return whether the database has no tables, as on a new volume.
 
     Raises `VolumeUnusable` if the database belongs to another program or has a newer format.
     """
@@ -230,7 +233,10 @@ def read_format(connection: sqlite3.Connection) -> int:
 
 
 def read_latest_release(connection: sqlite3.Connection) -> str | None:
-    """Return the raftq version that last opened the volume, or `None` if none is recorded, as in version 0.1.0."""
+    """Return the raftq version that last opened the volume, or `None` if none is recorded.
+
+    Version 0.1.0 did not record itself.
+    """
     try:
         row = connection.execute("SELECT release FROM latest_release").fetchone()
     except sqlite3.OperationalError:  # no such table
@@ -239,7 +245,7 @@ def read_latest_release(connection: sqlite3.Connection) -> str | None:
 
 
 def write_latest_release() -> tuple[Statement, Statement]:
-    """Return the SQL statements that record the running raftq version as the last one to open the volume."""
+    """Return the SQL statements that store the running raftq version in the `latest_release` table."""
     return (
         ("CREATE TABLE IF NOT EXISTS latest_release (one INTEGER PRIMARY KEY CHECK (one = 1), release TEXT)", ()),
         ("INSERT OR REPLACE INTO latest_release VALUES (1, ?)", (release(),)),
@@ -312,7 +318,9 @@ def write_log_base(base: LogBase, batch: BatchNumber) -> Statement:
 
 
 def read_owner(connection: sqlite3.Connection, version: int = FORMAT_VERSION) -> tuple[VolumeOwner, BatchNumber]:
-    """Return the identity stored in the volume, and the sequence number of the transaction that wrote it.
+    """Read the `identity` row, which says to whom the volume belongs.
+
+    Return its content and the number of the transaction that wrote the row.
 
     `version` is the volume's format version. Raises `DamagedRecord`.
     """

@@ -58,7 +58,7 @@ class SnapshotTable:
             raise _damaged(metadata.index)
 
     def add(self, chunk: ReceivedChunk) -> list[Statement]:
-        """Return the statements that store a chunk.
+        """Return the SQL statements that store a snapshot chunk.
 
         A chunk at offset 0 starts a new snapshot. A chunk that does not directly follow the previous one is ignored.
         """
@@ -76,7 +76,7 @@ class SnapshotTable:
         return [(insert, (*key, data, integrity.chunk_checksum(*key, data)))]
 
     def finalize(self, metadata: SnapshotMetadata) -> None:
-        """Make the snapshot whose chunks were just added the current snapshot.
+        """Finish the snapshot whose chunks were stored with `add`. It replaces the current snapshot.
 
         The caller must store the updated `self.current` in the database. Raises `ValueError` if the chunks do not match
         `metadata`, or if the current snapshot is newer.

@@ -90,7 +90,10 @@ class SqliteVolume:
         """Number of bytes written since the free disk space was last measured."""
         self._space_changed: Callable[[DiskSpace], None] = lambda space: None
         self._lock = threading.Lock()
-        """Lock held while adding to the queue, so that nothing is queued after the request to close."""
+        """Lock that protects the storage thread's queue.
+
+        It ensures that no work is queued once `close` has been called.
+        """
         self._queue: _Queue | None = None
         self._thread: threading.Thread | None = None
 
@@ -192,7 +195,9 @@ class SqliteVolume:
                 failure = failure or self._attempt(lambda: self._maintain(database, pace, batch))  # noqa: B023
 
     def _wait_timeout_s(self, database: Database) -> float | None:
-        """Return how many seconds the storage thread may wait for work before cleanup or a disk space check is due.
+        """Return how long the storage thread may wait for work, in seconds.
+
+        After that time, it deletes obsolete rows or checks the disk space.
 
         Return `None` if it may wait indefinitely.
         """
@@ -201,7 +206,7 @@ class SqliteVolume:
         return SPACE_CHECK_S if self._space.free_bytes < PLENTY_BYTES else None
 
     def _maintain(self, database: Database, pace: GarbagePace, batch: _WorkBatch) -> None:
-        """Do the maintenance that is due after a batch of writes, or after an idle period.
+        """Do any database maintenance that is due. This runs after each batch of work and after each idle period.
 
         This may recreate the reserve file, checkpoint the database, delete some obsolete rows and measure the free
         space.
@@ -249,7 +254,7 @@ class SqliteVolume:
 def _failure(directory: Path, error: Exception) -> WriteFailed:
     if is_disk_full(error, directory):
         return DiskFull(
-            f"volume {directory} is full ({error}), and its reserved space is used up; free some space, then restart. "
+            f"volume {directory} is full ({error}), so a write failed; free some space, then restart. "
             "No acknowledged write is lost"
         )
     return WriteFailed(

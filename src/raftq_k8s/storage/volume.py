@@ -41,7 +41,10 @@ class WriteFailed(Exception):
 
 
 class DiskFull(WriteFailed):
-    """The disk is full, and even the reserved space is used up. Nothing is damaged: free some space, then restart."""
+    """A write failed because the disk is full, and the emergency reserve could not prevent the failure.
+
+    Nothing is damaged: free some space, then restart.
+    """
 
 
 PLENTY_BYTES = 1 << 30
@@ -56,9 +59,10 @@ class DiskSpace(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """
 
     is_full: bool = False
-    """Whether the disk is full, apart from the emergency space that is reserved for votes, deletions and compaction."""
+    """Whether the disk has no space for new data. Votes, deletions and compaction can still use the emergency reserve.
+    """
     free_bytes: int = PLENTY_BYTES
-    """Bytes available for new data, not counting the space that is reserved for a full disk.
+    """Bytes available for new data. The emergency reserve is normally not included.
 
     Once the disk is full, half of the reserved space is counted, so that a small snapshot can still be written.
     """
@@ -108,7 +112,7 @@ class Volume(Protocol):
         """Call `changed` now and whenever the disk space changes. The calls may come from any thread."""
 
     def close(self) -> None:
-        """Complete the queued writes and unlock the volume. This blocks, and is safe to call twice."""
+        """Complete the queued writes and unlock the volume. The call blocks. Calling it a second time is safe."""
 
 
 class VolumeState:
@@ -138,7 +142,10 @@ class VolumeState:
 
     @property
     def incomplete_snapshot(self) -> tuple[Index, int] | None:
-        """The log index and current size in bytes of the partly written snapshot, or `None` if there is none."""
+        """The partly written snapshot, as its log index and the bytes written so far.
+
+        `None` if no snapshot is being written.
+        """
         return (self._incomplete[0], len(self._incomplete[1])) if self._incomplete is not None else None
 
     def term_at(self, index: Index) -> Term | None:
@@ -217,7 +224,10 @@ class VolumeState:
 
 
 def entries_within(entries: Iterable[Entry], max_bytes: int) -> tuple[Entry, ...]:
-    """Return the longest prefix of `entries` that fits in `max_bytes`, but at least one entry if there is any."""
+    """Return the longest prefix of `entries` that fits in `max_bytes`.
+
+    The first entry is included even if it exceeds the limit.
+    """
     taken: list[Entry] = []
     size = 0
     for entry in entries:
