@@ -49,13 +49,13 @@ _WITHOUT_CLUSTER = ("agent", "run", "demo", "storage", "certs", "simulate", "ver
 """Commands that never connect to a cluster. Passing `--context` or another kubeconfig option to them is an error."""
 
 _FIND_AGENTS_THEMSELVES = ("raftq services create", "raftq adopt")
-"""Commands that connect to Kubernetes themselves, instead of using the shared connection to the agents.
+"""Commands that open their own connection to the Kubernetes API. The CLI does not look up the agents for them.
 
 `raftq services create` needs no agent. `raftq adopt` may use agents in any namespace.
 """
 
 _WITHOUT_PODS = "doctor"
-"""Name of the only cluster command that can run while the namespace has no agent pods."""
+"""Name of the command (`raftq doctor`) that still runs if the selected namespace has no agent pods."""
 
 
 if hasattr(typer.core.TyperOption, "display_type_rich"):
@@ -86,7 +86,7 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def load_application(command: str = "") -> typer.Typer:
-    """Build the typer application, and import only the module that defines `command`.
+    """Build the typer application. To start faster, import only the module that defines `command`.
 
     If `command` is empty or unknown, all command modules are imported.
     """
@@ -118,7 +118,7 @@ def _without_options(arguments: Sequence[str]) -> Sequence[str]:
 
 
 def cluster_options_first(application: Any, arguments: Sequence[str]) -> list[str]:
-    """Return the arguments with kubeconfig options such as `--namespace` moved in front of the command name.
+    """Move kubeconfig options such as `--namespace` in front of the command name. Return the reordered arguments.
 
     This lets users put these options anywhere, as with kubectl. An option is not moved if the command defines its own
     option of that name.
@@ -170,7 +170,7 @@ _CLUSTER_OPTIONS = (
 )
 """The global options that select a cluster from the kubeconfig. Each of them takes a value."""
 _CLIENT_OPTIONS = ("--server", "--token-file", "--json")
-"""The options shared by all commands that connect to a running cluster (see `client_options.py`)."""
+"""Common options of the commands that connect to a running cluster (see `client_options.py`)."""
 _PANEL = "Options for connecting through your kubeconfig"
 
 

@@ -42,7 +42,7 @@ commands = typer.Typer()
 
 
 class LoadFailed(Exception):
-    """The server rejected the benchmark's requests."""
+    """The benchmark could not run, because requests failed or the server was unreachable."""
 
 
 class ServerUnreachable(LoadFailed):
@@ -215,8 +215,8 @@ async def fill(server: Server, requests: Sequence[Request]) -> None:
         if not server.authorization:
             hint = f"if the agent requires an API token, pass --token-file FILE; also {hint}"
         raise LoadFailed(
-            f"cannot write the benchmark's keys: {server.host}:{server.port} rejected {result.failed} of "
-            f"{len(requests)} requests ({hint})"
+            f"cannot write the benchmark's keys: {result.failed} of {len(requests)} requests to "
+            f"{server.host}:{server.port} failed ({hint})"
         )
 
 
@@ -246,7 +246,7 @@ async def load(server: Server, requests: Iterator[Request], clients: int, second
 
 
 def _reason(error: OSError) -> str:
-    """Return the error message of the operating system or DNS resolver, without the text that asyncio adds."""
+    """Return the message of the operating system or DNS resolver for `error`. Leave out the text that asyncio adds."""
     if isinstance(error, socket.gaierror) or not error.errno:
         return error.strerror or str(error)
     return os.strerror(error.errno)

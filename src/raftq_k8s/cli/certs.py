@@ -82,7 +82,7 @@ def certs(
 
 
 def _certificate_names(members: Sequence[str], service: str, namespace: str) -> dict[str, list[str]]:
-    """Return the DNS names for each certificate, keyed by its directory name. Raises `typer.BadParameter`."""
+    """Map the directory name of each certificate to its DNS names. Raises `typer.BadParameter`."""
     if bool(service) != bool(namespace):
         raise typer.BadParameter("--service and --namespace must be used together")
     zone = f"{service}.{namespace}.svc" if service else ""

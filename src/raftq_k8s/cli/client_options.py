@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 def _parse_path(text: str) -> Path | None:
-    """Parse a path without its surrounding whitespace, or return `None` if the text is blank."""
+    """Strip the surrounding whitespace from `text`, and return it as a path. Return `None` if `text` is blank."""
     return Path(trim(text)) if trim(text) else None
 
 
@@ -105,12 +105,18 @@ def reachable_address(host: str, port: int) -> tuple[str, int]:
 
 
 def find_token(token_file: Path | None) -> Path | str | None:
-    """Return the path `token_file` if given, or else the API token in RAFTQ_TOKEN. Return `None` if neither is set."""
+    """Return the source of the API token: the path `token_file` if it is set, or else the token in RAFTQ_TOKEN.
+
+    Return `None` if neither is set.
+    """
     return token_file or current_token(os.environ.get("RAFTQ_TOKEN", "")) or None
 
 
 def make_client(servers: list[str] | None, token_file: Path | None, timeout_s: float = CALL_TIMEOUT_S) -> Client:
-    """Create a client for `servers`, or for the local agent if there are none. Raises `typer.BadParameter`."""
+    """Create a client for `servers`. If `servers` is empty, use the agent on this machine.
+
+    Raises `typer.BadParameter` for an invalid address or API token.
+    """
     try:
         for each in servers or ():
             if _remote is not None and not _remote.has_pod(urlsplit(normalize_endpoint(each)).hostname or ""):
@@ -128,7 +134,7 @@ def make_transport(token_file: Path | None) -> HttpTransport:
 def client_command(
     *, timeout_s: float = CALL_TIMEOUT_S, first_server: bool = False
 ) -> Callable[[Callable[..., Awaitable[int | None]]], Callable[..., None]]:
-    """Return a decorator that turns a coroutine into a command with the options --server, --token-file and --json.
+    """Return a decorator that turns a coroutine into a CLI command. It adds --server, --token-file and --json.
 
     The coroutine is called with the client, the value of --json, and the command's own options. It returns the exit
     code. `timeout_s` applies to each client call. If `first_server` is true, only the first --server is used.
@@ -169,7 +175,10 @@ def switched_on_or(advice: str) -> Iterator[None]:
 
 
 def run_work(resource: AbstractAsyncContextManager[Any], work: Callable[[], Awaitable[int | None]]) -> int:
-    """Open `resource` (usually a client), run `work`, print any error, and return the exit code."""
+    """Run `work` inside the context manager `resource` (usually a client), and return the exit code.
+
+    Client errors and output errors are printed instead of raised.
+    """
     try:
         return asyncio.run(_run_until_signal(resource, work)) or 0
     except ClientError as error:
@@ -212,7 +221,7 @@ async def _run_until_signal(
 
 
 def _fail_with(error: ClientError) -> int:
-    """Print a client error with advice on how to fix it, and return the exit code."""
+    """Print a client error, and return the matching exit code. For common errors, add advice on how to fix them."""
     match error:
         case errors.Unreachable(response_timed_out=True):
             return fail(f"{error}; the cluster may have no leader, so run raftq doctor", Exit.UNAVAILABLE)
@@ -232,7 +241,7 @@ def _fail_with(error: ClientError) -> int:
 
 
 def refuse_group_options(context: typer.Context) -> None:
-    """Raise `BadParameter` if an option such as `--server` is placed before the subcommand instead of after it."""
+    """Raise `BadParameter` if an option such as `--server` precedes the subcommand. Options must follow it."""
     for parameter in context.command.params:
         source = context.get_parameter_source(parameter.name or "")
         if source is not None and source.name == "COMMANDLINE":

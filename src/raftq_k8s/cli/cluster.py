@@ -12,7 +12,7 @@ from raftq_k8s.cli.output import Exit, Panel, confirm, fail, format_milliseconds
 from raftq_k8s.client import AgentStatus, Client, ClientError, MemberInfo
 
 _CHANGE_TIMEOUT_S = 15.0
-"""Seconds to wait for a membership change or a leadership transfer, including the time for members to catch up."""
+"""Timeout, in seconds, of a command that removes or promotes a member, or that transfers leadership."""
 _RESTART_TIMEOUT_S = 60.0
 _POLL_INTERVAL_S = 0.2
 
@@ -155,7 +155,7 @@ async def resume(client: Client, as_json: bool) -> None:
 
 _RECOVER_CONSEQUENCE = """This agent will become the only member of a new cluster, with the data it has now.
  Committed writes that it has not received will be lost. Make sure that the other members are
- stopped or have empty volumes. They can rejoin later, but not with their old data."""
+ stopped or have empty volumes. They can rejoin later with empty volumes."""
 _JOIN_CONSEQUENCE = """This agent will archive the contents of its volume and join the cluster with an empty volume.
  Data that exists only on this volume will not be copied to that cluster."""
 
@@ -222,7 +222,7 @@ async def recover(
 
 
 def _facts(status: AgentStatus) -> tuple[str, str]:
-    """Return two lines about the agent's state, to show before the user confirms a recovery."""
+    """Return two lines that describe the agent's Raft state. They are shown in the prompt of `raftq recover`."""
     no_leader = f"no leader for {format_seconds(status.leaderless_ms / 1000)}"
     leader = no_leader if status.leader is None else f"leader {status.leader}"
     return (

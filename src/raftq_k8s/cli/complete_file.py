@@ -1,4 +1,4 @@
-"""Atomic file writes, so that a partial backup never appears under its final name or replaces a good backup."""
+"""Atomic file writes for backups. A file gets its final name only when it is complete."""
 
 import os
 import stat
@@ -11,7 +11,10 @@ from typing import BinaryIO, Final
 
 _SUFFIX: Final = ".incomplete"
 _FORGOTTEN_S: Final = 3600.0
-"""Seconds without a modification after which a temporary file counts as abandoned and is deleted."""
+"""Age, in seconds since its last modification, at which a temporary file counts as abandoned.
+
+Abandoned files are deleted when the same path is written again.
+"""
 
 
 @contextmanager

@@ -262,7 +262,7 @@ def _fields(value: Value) -> dict[str, Any]:
 
 
 def _printable(key: str) -> str:
-    """Return the key for display, JSON-escaped if it has control characters that could affect the terminal."""
+    """Return the key for display in a terminal. If it has unprintable characters, return it as a JSON string."""
     return key if key.isprintable() else json.dumps(key)
 
 
@@ -287,8 +287,5 @@ def _read_json(argument: str) -> msgspec.Raw:
     except (msgspec.DecodeError, RecursionError) as error:
         reason = str(error).removeprefix("JSON is malformed: ")
         start = text[:60].decode(errors="replace")
-        hint = (
-            "to read JSON from a file, pass it on standard input with - < FILE; only raftq data put accepts a "
-            "plain string, with --text"
-        )
+        hint = "to read JSON from a file, use - < FILE; to store a plain string, use raftq data put --text"
         raise typer.BadParameter(f"{start!r} is not valid JSON: {reason} ({hint})") from None

@@ -33,7 +33,7 @@ from raftq_k8s.node.status import NodeStatus, RaftRole
 
 _WRITERS = 4
 _WRITE_PAUSE_S = 0.01
-"""Seconds for which each writing client pauses after an acknowledged put, to keep the CPU load moderate."""
+"""Seconds that each demo client sleeps after an acknowledged put. The pause limits the CPU load."""
 _FAILOVER_TIMEOUT_S = 15.0
 _POLL_INTERVAL_S = 0.1
 _RATE_INTERVAL_S = 0.125
@@ -48,7 +48,7 @@ commands = typer.Typer()
 
 
 def _whole_number(minimum: int, maximum: int) -> Callable[[str], int]:
-    """Return a parser for integers from `minimum` to `maximum`. Its error message shows the value and both limits."""
+    """Return a function that parses an integer option, and rejects values outside `minimum` to `maximum`."""
 
     def parse(value: str | int) -> int:
         text = str(value)  # typer parses the default, too
@@ -137,7 +137,7 @@ class DemoReport(msgspec.Struct, frozen=True):
 
 
 class DemoState:
-    """The state of a running demo, which is drawn in the terminal."""
+    """The state of a running demo, such as the status of each agent and the results of the writes."""
 
     def __init__(self, cluster: LocalCluster, kills_planned: int) -> None:
         self.cluster = cluster

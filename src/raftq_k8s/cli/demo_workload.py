@@ -15,7 +15,7 @@ from raftq_k8s.cli.local_cluster import LocalAgent
 from raftq_k8s.client.http import HttpResponse, NoResponse, RequestNotSent
 
 _PUT_TIMEOUT_S = 8.0
-"""Seconds to wait for the response to a put. This is longer than the agent's own timeout for the write."""
+"""Seconds to wait for the response to a put. The value exceeds the agent's own write timeout."""
 
 
 class Ledger:
@@ -25,7 +25,7 @@ class Ledger:
     """
 
     def __init__(self, name: str = "put", keys: int | None = None) -> None:
-        """Create an empty ledger. The keys that it writes start with `name`.
+        """Create an empty record of puts. `name` is the prefix of every key that `put` writes.
 
         If `keys` is set, only that many different keys are used, so that an endless run does not fill the agents'
         storage. The ledger then records only the latest put for each key.
@@ -38,7 +38,7 @@ class Ledger:
         self.acknowledged: dict[str, int] = {}
         """The revision of each acknowledged put, by key."""
         self.unknown = 0
-        """Number of puts that got no response or status 504, and so may or may not have been applied."""
+        """Number of puts that may or may not have been applied. They got status 504 or no response."""
         self.rejected = 0
         self.already_present: set[str] = set()
         """Keys that already existed when the client wrote them.
@@ -93,7 +93,7 @@ async def write_continuously(agents: Sequence[LocalAgent], ledger: Ledger, first
 
 
 async def first_accepting_agent(agents: Sequence[LocalAgent], ledger: Ledger, timeout_s: float) -> LocalAgent | None:
-    """Keep sending writes to all agents, and return the first agent that acknowledges one. Return `None` on timeout."""
+    """Send puts to all agents until one of them acknowledges a put. Return that agent, or `None` on timeout."""
 
     async def put_until_accepted(agent: LocalAgent) -> LocalAgent:
         while True:

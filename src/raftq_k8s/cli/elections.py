@@ -1,4 +1,4 @@
-"""`raftq elections`: lists singletons and their standbys, moves them, and releases their elections."""
+"""`raftq elections`: lists singletons, moves a singleton to another pod, or lets a standby replace a lost one."""
 
 from collections.abc import Callable
 from typing import Annotated
@@ -24,7 +24,7 @@ from raftq_k8s.client import Client
 from raftq_k8s.programs.election_status import ElectionList, ElectionStatus
 
 _SILENT_MS = 3000.0
-"""Milliseconds without a heartbeat from a singleton's pod after which `raftq elections` shows a warning."""
+"""Milliseconds that a singleton's pod may send no heartbeat before `raftq elections` shows a warning."""
 MOVE_TIMEOUT_S = 60.0
 """Seconds that `raftq elections move` waits for the singleton to stop and to start in another pod."""
 
@@ -80,7 +80,7 @@ async def move(
             "--namespace",
             "-n",
             metavar="NAME",
-            help="Namespace of the election, if its name exists in several namespaces.",
+            help="Namespace of the election. Needed if several namespaces have an election with this name.",
         ),
     ] = None,
 ) -> None:
@@ -104,12 +104,12 @@ async def release(
             "--namespace",
             "-n",
             metavar="NAME",
-            help="Namespace of the election, if its name exists in several namespaces.",
+            help="Namespace of the election. Needed if several namespaces have an election with this name.",
         ),
     ] = None,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
 ) -> int:
-    """Allow a standby to start, after you have made sure that a singleton with --on-outage keep has stopped.
+    """Let a standby take over from a lost singleton that uses --on-outage keep.
 
     [bold]Warning:[/] This command cannot check whether the program has stopped.
     If it is still running, two instances will run at the same time. First make
@@ -145,7 +145,10 @@ def _silence(election: ElectionStatus) -> str:
 
 
 def _essentials(found: ElectionList) -> object:
-    """Return the fields whose change makes `raftq elections --watch` print again when its output is not a terminal."""
+    """Return the fields that `raftq elections --watch` compares to detect a change.
+
+    Piped output is printed again only if one of these fields changes.
+    """
     return [(each.namespace, each.name, each.token, each.problem, bool(each.waiting)) for each in found.elections]
 
 
@@ -162,10 +165,7 @@ def draw(found: ElectionList) -> RenderableType:
     if problems:
         parts += [Text(), problem_paragraphs(problems)]
     if earlier := sorted({pod for each in found.elections for pod in each.earlier_wrappers}):
-        parts += [
-            Text(),
-            Text(f"pods that use an older version of raftq run than the agents: {', '.join(earlier)}", "dim"),
-        ]
+        parts += [Text(), Text(f"raftq run is older than the agents in these pods: {', '.join(earlier)}", "dim")]
     return Padding(Group(*parts), (1, 1), expand=False)
 
 

@@ -21,18 +21,18 @@ from raftq_k8s.client import Client, ClientError, Failover
 from raftq_k8s.node.status import TransferCause
 
 _ATTEMPTS = 5
-"""Maximum number of times that `--watch` fetches the history while waiting for a new leader to appear in it.
+"""Maximum number of times that `raftq history --watch` fetches the history after a leader change.
 
 A member may announce a new leader just before it records the change. If all attempts fail, the change is printed
 together with the next one.
 """
 _ATTEMPTS_FOR_CAUSE = 3
-"""Number of times that `--watch` fetches the history while waiting for the cause of a leadership transfer.
+"""Number of attempts that `raftq history --watch` makes to find the cause of a leadership transfer.
 
 After that, the transfer is printed without its cause.
 """
 _RETRY_S = 0.1
-"""Seconds by which the delay between attempts to fetch the history grows with each attempt."""
+"""Step, in seconds, of the linear back-off between attempts to fetch the leader history."""
 
 commands = typer.Typer()
 
@@ -80,7 +80,7 @@ async def watch_failovers(client: Client, as_json: bool) -> None:
 
 
 async def _print_later(client: Client, last_term: int, as_json: bool, *, needs_cause: bool) -> int:
-    """Print the leader changes whose term is higher than `last_term`, and return the highest term printed so far.
+    """Print the leader changes after the Raft term `last_term`. Return the highest term printed so far.
 
     If `needs_cause` is true, the newest change is held back if it is a transfer without a recorded cause. Raises
     `ClientError`.
@@ -108,7 +108,7 @@ _REASONS = {
 
 
 def describe_reason(failover: Failover) -> str:
-    """Return a short description of why the leader changed. Codes that this version does not know are shown as is."""
+    """Return a short description of why the leader changed. An unknown reason code is shown unchanged."""
     if failover.cause is None:
         return _REASONS.get(failover.reason, failover.reason)
     cause = next((each.description for each in TransferCause if each == failover.cause), failover.cause)

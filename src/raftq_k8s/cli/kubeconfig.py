@@ -110,7 +110,10 @@ class _File(msgspec.Struct, frozen=True, rename="kebab"):
 
 
 class ClusterAccess(msgspec.Struct, frozen=True):
-    """A Kubernetes cluster and the user to connect as. Paths are absolute or relative to the working directory."""
+    """The Kubernetes cluster, user and namespace to use for API requests.
+
+    File paths in these settings are absolute or relative to the working directory.
+    """
 
     cluster: Cluster
     user: User
@@ -225,7 +228,7 @@ def _first_of_each_name(entries: Iterable[tuple[str, T]]) -> dict[str, T]:
 
 
 def _choose(kind: str, name: str, entries: Mapping[str, T]) -> T:
-    """Return the cluster or user entry called `name`. Raises `KubernetesError` if there is none."""
+    """Return the kubeconfig's cluster or user entry with the given name. Raises `KubernetesError` if it is missing."""
     if name not in entries:
         raise KubernetesError(f"the kubeconfig has no {kind} named {name}")
     return entries[name]

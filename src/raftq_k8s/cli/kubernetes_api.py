@@ -1,4 +1,4 @@
-"""A Kubernetes API client that supports a kubeconfig's contexts, plugins, certificates and proxies, as kubectl does."""
+"""A Kubernetes API client for the CLI. Like kubectl, it takes its server, credentials and proxy from a kubeconfig."""
 
 import asyncio
 import socket
@@ -45,7 +45,7 @@ class AccessDenied(RequestRefused):
 
 
 class KubernetesApi:
-    """A Kubernetes API client, used as an async context manager within a single event loop.
+    """A client for the Kubernetes API. Use it as an async context manager, in one event loop.
 
     It sends credentials only over HTTPS or to a loopback address.
     """
@@ -143,7 +143,8 @@ class KubernetesApi:
         return await self._ask(path, HTTPStatus.OK, query, changed, method="PUT")
 
     async def delete(self, path: str, uid: str) -> None:
-        """Delete the object at `path`, but only if its UID is `uid`. Raises `KubernetesError`.
+        """Delete the object at `path` if its UID is `uid`. Raises `KubernetesError` if the UID differs or the call
+        fails.
 
         Kubernetes deletes the object's dependents in the background.
         """
@@ -153,7 +154,7 @@ class KubernetesApi:
     async def allows(
         self, namespace: str, verb: str, subresource: str = "", *, resource: str = "pods", group: str = ""
     ) -> bool:
-        """Return whether this account has an RBAC permission. Raises `KubernetesError`."""
+        """Ask the API server whether the current user may perform `verb` on a resource. Raises `KubernetesError`."""
         attributes = {
             "namespace": namespace,
             "verb": verb,

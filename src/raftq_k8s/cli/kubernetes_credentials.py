@@ -218,7 +218,7 @@ def _describe_cluster(cluster: Cluster) -> dict[str, Any]:
 
 
 def _load_auth_provider(access: ClusterAccess) -> Callable[[], str]:
-    """Load the kubeconfig user's `auth-provider`, and return a function that gives the current Authorization header.
+    """Load the kubeconfig user's `auth-provider`. Return a function that produces the current Authorization header.
 
     The `kubernetes` package refreshes OpenID Connect tokens and stores them in the kubeconfig. Raises
     `KubernetesError`.

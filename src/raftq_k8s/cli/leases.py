@@ -53,7 +53,10 @@ async def _fetch(client: Client) -> LeaseList:
 
 
 def _essentials(found: LeaseList) -> object:
-    """Return the fields whose change makes `raftq leases --watch` print again when its output is not a terminal."""
+    """Return the fields that `raftq leases --watch` compares to detect a change.
+
+    Piped output is printed again only if one of these fields changes.
+    """
     return [(each.full_name, each.holder, each.last, each.problem, each.advice) for each in found.leases]
 
 
@@ -68,7 +71,7 @@ def draw(found: LeaseList) -> RenderableType:
 
 
 def _describe(each: LeaseStatus) -> str | None:
-    """Return the note to show below the table for a Lease, or `None` if there is nothing to report.
+    """Return the note about a Lease that `raftq leases` prints below its table, or `None` if there is no note.
 
     A current problem takes priority. Next comes the reason why the Lease last expired, and then any advice.
     """

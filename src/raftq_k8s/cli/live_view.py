@@ -28,7 +28,7 @@ class LiveView(NamedTuple, Generic[_View]):
     fetch: Callable[[], Awaitable[_View]]
     draw: Callable[[_View], RenderableType]
     essentials: Callable[[_View], object]
-    """Function that picks the important fields of a result. Piped output is printed again only when they change."""
+    """Function that extracts the fields that `--watch` compares. Piped output is printed again only if they change."""
 
     async def watch(self, *, as_json: bool) -> None:
         """Refresh the output once per second until cancelled.

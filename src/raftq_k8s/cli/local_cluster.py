@@ -50,10 +50,10 @@ class LocalAgent:
         self.http_port = http_port
         self.process: subprocess.Popen[bytes] | None = None
         self.may_end = False
-        """Whether the process is expected to exit. If not, `LocalCluster.check` reports its exit as a failure."""
+        """Whether the agent is expected to exit. `LocalCluster.check` reports an unexpected exit as a failure."""
         self.arguments = [*arguments]
         self.command_prefix: list[str] = []
-        """Arguments to put in front of the agent's command line, for example to run it in a network namespace."""
+        """Prefix for the agent's command line, such as a command that enters a network namespace."""
         self._http: HttpTransport | None = None
 
     @property

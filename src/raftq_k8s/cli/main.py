@@ -23,7 +23,10 @@ _NEEDS_POSIX = (
 
 
 _NOT_ON_WINDOWS = {"fcntl", "resource", "uvloop"}
-"""Python modules that do not exist on Windows. A failure to import one is reported as "requires Linux or macOS"."""
+"""Python modules that do not exist on Windows.
+
+If one cannot be imported, the CLI reports that the command requires Linux or macOS.
+"""
 
 
 def main() -> None:

@@ -44,7 +44,7 @@ _BROKEN_PIPE = 141
 """The exit code that shells report for a process killed by SIGPIPE."""
 _OUTPUT_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
 _PIPE_WIDTH = 240
-"""Line width, in characters, for tables and other formatted output when standard output is not a terminal."""
+"""Width, in characters, of tables and other formatted output that is piped or redirected."""
 
 _UNLIMITED_WIDTH = 10_000
 
@@ -53,11 +53,11 @@ _SECONDS = (("d", 86_400, "h", 3_600), ("h", 3_600, "min", 60), ("min", 60, "s",
 
 _SIGNS = {"●": "*", "✓": "+", "✗": "x", "→": "->", "·": "-", "…": "...", "━": "="}
 _SIGNS |= dict(zip("▁▂▃▄▅▆▇█", "12345678", strict=True))
-"""ASCII replacements for symbols that the terminal cannot encode. Other such characters are printed as `?`."""
+"""ASCII replacements for symbols that the terminal cannot encode. A symbol without an entry is printed as `?`."""
 
 
 def allow_any_encoding() -> None:
-    """Make a terminal without UTF-8 print replacement characters instead of raising encoding errors."""
+    """Prevent encoding errors on output streams that do not use UTF-8. Unsupported characters are replaced."""
     codecs.register_error("raftq.signs", _replace_signs)
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper) and not codecs.lookup(stream.encoding).name.startswith("utf"):
@@ -97,7 +97,7 @@ def broken_pipe_exit_code() -> int:
 
 
 def fail_to_print(error: OSError) -> int:
-    """Report a failure to write to standard output, such as a full disk, and return the exit code.
+    """Report that standard output could not be written, for example because the disk is full. Return the exit code.
 
     Any other kind of `OSError` is raised again.
     """
@@ -133,7 +133,7 @@ Markup and emoji codes are disabled, because IPv6 addresses can look like both.
 
 
 def show(picture: RenderableType) -> None:
-    """Print a rich renderable: in colour on a terminal, and as plain text of up to 240 columns otherwise."""
+    """Print a rich renderable. A terminal gets colours, and a pipe or file gets plain text up to 240 columns wide."""
     if sys.stdout.isatty():
         plain_console().print(picture)
     else:
@@ -217,7 +217,7 @@ def format_milliseconds(duration_ms: float | None) -> str:
 
 
 def format_seconds(duration_s: float) -> str:
-    """Format a duration with at most two units, such as `0.29 s`, `45 s` or `3 h 12 min`."""
+    """Format a duration as in `0.29 s`, `45 s` or `3 h 12 min`. The result has at most two units."""
     if duration_s < 10:
         return f"{duration_s:.2g} s" if duration_s >= 0.01 else "0 s"
     whole = round(duration_s)

@@ -1,4 +1,4 @@
-"""Local HTTP servers that give read-only access to the agents when the user lacks permission to forward ports.
+"""Local HTTP servers that give read-only access to the agents. They are used if the user may not forward ports.
 
 Each server listens on a loopback port and takes the place of one agent pod.
 """
@@ -23,7 +23,7 @@ _NOT_READABLE = "to read from the agents, your Kubernetes account needs permissi
 
 
 async def read(api: KubernetesApi, namespace: str, pod: str, port: int) -> int:
-    """Start a loopback server that relays GET requests to a pod through `pods/proxy`, and return its port."""
+    """Start a loopback HTTP server, and return its port. The server relays GET requests to a pod via `pods/proxy`."""
 
     async def answer(request: web.BaseRequest) -> web.StreamResponse:
         if ".." in request.raw_path.partition("?")[0].split("/"):  # `..` would escape the pod's proxy path

@@ -79,7 +79,7 @@ async def _receive(channels: aiohttp.ClientWebSocketResponse, writer: asyncio.St
 
 
 async def _refuse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, reason: str) -> None:
-    """Send the local client a 503 response with `reason` as its detail. The client then tries another pod."""
+    """Send the local client a 503 response with `reason` as its detail. The client can then try another pod."""
     body = describe_problem(reason)
     head = "HTTP/1.1 503 Unavailable\r\nContent-Type: application/problem+json\r\nConnection: close\r\n"
     with suppress(ConnectionError):

@@ -36,7 +36,10 @@ commands = typer.Typer()
 
 
 def parse_listen(text: str) -> HostPort:
-    """Parse `HOST:PORT`, with an IPv6 host in brackets, or `:PORT` for all addresses. Raises `ValueError`."""
+    """Parse a listen address of the form `HOST:PORT`. Raises `ValueError` if it is invalid.
+
+    An IPv6 host must be in brackets. `:PORT` means all addresses.
+    """
     host, colon, port = text.rpartition(":")
     if not colon or not port.isdecimal() or int(port) > 65535 or (":" in host and not host.startswith("[")):
         raise ValueError(f"{text!r} must have the form HOST:PORT")
@@ -100,7 +103,7 @@ class LeaderChanged(_Event, frozen=True, tag="leader-changed"):
     host: str
     port: int
     ended: int
-    """Number of connections to the previous leader that were closed."""
+    """Number of client connections that the proxy closed because of this leader change."""
 
 
 class LeaderUnknown(_Event, frozen=True, tag="leader-unknown"):
@@ -143,7 +146,7 @@ def print_event(event: ProxyEvent) -> None:
 
 class Proxy:
     def __init__(self, wait_s: float, report: Report = log_event) -> None:
-        """Create a proxy in which a new connection waits up to `wait_s` seconds for a leader."""
+        """Create the proxy. `wait_s` is how many seconds a new connection may wait for a reachable leader."""
         self._wait_s = wait_s
         self.report = report
         self._leader: HostPort | None = None
@@ -234,7 +237,7 @@ async def _copy(source: asyncio.StreamReader, sink: asyncio.StreamWriter) -> Non
 
 
 async def follow_leader(proxy: Proxy, client: Client, port: int) -> None:
-    """Watch for leader changes until cancelled, and make `proxy` forward to `port` on the current leader's host."""
+    """Keep `proxy` forwarding to `port` on the current leader's host. This runs until it is cancelled."""
     while True:
         try:
             async for leader in client.watch_leader():

@@ -35,14 +35,14 @@ _NAME = "app.kubernetes.io/name"
 _RELEASE = "app.kubernetes.io/instance"
 _AGENT_CONTAINER = "agent"
 _TOKEN_FOLDERS = ("/etc/raftq/token", "/etc/raftq/auth")
-"""Directories in which an agent pod may mount the Secret with the API token, in search order.
+"""Directories of an agent pod in which the API token may be mounted. The CLI checks them in this order.
 
 The first is for a Secret that the user supplies, and the second for the chart's own Secret.
 """
 
 Pod = dict[str, Any]
 Listen: TypeAlias = Callable[[str, int], Coroutine[Any, Any, int]]
-"""Type of a function that makes a pod's port available on a loopback port, and returns the local port number."""
+"""Type of a function that exposes a port of a pod on this machine. The function returns the local port number."""
 T = TypeVar("T")
 
 
@@ -51,7 +51,7 @@ class NoPods(KubernetesError):
 
 
 class _ApiThread:
-    """A background thread with its own event loop, in which the Kubernetes API client runs.
+    """A background thread that runs the Kubernetes API client in a separate event loop.
 
     This keeps the client and its forwarded ports open while a command starts and stops other event loops.
     """
@@ -219,7 +219,7 @@ class RemoteCluster(AbstractResolver):
         return None
 
     def has_pod(self, host: str) -> bool:
-        """Return whether `host` is an agent pod's name, or its DNS name such as `POD.SERVICE.NAMESPACE.svc`."""
+        """Return whether `host` refers to an agent pod. It may be a pod name or a DNS name that starts with one."""
         pod, *rest = host.split(".")
         if rest[1:2] not in ([], [self._namespace]):
             return False
@@ -265,7 +265,7 @@ def _is_ready(pod: Pod) -> bool:
 
 
 def _is_agent_ready(pod: Pod) -> bool:
-    """Return whether the pod's agent is ready. This can be true while another container keeps the pod unready."""
+    """Return whether the pod's agent container is ready, even if another container keeps the pod unready."""
     containers = pod["status"].get("containerStatuses") or ()
     conditions = {each["type"]: each["status"] for each in pod["status"].get("conditions") or ()}
     # When a node is lost, Kubernetes changes only the pod's Ready condition, and the containers still look ready.
@@ -281,7 +281,7 @@ def _label_key(pod: Pod) -> str:
 
 
 def _describe(pods: list[Pod]) -> ClusterView:
-    """Build a view of the cluster from only the pods' labels, annotations and status."""
+    """Build a view of the cluster from the Kubernetes Pod objects. No agent is contacted."""
     members = tuple(map(_describe_pod, pods))
     leaders = tuple(member.name for member in members if member.label == "leader")
     annotations = [pod["metadata"].get("annotations") or {} for pod in pods]

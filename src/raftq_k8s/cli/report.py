@@ -62,7 +62,7 @@ _CONTENTS = {
                 metrics, non-default settings, and recent log lines
 """,
 }
-"""Lines for the table of contents in the archive's README.txt, keyed by the file or directory that they describe."""
+"""Table of contents for the report's README.txt. It maps each file or directory to its description."""
 
 commands = typer.Typer()
 
@@ -144,7 +144,7 @@ async def collect(servers: list[str] | None, token_file: Path | None) -> dict[st
 
 
 async def _name_servers(client: Client, servers: list[str]) -> dict[str, str]:
-    """Return the server URLs keyed by member name. If a server's status cannot be read, its address is the key."""
+    """Map each server's member name to its URL. If the name cannot be fetched, use the server's address as the key."""
     addresses: dict[str, str] = {}
     for server in map(normalize_endpoint, servers):
         try:
@@ -207,7 +207,7 @@ _PATTERNS = (
 
 
 def without_secrets(text: str, secrets: Collection[str]) -> str:
-    """Return `text` with the given `secrets`, and anything that resembles a secret, redacted.
+    """Redact `text`, and return the result. This removes the given `secrets` and patterns such as `password=...`.
 
     The patterns are deliberately broad, so harmless text may be redacted too.
     """

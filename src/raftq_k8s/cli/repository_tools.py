@@ -25,7 +25,7 @@ def simulate(context: typer.Context) -> None:
 
 
 def run_tool(command: str, tool: str, arguments: Sequence[str]) -> int:
-    """Print that `command` is deprecated, run its replacement `python -m TOOL`, and return the exit code.
+    """Run `python -m TOOL` in place of the deprecated `command`, and return the exit code. Print a notice first.
 
     The tool runs in this process. If it cannot be imported, an error is printed instead.
     """

@@ -1,4 +1,4 @@
-"""`raftq services`: lists leader Services with their active and standby pods, moves them, and creates them."""
+"""`raftq services`: lists leader Services, routes one to another pod, or creates one."""
 
 import asyncio
 from collections.abc import Callable
@@ -75,7 +75,7 @@ async def move(
             "--namespace",
             "-n",
             metavar="NAME",
-            help="Namespace of the Service, if its name exists in several namespaces.",
+            help="Namespace of the Service. Needed if several namespaces have a leader Service with this name.",
         ),
     ] = None,
 ) -> None:
@@ -147,7 +147,10 @@ async def _fetch(client: Client) -> ServiceList:
 
 
 def _essentials(found: ServiceList) -> object:
-    """Return the fields whose change makes `raftq services --watch` print again when its output is not a terminal."""
+    """Return the fields that `raftq services --watch` compares to detect a change.
+
+    Piped output is printed again only if one of these fields changes.
+    """
     states = [
         (each.namespace, each.name, each.leader, bool(each.spares), describe_problem(each)) for each in found.services
     ]

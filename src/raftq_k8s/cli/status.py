@@ -59,7 +59,10 @@ async def status(
 
 
 def _essentials(view: ClusterView) -> tuple[object, ...]:
-    """Return the fields whose change makes `raftq status --watch` print again when its output is not a terminal."""
+    """Return the fields that `raftq status --watch` compares to detect a change.
+
+    Piped output is printed again only if one of these fields changes.
+    """
     members = tuple((each.name, each.role, each.pod_ready, each.application_healthy) for each in view.members)
     raft = view.cluster, view.waiting_for, view.term, view.leader, view.voters, view.tolerates, view.paused
     return raft, members, view.routing_problems
@@ -69,7 +72,7 @@ _SYMBOLS = {"leader": ("●", "green"), "away": ("✗", "red")}
 
 
 def draw(view: ClusterView) -> RenderableType:
-    """Draw the cluster's status, with a healthy leader in green, outages in red, and warnings in yellow."""
+    """Draw the output of `raftq status`. The leader is normally green, outages are red, and warnings are yellow."""
     return Padding(Group(*_draw_parts(view)), (1, 1), expand=False)
 
 

@@ -30,7 +30,7 @@ from raftq_k8s.storage.volume import VolumeUnusable, WriteFailed
 
 _DAMAGED = (SnapshotDamaged, VolumeNotRecoverable, VolumeUnusable, WriteFailed)
 _STANDARD_OUTPUT = ("-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1")
-"""File arguments that make `raftq snapshot save` write the snapshot to standard output, without a summary line."""
+"""File names that `raftq snapshot save` treats as standard output. For these names, it prints no summary line."""
 
 commands = typer.Typer()
 snapshot = typer.Typer(name="snapshot", help="Back up a cluster, and inspect or restore backups.", no_args_is_help=True)
@@ -198,7 +198,7 @@ def restore(
         if ordinal != first_ordinal:
             raise ConfigError(
                 f"{name} is not the first member. Restore the snapshot for {prefix}-{first_ordinal} only, and start "
-                "the other members with empty volumes, so that they receive the data from it. Nothing was changed"
+                "the other members with empty volumes. They get the data from the first member. Nothing was changed"
             )
         heading, state = offline_recovery.read_backup(file)
         data.mkdir(parents=True, exist_ok=True)
@@ -232,7 +232,7 @@ def check(
     ],
     json: AsJson = False,
 ) -> None:
-    """Verify every record on a volume and summarize its contents, without changing it.
+    """Verify every record on a volume, and print a summary. The volume is not changed.
 
     The check copies the volume, so it needs enough free space in the temporary
     directory (TMPDIR).

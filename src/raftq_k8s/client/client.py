@@ -45,8 +45,9 @@ class SnapshotStream(NamedTuple):
     headers: Mapping[str, str]
     """Response headers by lower-case name, including `x-raftq-applied-index`, `x-raftq-term` and `x-raftq-cluster`."""
     chunks: AsyncIterator[bytes]
-    """The bytes of the snapshot. If the connection breaks, the `async with` block raises `Unreachable`, and the partial
-    snapshot must be discarded.
+    """The bytes of the snapshot, in chunks.
+
+    If the connection breaks, the `async with` block raises `Unreachable`. Discard the partial snapshot in that case.
     """
 
 
@@ -104,7 +105,10 @@ class Client(WriteMethods):
         return Value(response.body, revision_of(response))
 
     async def keys(self, prefix: str = "", *, consistency: Consistency = "linearizable") -> models.KeyValues:
-        """Return all keys with this prefix and their values. Raises `NotAnObject` if the document is not an object."""
+        """Return the keys that start with `prefix`, together with their values.
+
+        Raises `NotAnObject` if the document is not a JSON object.
+        """
         found = decode((await self._read(http.DATA_PATH, prefix=prefix, consistency=consistency)).body, _Listing)
         return models.KeyValues(
             found.revision, {key: Value(bytes(at.value), at.revision) for key, at in found.keys.items()}
@@ -135,7 +139,7 @@ class Client(WriteMethods):
             return await upload(session, text, if_revision)
 
     def session(self) -> WriteSession:
-        """Create a session whose writes are safe to retry, because the cluster applies each of them at most once.
+        """Create a session for writes that are safe to retry. The cluster applies each write in a session at most once.
 
         Use it as an async context manager. The session retries a failed write until the client's timeout expires.
         """
@@ -144,7 +148,10 @@ class Client(WriteMethods):
     async def watch(
         self, after: int | None = None, *, prefix: str = "", reconnect_timeout_s: float = RECONNECT_TIMEOUT_S
     ) -> AsyncGenerator[models.ChangeSet, None]:
-        """Yield every change after revision `after` in order, or every future change if `after` is `None`.
+        """Yield the changes to the document in order, starting after the revision `after`.
+
+        If `after` is `None`, only future changes are yielded. If `prefix` is set, only keys with that prefix are
+        watched.
 
         If a server fails, the watch resumes on another one. Raises `Compacted` if the requested changes are no longer
         kept. If no server is available for `reconnect_timeout_s` seconds, the last `ClientError` is raised.
@@ -180,7 +187,7 @@ class Client(WriteMethods):
     async def watch_leader(
         self, *, reconnect_timeout_s: float = RECONNECT_TIMEOUT_S
     ) -> AsyncGenerator[models.LeaderInfo | None, None]:
-        """Yield the current leader and each later one, or `None` while no leader is known.
+        """Yield the current leader, and then each new leader. Yield `None` when no leader is known.
 
         If a server fails, the watch resumes on another one. Raises `ClientError` if the request is rejected, or if no
         server is available for `reconnect_timeout_s` seconds.
@@ -260,7 +267,7 @@ class Client(WriteMethods):
         return await self._move(f"/v1/services/{http.path_segment(name)}/move", to, namespace, "leader")
 
     async def leases(self) -> LeaseList:
-        """Return the status of the Kubernetes Leases that raftq is configured to release when their holder crashes."""
+        """Return the status of the Kubernetes Leases that raftq monitors for crashed holders."""
         return decode(await self._ask_leader("/v1/leases"), LeaseList)
 
     async def elections(self) -> ElectionList:
@@ -268,7 +275,7 @@ class Client(WriteMethods):
         return decode(await self._ask_leader("/v1/elections"), ElectionList)
 
     async def move_election(self, name: str, to: str | None = None, *, namespace: str | None = None) -> str:
-        """Stop the singleton `name`, and start it on another candidate. Returns the candidate that takes over."""
+        """Move the singleton `name` to the pod `to`, or by default to the next standby. Return the new pod's name."""
         return await self._move(f"/v1/elections/{http.path_segment(name)}/move", to, namespace, "holder")
 
     async def release_election(self, name: str, *, namespace: str | None = None) -> str:
@@ -331,9 +338,12 @@ class Client(WriteMethods):
             raise Unreachable(str(error), response_timed_out=error.timed_out) from error
 
     async def drain(self) -> None:
-        """Ask the first server in `servers` to transfer its leadership and move its clients to other members.
+        """Prepare the first server in `servers` for shutdown.
 
-        Call this before stopping that server. It returns as soon as the drain has begun. A drain cannot be undone.
+        The server transfers its leadership, and moves its clients to other members.
+
+        Call this before stopping that server. The call returns as soon as the drain has begun. To undo a
+        drain, restart the server.
         """
         await self._call_one(self._endpoints.first, HttpRequest("POST", "/v1/drain"), RetrySafety.IDEMPOTENT)
 

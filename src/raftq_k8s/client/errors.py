@@ -51,7 +51,7 @@ class TokenUnreadable(ClientError):
 
 
 class RequestOutcomeUnknown(ClientError):
-    """The request was sent, but the client cannot tell whether it has taken effect or still will.
+    """The request was sent, but its outcome is unknown. It may have taken effect, or may take effect later.
 
     Read the current state before you retry the request. A write in a session raises this only after its automatic
     retries have failed.
@@ -91,7 +91,10 @@ class PreconditionFailed(RequestRejected):
 
     @property
     def found(self) -> int | None:
-        """Actual revision of the key: 0 if the key does not exist, `None` if the server did not report it."""
+        """Actual revision of the key in the failed condition.
+
+        It is 0 if the key does not exist, and `None` if the server did not report a revision.
+        """
         return self.problem.found
 
     @property
@@ -109,7 +112,10 @@ class StorageFull(RequestRejected):
 
 
 class Compacted(RequestRejected):
-    """The changes after the requested revision are no longer kept. Read the document and watch from its revision."""
+    """A watch asked for changes that the server no longer keeps.
+
+    Read the document again, and start a new watch from its revision.
+    """
 
     @property
     def oldest(self) -> int | None:

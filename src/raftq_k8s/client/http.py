@@ -1,4 +1,4 @@
-"""Sends single HTTP requests without retrying them, and reports whether a failed request may have been executed.
+"""Sends HTTP requests without retries. If a request fails, the error shows whether it may have been executed.
 
 aiohttp silently retries a PUT or DELETE when a kept-alive connection breaks. The first attempt may have taken effect,
 and another client may have written since, so only the caller can decide whether to retry (`retries.py`). A middleware
@@ -41,7 +41,7 @@ class RequestNotSent(Exception):
 
 
 class NoResponse(Exception):
-    """The request was sent, at least in part, and no complete response came: its outcome is unknown."""
+    """No complete response arrived. The request may have reached the server, so its outcome is unknown."""
 
     @property
     def timed_out(self) -> bool:
@@ -219,7 +219,7 @@ class EventStreamDecoder:
 
     def __init__(self) -> None:
         self._line_start: list[bytes] = []
-        """The chunks received so far of a line that is still incomplete. They are joined when the line is complete."""
+        """The parts of the current, incomplete line of the event stream. They are joined when the line is complete."""
         self._name = ""
         self._data: list[bytes] = []
         self._id = ""
@@ -264,7 +264,10 @@ class Endpoints:
     """
 
     def __init__(self, servers: str | Sequence[str]) -> None:
-        """Normalize and deduplicate the addresses. Raises `ValueError` if there is none or one is invalid."""
+        """Store the server addresses in normalized form, and drop duplicates.
+
+        Raises `ValueError` if `servers` is empty or contains an invalid address.
+        """
         servers = (servers,) if isinstance(servers, str) else servers
         if not servers:
             raise ValueError("at least one server address is required")

@@ -84,7 +84,7 @@ class LeaderInfo(msgspec.Struct, frozen=True):
     """Whether the server that responded is the leader."""
     established: bool = False
     lease_left_ms: float = 0.0
-    """Milliseconds that remained of the leader lease when the server responded.
+    """Remaining time of the leader lease when the server responded, in milliseconds.
 
     No other member can be elected during this time. The value is 0 if a follower responded or the setting `lease_reads`
     is off.
@@ -97,7 +97,7 @@ class LabelStatus(msgspec.Struct, frozen=True):
     pending: bool
     """Whether the agent may still have to update its pod's label to match its Raft role."""
     labelled_leaders: int | None
-    """Number of pods with the leader label, `None` before the first response of the Kubernetes API."""
+    """Number of pods with the leader label. It is `None` until the Kubernetes API has responded."""
     leaders: tuple[str, ...] | None = None
     """Names of the pods with the leader label, or `None` if the agent does not report them."""
 
@@ -124,7 +124,7 @@ class AgentStatus(NodeStatus, frozen=True):
     node: str | None = None
     """Name of the Kubernetes node on which the agent's pod runs."""
     address: str | None = None
-    """The IP address of the agent's pod, or else the agent's host in the setting `peers`.
+    """The IP address of the agent's pod. If that is unknown, it is the agent's host from the setting `peers`.
 
     It is `None` if neither is known.
     """
@@ -133,7 +133,7 @@ class AgentStatus(NodeStatus, frozen=True):
     label: LabelStatus | None = None
     """State of the leader label. `None` if the agent does not label its pod."""
     health: HealthStatus = HealthStatus()
-    """Readiness of the agent's pod and health of its application. Its fields are `None` if the agent omits them."""
+    """Readiness of the agent's pod and health of its application. Values that the agent does not report are `None`."""
 
 
 class MemberInfo(msgspec.Struct, frozen=True):

@@ -29,7 +29,7 @@ STREAM_IDLE_TIMEOUT_S = 45.0
 """Seconds without data after which a stream counts as broken. Servers send a keep-alive on event streams every 15 s."""
 
 _RECONNECT_DELAY_S = 0.05
-"""Seconds to wait before reconnecting an event stream that broke after it had delivered data.
+"""Seconds to wait before reconnecting when an established event stream breaks.
 
 The delay prevents a busy loop if the servers close every stream.
 """
@@ -38,13 +38,13 @@ _MIN_BACKOFF_S = 0.1
 _MAX_BACKOFF_S = 1.0
 _MIN_ATTEMPT_S = 0.5
 _MAX_ATTEMPT_SHARE = 0.6
-"""Largest fraction of a call's timeout that one attempt may use, if the request is safe to retry.
+"""Largest fraction of a call's timeout that one attempt may use. The limit applies to requests that are safe to retry.
 
 This leaves time for a retry even with a single address, because a Service may route the retry to another pod.
 `_MIN_ATTEMPT_S` takes precedence for short timeouts.
 """
 _MIN_REMAINING_SHARE = 0.1
-"""Fraction of a call's timeout that must be left before the client sends a write that is unsafe to retry.
+"""Smallest fraction of a call's timeout that must remain for the client to send a non-idempotent write.
 
 With less time, the write would probably time out with an unknown outcome.
 """
@@ -58,7 +58,7 @@ _DECIDED_BY_LOG = frozenset(
     | {"upload-incomplete"}
     | {"not-as-expected", "too-much-to-merge"}  # earlier names, sent by 0.1.0 servers with volume format 1
 )
-"""Error types which mean that no attempt of a retried write has taken effect.
+"""Error types that prove that a retried write has not taken effect, even in an earlier attempt.
 
 The cluster produces these errors when it applies the write, so every retry gets the same result.
 
@@ -168,7 +168,7 @@ def _classify_redirect(response: HttpResponse) -> AttemptOutcome:
 
 
 class RetryBudget:
-    """Tracks the time that remains for a call and its retries, and the error to raise if the call times out."""
+    """Tracks the deadline of one client call across its retries. It also keeps the error to raise on timeout."""
 
     def __init__(self, safety: RetrySafety, timeout_s: float, servers: int, now: float) -> None:
         self._safety = safety
@@ -238,7 +238,7 @@ class RetryBudget:
 
 
 class RetryingTransport:
-    """Sends each request to one server after another until one responds or the call times out."""
+    """An HTTP transport that retries a failed request on the next server, if that is safe, until the call times out."""
 
     def __init__(self, transport: HttpTransport, endpoints: http.Endpoints, timeout_s: float) -> None:
         self.http = transport
@@ -246,7 +246,7 @@ class RetryingTransport:
         self.timeout_s = timeout_s
 
     async def call(self, request: HttpRequest, safety: RetrySafety, *, only_leader: bool = False) -> HttpResponse:
-        """Send a request, retrying as `safety` allows. Raises `ClientError` unless it succeeds within the timeout."""
+        """Send a request, and retry it if `safety` allows. Raises `ClientError` if it fails or the timeout expires."""
         now = asyncio.get_running_loop().time
         budget = RetryBudget(safety, self.timeout_s, len(self.endpoints), now())
         failures = redirects = 0
@@ -284,8 +284,8 @@ class RetryingTransport:
             hint = ""
             if server == self.endpoints.leader and server not in self.endpoints:
                 hint = (
-                    "; the client tried to reach the leader directly at this address; if it is not reachable from "
-                    "here, connect through the leader's Service instead"
+                    "; this is the leader's own address. If you cannot reach that address from this machine, "
+                    "connect through the leader's Service instead"
                 )
             return NotExecuted(Unreachable(f"{error}{hint}"))
         except NoResponse as error:
@@ -341,7 +341,7 @@ class _StreamUnavailable(Exception):
 async def _read_events(
     transport: HttpTransport, server: str, request: HttpRequest
 ) -> AsyncGenerator[tuple[list[http.ServerSentEvent], str], None]:
-    """Read an event stream from one server, and yield `(events, last event ID)` for each chunk of data received.
+    """Read an event stream from one server. For each chunk of data, yield the decoded events and the last event ID.
 
     `events` is empty if the chunk completes no event, as for a keep-alive.
     """

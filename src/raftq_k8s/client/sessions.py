@@ -44,11 +44,15 @@ class Presence(Enum):
 
 
 ExpectedRevision: TypeAlias = int | Presence | None
-"""Condition for a write: the key's revision (0 if it must not exist), a `Presence`, or `None` for no condition."""
+"""The type of `if_revision`, which is the condition for a write.
+
+A number is the revision that the key must have, and 0 means that the key must not exist. A `Presence` tests whether the
+key exists. `None` means no condition.
+"""
 
 
 class Condition(msgspec.Struct, frozen=True):
-    """A condition that must hold for a transaction to be applied: the expected revision or presence of a key."""
+    """A condition of a transaction. It tests either the revision of a key or whether the key exists."""
 
     key: str | None
     """The key to check, or `None` to check the whole document."""
@@ -128,7 +132,7 @@ class WriteMethods(ABC):
     async def transact(
         self, operations: Sequence[Operation], conditions: Sequence[Condition] = ()
     ) -> TransactionResult:
-        """Apply all operations atomically at one revision if all conditions hold, and otherwise apply none."""
+        """Run a transaction. If all conditions hold, apply all operations atomically. Otherwise apply none."""
         body = {"if": list(map(_encode_condition, conditions)), "do": operations}
         return await self.transact_json(encode_value(body))
 

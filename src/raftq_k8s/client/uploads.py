@@ -17,7 +17,7 @@ If a single key and its value exceed this size, they are sent in a request of th
 
 
 async def upload(session: WriteSession, document: bytes, if_revision: int | None) -> int:
-    """Replace the cluster's document by uploading the JSON object `document` in pieces. Return the new revision.
+    """Replace the cluster's document with the JSON object `document`, uploaded in pieces. Return the new revision.
 
     Raises `ClientError` on failure. The document is then unchanged, unless the error is `RequestOutcomeUnknown` or
     `InvalidResponse`.
