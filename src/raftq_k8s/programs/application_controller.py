@@ -42,9 +42,9 @@ _RETRY_S: Final = 0.1
 """Seconds to wait before retrying a Raft command that could not be committed."""
 _CANCEL_TIMEOUT_S: Final = 2.0
 _HOLDER_POLL_MS: Final[Milliseconds] = 50.0
-"""Milliseconds between a new leader's checks of whether the previous application lease has been released."""
+"""Interval in milliseconds at which a new leader checks whether the previous application lease was released."""
 _EXPIRY_MARGIN_S: Final = 1.0
-"""Seconds beyond the application's stop deadline that the hooks get to confirm that it has stopped."""
+"""Extra seconds to wait after the application's stop deadline for the hooks to confirm that it has stopped."""
 
 
 class HookTimeouts(msgspec.Struct, frozen=True):
@@ -93,7 +93,7 @@ class SidecarController:
         self._running = False
         self._shutting_down = False
         self._suspensions = 0
-        """Number of leadership transfers in progress. The application is kept stopped while this is above 0."""
+        """Number of leadership transfers in progress. The application is kept stopped during any transfer."""
         self._application_stopped = asyncio.Event()
         self._lease_released = asyncio.Event()
         self._promoted_changed = asyncio.Event()
@@ -103,9 +103,9 @@ class SidecarController:
         self._told_to_stop = False
         self._announced: tuple[MemberId | None, Term] = (None, NO_TERM)
         self._waits_in = NO_TERM
-        """Latest term in which this leader warned that an application from before a recovery may still be running."""
+        """Latest term in which this leader warned that it is delaying the application's start after a recovery."""
         self._tried: dict[MemberId, Term] = {}
-        """Latest term in which each member was the leader or was asked to take over. Used to choose a successor."""
+        """For each member, the latest term in which it led or was asked to lead. Used to choose the next leader."""
         self._start_task: asyncio.Task[None] | None = None
         self._notify_task: asyncio.Task[None] | None = None
         """Background task that passes a lease renewal or a leader change to the hooks."""
@@ -118,7 +118,7 @@ class SidecarController:
         return self._promoted_in
 
     async def next_promoted(self, seen: Term | None) -> None:
-        """Wait until `promoted_in` differs from `seen`."""
+        """Wait until the term in which the application serves as the leader (`promoted_in`) is no longer `seen`."""
         while self._promoted_in == seen:
             await self._promoted_changed.wait()
 
@@ -144,7 +144,10 @@ class SidecarController:
     # ------------------------------------------------------------------------------------------------ start to shutdown
 
     async def stop_previous_application(self) -> None:
-        """Stop any application that a previous agent process left running. Await this before Raft starts."""
+        """Tell the application to stop, in case a previous agent process left it running.
+
+        Await this before Raft starts.
+        """
         with contextlib.suppress(HookFailed, TimeoutError):
             async with asyncio.timeout(self._timeouts.stop):
                 await self._tell_to_stop(self._notice("follower", NO_TERM))
@@ -217,7 +220,7 @@ class SidecarController:
 
     @contextlib.asynccontextmanager
     async def suspended(self) -> AsyncIterator[None]:
-        """Stop the application and keep it stopped inside the `async with` block, for a leadership transfer."""
+        """Stop the application for a leadership transfer. It is not restarted until the `async with` block exits."""
         self._suspensions += 1
         try:
             await self._suspend()
@@ -229,7 +232,7 @@ class SidecarController:
                 self._loop.wake()
 
     def application_exited(self, term: Term) -> None:
-        """Report that the application of `term` has exited or lost its lease without being told to stop."""
+        """Record that the application has unexpectedly exited or lost its lease. It was started in `term`."""
         log.warning("the application has exited or lost its lease unexpectedly (it was started in term %d)", term)
         self._lease.start_failed(term)
         self._loop.wake()
@@ -308,7 +311,8 @@ class SidecarController:
             self._waits_in = raft.term
             log.warning(
                 "this cluster was recovered or restored, and the application of the earlier cluster may still be "
-                "running: waiting %g s (or application_stop_timeout_ms, if longer) before starting the application",
+                "running. Delaying the application's start by %g s, or by application_stop_timeout_ms if that is "
+                "longer",
                 LONGEST_LEASE / 1000,
             )
 

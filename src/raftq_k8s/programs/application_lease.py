@@ -48,16 +48,16 @@ from raftq_k8s.raft.types import NO_TERM, Instant, MemberId, Milliseconds, Term
 from raftq_k8s.state.machine import ApplicationHolder
 
 PROGRAM_SEPARATOR: Final = "#"
-"""Separator between the agent's name and the program's identity in the holder string of the application lease."""
+"""Separator in the name of the application lease's holder, which has the form `AGENT#PROGRAM`."""
 _FIRST_RETRY: Final[Milliseconds] = 1000.0
 _MAX_RETRY: Final[Milliseconds] = 30_000.0
 
 
 class LeaseTimings(msgspec.Struct, frozen=True):
     vote_refusal_period: Milliseconds
-    """Milliseconds for which a voter may refuse to elect a new leader after hearing from the current one."""
+    """Milliseconds after the current leader's last message during which a voter may refuse to elect a new leader."""
     stop_timeout: Milliseconds
-    """Milliseconds within which the application must have stopped after another leader is elected."""
+    """Milliseconds that the application has to stop, counted from the election of another leader."""
     fenced: bool = False
     """Whether `application_mode` is `fenced`: a new leader does not wait for the previous application to stop.
 
@@ -167,13 +167,13 @@ class ApplicationLease:
         self._timings = timings
         self.phase: ApplicationPhase = MaybeRunning()
         self.lease: Lease | None = None
-        """Current lease of the application, or `None` if this process has not started it or it has stopped."""
+        """Current lease of the application. `None` before the application starts and after it has stopped."""
         self._led_term: Term = NO_TERM
         """Latest term in which this node was seen to be the leader."""
         self._elected_at: Instant = -math.inf
         """Time at which this member noticed that it had become the leader."""
         self._released_term: Term = NO_TERM
-        """Latest term in which an attempt to release the application lease had an unknown outcome."""
+        """Latest term in which this member tried to release the application lease and did not learn the outcome."""
         self.suspended = False
         """Set this to `True` to stop the application and keep it stopped."""
         self._unhealthy_since: Instant = math.inf
@@ -232,7 +232,10 @@ class ApplicationLease:
         return Wait(others_stop_at) if raft.now < others_stop_at else AcquireLease(raft.term)
 
     def _others_stop_at(self, raft: ApplicationView) -> Instant:
-        """Return the time by which the applications of all previous leaders have stopped, so that ours may start."""
+        """Return the earliest time at which this leader may start its application.
+
+        The applications of all previous leaders have stopped by then, except in `fenced` mode.
+        """
         promised = 0.0 if raft.holder is None else raft.holder.stops_within_ms
         ended = ends_at(promised, self._elected_at)
         if not raft.may_lack_start or self._timings.fenced:
@@ -297,7 +300,10 @@ class ApplicationLease:
         self._unhealthy_since = math.inf
 
     def interrupted(self) -> None:
-        """Record that the application controller has stopped, so a running application is now in an unknown state."""
+        """Record that the application controller has exited.
+
+        If the application was running, its state is now unknown.
+        """
         if not isinstance(self.phase, NotRunning):
             self.phase = MaybeRunning()
 

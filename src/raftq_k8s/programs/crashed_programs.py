@@ -29,9 +29,12 @@ _ROUND_S: Final = 0.2
 _READS: Final = 10
 """Maximum number of pods to read from the Kubernetes API in one check for crashed singletons."""
 _SHARE: Final = 0.1
-"""Delay between two reads of a singleton's pod, as a fraction of the time since it stopped renewing its lease."""
+"""Back-off factor for reading the pod of a singleton that may have crashed.
+
+The delay before the next read is this fraction of the time for which the crash has been suspected.
+"""
 _LONGEST_S: Final = 10.0
-"""Maximum seconds between two reads of a pod, and maximum back-off after a failed read."""
+"""Maximum delay in seconds before the pod of a possibly crashed singleton is read again."""
 _FORBIDDEN_S: Final = 60.0
 """Seconds to pause reading pods in a namespace after the Kubernetes API has responded with 403 Forbidden."""
 
@@ -39,7 +42,7 @@ log = logging.getLogger(__name__)
 
 
 class Silence(msgspec.Struct):
-    """Tracks when to read the pod of a singleton that has stopped renewing its lease.
+    """Schedule for checking the pod of a singleton that has stopped renewing its lease.
 
     Times are seconds on the event loop's clock.
     """
@@ -81,7 +84,7 @@ class CrashedPrograms:
         return _ROUND_S
 
     async def _end_if_proved(self, start: ElectionStarting) -> None:
-        """Read the program's pod, and record the program's exit if the pod's status proves it.
+        """Read a singleton's pod. If its status proves that the program has exited, record the exit in the Raft log.
 
         May raise `KubeError`.
         """

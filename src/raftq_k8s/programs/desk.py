@@ -38,7 +38,7 @@ from raftq_k8s.state.elections import MAX_ELECTIONS, ElectionTable
 MAX_WAITING: Final = 100
 """Maximum number of candidates that may wait in one election."""
 INVITATION: Final[Milliseconds] = 1000.0
-"""Milliseconds that a chosen candidate gets to begin renewing its lease before another candidate is chosen.
+"""Milliseconds that a chosen candidate has to send its first lease renewal. After that, it may be replaced.
 
 The time doubles after each candidate that does not respond, up to `USUAL_LEASE`.
 """
@@ -56,7 +56,10 @@ class Refused(Exception):
 
 
 class ProofMissing(Exception):
-    """An exit report was rejected, because neither its secret key nor its container matches the current holder."""
+    """A report that a singleton has exited was rejected, because the sender did not prove that it is the holder.
+
+    The proof is the holder's secret key or the identity of its container.
+    """
 
 
 class Candidate(msgspec.Struct, frozen=True):
@@ -90,7 +93,7 @@ class Invitation(msgspec.Struct, frozen=True):
 
 
 class PreviousStart(msgspec.Struct, frozen=True):
-    """Tells a candidate that the singleton was running in its container before that container restarted.
+    """Tells a candidate that its container has restarted and is still recorded as running the singleton.
 
     `token` is the fencing token of that earlier run. The restart proves that the earlier program has exited, so the
     candidate must report that exit.
@@ -124,7 +127,7 @@ Renewal: TypeAlias = Renewed | NotLeading | Lost
 
 
 class Proposal(msgspec.Struct, frozen=True):
-    """An election command to append to the Raft log, valid only while this member leads in `term`.
+    """A Raft log command that records the start or exit of a singleton. Only the leader of `term` may append it.
 
     The command must not be forwarded to a later leader, because each leader does its own waiting for leases to expire.
     """
@@ -140,7 +143,7 @@ class Move(msgspec.Struct, frozen=True):
     to: str | None
     """Pod that the operator chose to take over, or `None` for the next candidate."""
     is_told: bool = False
-    """Whether the holder has been told, in the response to a lease renewal, to stop its program."""
+    """Whether the holder has been told to stop its program. It is told in the response to a lease renewal."""
 
 
 class Leadership(msgspec.Struct, frozen=True):
@@ -152,11 +155,15 @@ class Leadership(msgspec.Struct, frozen=True):
     latest_token: int = 0
     """Highest fencing token that this member has proposed in `term`."""
     may_lack_start: bool = False
-    """Whether a singleton from before a recovery, restore or reinstallation could be running when `term` began."""
+    """Whether this Raft leader must first wait for singletons of an earlier cluster to stop.
+
+    Such singletons may still be running after a recovery, restore or reinstallation. The value is fixed when `term`
+    begins.
+    """
 
 
 class Election(msgspec.Struct, frozen=True):
-    """The state of one singleton's election that the Raft leader keeps in memory only, such as the standbys."""
+    """The Raft leader's in-memory state for one singleton's election, such as the list of standbys."""
 
     waiting: tuple[Waiting, ...] = ()
     started: int | None = None
@@ -174,7 +181,7 @@ class Election(msgspec.Struct, frozen=True):
     """Time at which this Raft leader last renewed the current holder's lease, or `NEVER`."""
     move: Move | None = None
     last_pod: str | None = None
-    """Pod in which the program last ran."""
+    """Pod in which the singleton last ran."""
 
 
 _NEW: Final = Election()
@@ -245,7 +252,10 @@ class Desk:
             self._change(name, waiting=left)
 
     def answers(self, raft: RaftView, table: ElectionTable, name: str) -> Mapping[bytes, Invitation | PreviousStart]:
-        """Return the responses for waiting candidates that have been chosen, or must report an exit after a restart.
+        """Return the responses that are ready for waiting candidates.
+
+        A chosen candidate gets an `Invitation`. A candidate gets a `PreviousStart` if its container was the holder
+        before it restarted.
 
         The keys of the result are the candidates' key digests. Those candidates are removed from the waiting list.
         """
@@ -278,7 +288,9 @@ class Desk:
     def next_start(
         self, raft: RaftView, table: ElectionTable, name: str, time_of_day: int
     ) -> Proposal | Instant | None:
-        """Return a proposal that makes the next candidate the holder, or the time to try again if it is too early.
+        """Choose the next candidate to run the singleton, and return the proposal for the Raft log.
+
+        If it is too early to choose one, return the time at which to try again.
 
         Return `None` if no candidate is waiting, the previous proposal is still pending, or this member is not the
         leader. `time_of_day` is in seconds since the epoch.
@@ -392,7 +404,7 @@ class Desk:
     # --------------------------------------------------------------------------------------------------------- clean-up
 
     def has_ended(self, raft: RaftView, table: ElectionTable, name: str) -> bool:
-        """Return whether the holder's lease has expired and no candidate is waiting to take over."""
+        """Return whether the singleton's lease has expired and there is no standby to take over."""
         election = self._of(name)
         is_wanted = bool(election.waiting) or election.is_starting
         return name in table.holders and not is_wanted and self.may_start_at(raft, table, name) <= raft.now
@@ -413,7 +425,7 @@ class Desk:
     # -------------------------------------------------------------------------------------------------------- operators
 
     def move(self, table: ElectionTable, name: str, to: str | None) -> int | None:
-        """Request that the singleton moves to another candidate, in the pod `to` if that is given.
+        """Request that the singleton moves to another candidate. `to` optionally specifies the target pod.
 
         Return the fencing token of the program that must stop, or `None` if it already runs in `to`. Raise `Refused` if
         no program is running or no suitable candidate is waiting.
@@ -460,13 +472,16 @@ class Desk:
         if silent_ms < USUAL_LEASE:
             raise Refused(
                 f"cannot release the election yet, because {holder.pod} may still be running the program. If it has "
-                f"stopped, try again in {math.ceil((USUAL_LEASE - silent_ms) / 1000)} s: a release requires "
-                f"{USUAL_LEASE / 1000:.0f} s without a lease renewal or a change of Raft leader"
+                f"stopped, try again in {math.ceil((USUAL_LEASE - silent_ms) / 1000)} s. The wait is "
+                f"{USUAL_LEASE / 1000:.0f} s, and it restarts whenever the lease is renewed or the Raft leader changes"
             )
         return self._propose_end(raft, holder)
 
     def silent_ms(self, raft: RaftView, name: str) -> Milliseconds:
-        """Return the milliseconds since the holder's last renewal, or since the Raft election if that is later."""
+        """Return the milliseconds since the holder last renewed its lease.
+
+        If it has not renewed with this Raft leader, count from this leader's election.
+        """
         return raft.now - max(self.leadership.elected_at, self._of(name).granted_at)
 
     def _of(self, name: str) -> Election:

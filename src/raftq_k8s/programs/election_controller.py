@@ -45,16 +45,16 @@ _LATE_START_TRIES: Final = 100
 _FORGET_AFTER_S: Final = 3600.0
 _VERSION_TIMEOUT_S: Final = 2.0
 _ASKS_AGAIN_S: Final = 1.0
-"""Seconds that a candidate stays on the waiting list after its long poll has timed out.
+"""Grace period in seconds after a candidate's long poll times out. The candidate stays on the waiting list.
 
 This bridges the gap until its next request, which also tells it whether it was chosen in the meantime.
 """
 _MAX_RELEASE: Final = 40
 """Maximum length of a stored `raftq run` version. The version comes from the untrusted `User-Agent` header."""
 _RECONNECTED: Final[Milliseconds] = 2000.0
-"""Milliseconds that holders get to reconnect to a new Raft leader before they are suspected of having crashed."""
+"""Milliseconds that singletons get to reconnect after a change of Raft leader. No crash is suspected meanwhile."""
 _ELECTION_S: Final = 0.5
-"""Maximum seconds that a request waits for a Raft election to finish before it is answered with an error."""
+"""Maximum seconds that a request waits for a Raft election to finish. After that, the request fails."""
 
 log = logging.getLogger(__name__)
 
@@ -70,7 +70,10 @@ class _Requests:
         self.candidates: dict[bytes, asyncio.Future[Invitation | PreviousStart]] = {}
         """Pending answers to `join` requests, by the digest of the candidate's key."""
         self.changed = asyncio.Event()
-        """Event that wakes the election's background task when the candidates, the holder or the Raft leader change."""
+        """Event that wakes this election's background task.
+
+        It is set when a candidate, holder or Raft leader changes.
+        """
         self.serving: asyncio.Task[None] | None = None
         self.held: set[asyncio.Future[None]] = set()
         """Futures of the waiting `renew` and `move` requests. Completing a future ends the wait of its request."""
@@ -105,7 +108,7 @@ class Elections:
         return self._node.state.elections
 
     async def run(self) -> None:
-        """Follow changes of the Raft leadership and clean up unused elections every hour, until cancelled."""
+        """React to changes of the Raft leader until cancelled. Also clean up unused elections once an hour."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._watch_leadership())
             tasks.create_task(self._forget_regularly())
@@ -210,7 +213,7 @@ class Elections:
         return known
 
     def _leave(self, name: str, key: bytes, answer: "asyncio.Future[Invitation | PreviousStart]") -> None:
-        """Remove a candidate from the waiting list after its `join` request, unless it has sent a newer request."""
+        """Remove a candidate whose `join` request has finished. If it has sent a newer request, keep it waiting."""
         requests = self._requests.get(name)
         if requests is not None and requests.candidates.get(key) is answer:
             del requests.candidates[key]
@@ -228,7 +231,10 @@ class Elections:
         )
 
     async def _serve(self, name: str, requests: _Requests) -> None:
-        """Choose holders for one election and answer its `join` requests, for as long as any candidate is waiting."""
+        """Run one singleton's election: choose the holder and answer `join` requests.
+
+        Return when no request is left.
+        """
         while requests.candidates:
             requests.changed.clear()
             raft = self._look()
@@ -261,7 +267,9 @@ class Elections:
             self._desk.settled(name, start)
 
     async def _await_start(self, start: Proposal) -> None:
-        """Wait up to 10 more seconds for the Raft log entry that starts a singleton, after its commit has timed out.
+        """Keep waiting for a singleton's start to be committed, although the commit has timed out.
+
+        The wait lasts up to 10 seconds.
 
         The entry may still be committed if a disk is slow. A new proposal would only replace this one, and would take
         just as long to commit.
@@ -276,10 +284,10 @@ class Elections:
         return raft.leads and raft.term == term
 
     async def _end_start_of_nobody(self, name: str) -> None:
-        """Undo the choice of a candidate that disconnected before it was told to run the singleton.
+        """Undo the choice of a new holder if that candidate disconnected without learning that it was chosen.
 
-        Otherwise the next leader would wait for that holder's lease to expire or, with `--on-outage keep`, for an
-        operator.
+        Without this step, the next leader would wait for that holder's lease to expire. With `--on-outage keep`, it
+        would wait for an operator.
         """
         raft = self._look()
         if name in self._table.holders and (end := self._desk.forget(raft, self._table, name)) is not None:
@@ -289,7 +297,7 @@ class Elections:
     # ---------------------------------------------------------------------------------------------------------- holders
 
     async def renew(self, name: str, token: int, key_digest: bytes, hold_s: float) -> Renewal:
-        """Renew a singleton's lease, after waiting up to `hold_s` seconds as a long poll.
+        """Wait up to `hold_s` seconds (a long poll), and then renew the singleton's lease.
 
         The wait is cut short if the singleton must move or the Raft leadership changes. Raise `NotServing` if this
         member is not the leader.
@@ -356,7 +364,7 @@ class Elections:
     # -------------------------------------------------------------------------------------------------------- operators
 
     async def move(self, name: str, to: str | None) -> str:
-        """Move a singleton to another candidate, wait until it has taken over, and return the name of its pod.
+        """Move a singleton to another candidate. Wait until that candidate has taken over, and return its pod's name.
 
         May raise `NotServing` or `Refused`.
         """
@@ -371,9 +379,11 @@ class Elections:
         return self._table.holders[name].pod
 
     async def release(self, name: str) -> str:
-        """Record an operator's confirmation that a program with `--on-outage keep` has exited.
+        """Record that a singleton has exited, because an operator has confirmed it with `raftq elections release`.
 
-        Return the pod in which it ran. May raise `NotServing`, `Refused`, or the errors of `Raftq.submit`.
+        This applies only to singletons that use `--on-outage keep`.
+
+        Return the singleton's pod. May raise `NotServing`, `Refused`, or the errors of `Raftq.submit`.
         """
         raft = await self._look_as_leader()
         end = self._desk.release(raft, self._table, name)

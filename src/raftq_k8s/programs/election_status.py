@@ -7,7 +7,10 @@ import msgspec
 from raftq_k8s.raft.types import Milliseconds
 
 SILENT_MS: Final = 10_000.0
-"""Milliseconds without a lease renewal after which a holder with `--on-outage keep` is reported as unreachable."""
+"""Milliseconds after its last lease renewal at which a singleton counts as unreachable.
+
+This applies only to singletons that use `--on-outage keep`.
+"""
 
 
 class ElectionStatus(msgspec.Struct, frozen=True):

@@ -17,7 +17,7 @@ _KILL_WAIT_S: Final = 1.0
 
 
 class ExecHook(NotifyHook):
-    """A hook that runs a command with the role and the term in its environment. Exit code 0 means success.
+    """A hook that runs a command, and passes the role and term in environment variables. Exit code 0 means success.
 
     The command runs in its own process group, which is killed if the command fails or the hook is cancelled. If the
     command succeeds, its background processes keep running, because they may be the application. If the agent dies, the
@@ -81,7 +81,7 @@ _SHELL_SYNTAX: Final = re.compile(
 
 
 def parse_command(text: str) -> list[str]:
-    """Split a command line into arguments, or wrap it in `sh -c` if it needs a shell.
+    """Split a command line into arguments. If the line needs a shell, return arguments that run it with `sh -c`.
 
     It needs a shell if it uses `$VARIABLES`, `&&`, `|`, `;`, `&`, redirection or command substitution outside quotes,
     or a variable in a double-quoted word. Raise `ValueError` for an unclosed quote.

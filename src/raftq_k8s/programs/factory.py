@@ -149,7 +149,9 @@ def _split_command(text: str) -> list[str]:
 
 
 def _place(options: SidecarOptions, pod_uid: str) -> str:
-    """Return an ID for where the application runs: its container, its pod, or the current boot of the machine.
+    """Return an ID for the place where the application runs.
+
+    It identifies the container, the pod or the current boot of the machine, or else it is random.
 
     A restarted agent with the same ID may release the application lease of its predecessor. The ID is therefore random
     if the next agent could not verify that the application has stopped. This applies to a program that reports over

@@ -21,13 +21,13 @@ class LeaderFile(RoleNotice, frozen=True):
     """JSON content of the file that `application_file` specifies."""
 
     valid_until: float | None
-    """Time until which the application may act as the leader, in seconds since the epoch. `None` on a follower."""
+    """Expiry time of the leader role, in seconds since the epoch. `None` on a follower."""
     valid_until_boottime: float | None
     """The same deadline as `valid_until`, in seconds of CLOCK_BOOTTIME. Setting the system time does not affect it."""
 
 
 class FileHook(Hook):
-    """A hook that maintains a file with the member's role and the time until which the application may rely on it.
+    """A hook that writes the member's role to a file, together with the time at which the leader role expires.
 
     While the file contains `"role": "leader"`, the application may serve until `valid_until`, which the hook extends
     continuously. The application therefore stops in time even if the agent is frozen or dead. It does not need to
@@ -47,7 +47,7 @@ class FileHook(Hook):
         self._path = path
         self._on_expired = on_expired
         self._valid_until: Instant = min(self._previous_valid_until(), boottime() + stop_timeout)
-        """Highest lease expiry time ever written to the file. The application may act as the leader until then."""
+        """Latest expiry time of any lease that the application may have read from the file."""
         self._serves_until: Instant = -math.inf
         """Expiry time of the application lease that was most recently written to the file."""
         self._has_written = False
@@ -107,7 +107,9 @@ class FileHook(Hook):
             return None
 
     def _previous_valid_until(self) -> Instant:
-        """Return the lease expiry time that a previous agent process left in the file, or else the current time.
+        """Read the lease expiry time that a previous agent process wrote to the file.
+
+        If the file contains none, return the current time.
 
         The value may be too high if the machine has rebooted since then.
         """

@@ -47,7 +47,7 @@ class StartedApplicationWatch:
         self._check = check
         self._interval_s = interval_s
         self._has_failed = False
-        """Whether the health check, rather than the application itself, marked the application as unhealthy.
+        """Whether the application was marked as unhealthy by a failed health check, as opposed to its own report.
 
         A successful check must not clear a failure that the application reported.
         """
@@ -89,7 +89,7 @@ class PermanentApplicationWatch:
         self.problem: str | None = "the application has not been checked yet"
         """Why the application failed its last check, or `None` if it passed."""
         self.has_failed = False
-        """Whether the application has failed every check for at least `unhealthy_after`."""
+        """Whether the application's health checks have been failing continuously for `unhealthy_after` ms or longer."""
         self.on_failure: Callable[[], object] = lambda: None
         """Called when `has_failed` becomes true."""
 

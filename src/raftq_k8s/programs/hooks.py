@@ -60,7 +60,7 @@ class Hook:
         raise NotImplementedError
 
     async def wait_stopped(self) -> None:
-        """Wait until the application has stopped, as far as this hook can tell. By default, return immediately."""
+        """Wait until this hook considers the application stopped. The default implementation returns immediately."""
 
     async def announce_leader(self, notice: RoleNotice) -> None:
         """Tell the application on a follower which member is the leader. By default, do nothing."""
@@ -70,7 +70,7 @@ class Hook:
 
 
 class NotifyHook(Hook):
-    """A hook that sends the same kind of notification for a start, a stop and a change of leader."""
+    """Base class of the hooks that send a `RoleNotice` for each start, stop and change of leader."""
 
     async def start(self, notice: RoleNotice, lease: Lease) -> None:
         await self._notify(notice)
@@ -148,12 +148,14 @@ class ApplicationState(msgspec.Struct, frozen=True, kw_only=True):
     term: Term | None
     """Raft term in which the application was started, or `None` if it is not started. Use it as the fencing token."""
     lease_left_ms: Milliseconds
-    """Milliseconds within which the application must have stopped unless a later response extends its lease.
+    """Milliseconds until the application lease expires. The application must have stopped by then.
 
-    Count them from before the request was sent. The value is 0 while the application should not run.
+    A later response may extend the lease.
+
+    Count the time from before the request was sent. The value is 0 while the application should not run.
     """
     renew_deadline_ms: Milliseconds
-    """Milliseconds after which the application should begin to shut down unless a later response extends its lease."""
+    """Milliseconds until the application should begin to shut down. A later response may extend this time."""
     ask_left_ms: Annotated[
         Milliseconds,
         msgspec.Meta(description="Deprecated name of renew_deadline_ms", extra_json_schema={"deprecated": True}),
@@ -179,7 +181,7 @@ class ApplicationReport(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
 
 
 class ReportRejected(Exception):
-    """A report conflicts with the state of the application. The message gives the reason."""
+    """The agent rejected the application's status report (`promoted` or `stopped`). The message gives the reason."""
 
 
 class HttpHook(Hook):
@@ -248,7 +250,7 @@ class HttpHook(Hook):
 
 
 class HttpPromotionHook(HttpHook):
-    """The HTTP hook for an application under `raftq run`, which reports only that it is ready to serve (`promoted`).
+    """A hook that waits for an application under `raftq run` to report over HTTP that it is ready (`promoted`).
 
     No `stopped` report is needed, because `raftq run` sees the application exit.
     """

@@ -84,16 +84,18 @@ class RaftView(msgspec.Struct, frozen=True):
 
     @property
     def may_lack_start(self) -> bool:
-        """Whether a program that was started before a recovery, restore or reinstallation may still be running.
+        """Whether an earlier cluster may have left a program running.
 
-        The Raft log of the new cluster would have no record of it. This is assumed until this cluster has started a
-        program of its own (rule 6).
+        This can happen after a recovery, restore or reinstallation.
+
+        The new cluster's Raft log would have no record of that program. The result is true until this cluster has
+        started a program of its own (rule 6).
         """
         return self.latest_start < self.first_term
 
 
 class Lease(msgspec.Struct, frozen=True):
-    """An application lease: the deadlines for stopping the application if the lease is not renewed."""
+    """The deadlines of an application lease. If the lease is not renewed, the application is stopped at these times."""
 
     term: Term
     terminate_at: Instant
@@ -119,7 +121,7 @@ def view_raft(now: Instant, status: NodeStatus, record: BootstrapRecord | None, 
 
 
 def granted_until(raft: RaftView, vote_refusal_period: Milliseconds, lease: Milliseconds) -> Instant:
-    """Return the time until which a program may run if the Raft leader renews its lease now.
+    """Return the time at which a program's lease will expire if the Raft leader renews it now.
 
     The program may run until then, even if this member loses its leadership (rule 2). `vote_refusal_period` is how long
     a voter may refuse to elect a new leader after hearing from the current one.
@@ -129,7 +131,7 @@ def granted_until(raft: RaftView, vote_refusal_period: Milliseconds, lease: Mill
 
 
 def ends_at(lease: Milliseconds, elected_at: Instant, granted_at: Instant = NEVER) -> Instant:
-    """Return the time at which a program's lease has certainly expired, so that the next program may start.
+    """Return the time by which a program's lease has certainly expired. No successor may start earlier.
 
     `elected_at` is when this leader was elected, or `NEVER` if this leader itself allowed the program to start.
     `granted_at` is when this leader last renewed the lease.
@@ -142,7 +144,9 @@ def ends_at(lease: Milliseconds, elected_at: Instant, granted_at: Instant = NEVE
 def forgotten_until(
     raft: RaftView, elected_at: Instant, longest: Milliseconds, in_new_cluster: Milliseconds
 ) -> Instant:
-    """Return the time until which a leader must not start programs, in case an earlier cluster still runs them.
+    """Return the earliest time at which a new cluster may start programs.
+
+    Before that time, the programs of an earlier cluster may still be running.
 
     The wait begins at `elected_at`, when this leader was elected. It lasts `longest` in a recovered or restored
     cluster, and `in_new_cluster` otherwise (rule 6).

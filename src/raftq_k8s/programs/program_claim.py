@@ -28,7 +28,7 @@ from raftq_k8s.programs.lease import Lease
 from raftq_k8s.raft.types import Instant, Milliseconds
 
 _KEYS_REMEMBERED: Final[Milliseconds] = 3000.0
-"""Milliseconds without a poll after which a waiting `raftq run --server` process is considered gone."""
+"""Milliseconds after its last poll at which a waiting `raftq run --server` process is considered gone."""
 _PLAIN: Final = r"^[A-Za-z0-9_./-]*\Z"
 
 
@@ -46,12 +46,12 @@ class Program(msgspec.Struct, frozen=True):
     """Start time of the sending process in milliseconds since boot. A restarted container has a higher value."""
 
     def replaces(self, former: "Program") -> bool:
-        """Return whether this program runs in the container of `former` after a restart, so `former` has exited."""
+        """Return whether this program runs in a newer instance of `former`'s container. If so, `former` has exited."""
         return former.container != "" and former.container == self.container and former.instance < self.instance
 
 
 class ProgramClaim:
-    """Tracks the one program that is allowed to run, from its first request until it exits."""
+    """Tracks which of the programs that poll `/v1/application` is allowed to run. Only one may run at a time."""
 
     def __init__(self) -> None:
         self._program: Program | None = None
@@ -98,7 +98,7 @@ class ProgramClaim:
         return program.key == ("" if self._program is None else self._program.key)
 
     def is_replaced_by(self, program: Program) -> bool:
-        """Return whether the running program's container has restarted, as shown by a request from `program`."""
+        """Return whether `program` runs in a newer instance of the running program's container."""
         return self._program is not None and program.replaces(self._program)
 
     def is_silent(self, now: Instant) -> bool:
@@ -114,7 +114,7 @@ class ProgramClaim:
         return self._has_key and now >= self._told.terminate_at
 
     def ends_by(self, granted: Instant) -> Instant:
-        """Return the time by which the program has certainly stopped, because every lease it received has expired.
+        """Return the time by which all of the program's leases will have expired. It must have stopped by then.
 
         `granted` is the expiry time of the latest lease that a program without a key could have read.
         """

@@ -16,7 +16,7 @@ from raftq_k8s.state.commands import ElectionStarting
 
 
 def prove_end(start: ElectionStarting, pod: PodRecord) -> Terminated:
-    """Find proof in the pod's status that a singleton's container has terminated, and return that terminated state.
+    """Return the `terminated` state of the container in which a singleton ran, taken from the pod's status.
 
     `pod` is the pod that currently has the name `start.pod`. Raise `Unproven` if the program may still be running.
     """

@@ -59,7 +59,9 @@ class ProgramRecord:
         return named is not None and named.key == program.key
 
     async def release(self, asks: Program, *, has_stopped: bool) -> bool:
-        """Release the application lease if a request proves that the program of an earlier term has exited.
+        """Release the application lease if a program's request proves that the holder has exited.
+
+        This applies only to a holder that was started in an earlier term.
 
         `asks` is the program that sent the request. `has_stopped` is whether the request is an exit report. Return
         whether the lease was released. Raise `NoLeader`, `NotStarted`, `Overloaded` or `OutcomeUnknown` if that is

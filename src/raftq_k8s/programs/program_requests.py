@@ -24,7 +24,7 @@ from raftq_k8s.raft.types import NO_TERM, Instant, Term
 log = logging.getLogger(__name__)
 
 _HELD_S: Final = 0.5
-"""Maximum seconds for which the leader delays a response while it waits for permission to start the application."""
+"""Maximum seconds to delay a `/v1/application` response if the application may be about to start."""
 
 
 class Application(Protocol):
@@ -68,10 +68,10 @@ class ProgramRequests:
         return await self._answer_now(program)
 
     async def report(self, report: ApplicationReport, program: Program) -> ApplicationState:
-        """Handle a program's report, and return the resulting state.
+        """Handle a status report (`PUT /v1/application`), and return the application's resulting state.
 
-        Raise `ReportRejected` if the report is not about the current term or if another program is running. The errors
-        of `ProgramRecord.release` are passed on.
+        Raise `ReportRejected` if the report cannot be accepted, for example because its term is outdated. The errors of
+        `ProgramRecord.release` are passed on.
         """
         if report.state is not None:
             await self._handle_state(report.state, report.term, program)
@@ -92,7 +92,7 @@ class ProgramRequests:
         return leads and not self._lease.suspended and not self._record.is_about(program)
 
     async def _accept_proof(self, program: Program) -> None:
-        """If the request comes from a restarted container, record that the program from before the restart has exited.
+        """Check whether the program's container has restarted. If so, record that the previous program has exited.
 
         This works even if an earlier agent process started the previous program.
         """
@@ -105,7 +105,7 @@ class ProgramRequests:
                 await self._record.release(program, has_stopped=False)
 
     async def _answer_now(self, program: Program, *, has_stopped: bool = False) -> ApplicationState:
-        """Return the response that tells `program` whether to run, without the delay that `answer` may add.
+        """Return the response that tells `program` whether to run. Unlike `answer`, do not wait for a pending start.
 
         Pass `has_stopped` if the request is an exit report, so that the program is not told to run again.
         """
@@ -139,8 +139,8 @@ class ProgramRequests:
         has_ended = state == "stopped" and claim is not None and program.key != "" and claim.belongs_to(program)
         if term != now.term and not has_ended:
             raise ReportRejected(
-                f"cannot accept a report for term {term}, because the application is not running in that term (its "
-                f"current term: {now.term or 'none'})"
+                f"cannot accept the application's status report for term {term}, because the application is not "
+                f"running in that term (application's current term: {now.term or 'none'})"
             )
         if state == "promoted":
             if now.wanted != "running":

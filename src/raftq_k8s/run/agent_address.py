@@ -15,7 +15,7 @@ RELEASE = {"User-Agent": f"raftq/{VERSION}"}
 SET_TOKEN = "set the token with --token-file FILE, RAFTQ_TOKEN_FILE or RAFTQ_TOKEN"
 _DEFAULT_PORT = 7480
 _PORT_FOR_MEMBERS = b"This port is for members"
-"""The beginning of the response body that an HTTP client gets if it connects to an agent's Raft port by mistake.
+"""Start of the error text that an agent's Raft port returns to plain HTTP requests.
 
 Released clients compare these bytes too, so they are a fixed marker that `transport/websocket.py` must keep sending.
 """
@@ -66,7 +66,7 @@ def read_token(file: Path) -> str:
 
 
 def authorization(token_file: Path | None) -> dict[str, str]:
-    """Return the `Authorization` header for the token in `token_file`, or else in `RAFTQ_TOKEN`.
+    """Return the `Authorization` header. The token comes from `token_file` if given, and otherwise `RAFTQ_TOKEN`.
 
     Return no header if there is neither. Raise `ValueError` if the file cannot be read.
     """

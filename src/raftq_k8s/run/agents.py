@@ -22,7 +22,7 @@ _PROBLEM = "urn:raftq:problem:"
 """Prefix of the `type` field in the JSON error responses of an agent."""
 _TOKEN_PROBLEMS = (f"{_PROBLEM}token-missing", f"{_PROBLEM}invalid-token")
 _RELEASED_POD_TOKEN_DETAILS = ("the token of this pod ", "the token belongs to the pod ", "this pod does not say ")
-"""The beginnings of the error messages with which agents before version 0.3.0 reject a service account token.
+"""Prefixes of the error messages for a rejected service account token, as sent by agents older than 0.3.0.
 
 Newer agents mark these errors with the field `token_kind` instead.
 """
@@ -36,7 +36,7 @@ class AgentUnavailable(Exception):
 
 
 class RequestRefused(Exception):
-    """The request was rejected, or could not be sent because the token file is unreadable.
+    """An agent rejected the request, or the token file could not be read.
 
     The message gives the cause.
     """
@@ -75,7 +75,8 @@ class Names:
                     raise
         elif self.is_urgent:
             raise OSError(
-                "its IP address is unknown, and raftq run does not wait for DNS while it runs the program or exits"
+                "the agent's IP address is not cached. raftq run does not wait for DNS lookups while the program is "
+                "running or during shutdown"
             )
         connected = socket.create_connection((host, port), _CONNECT_S)
         self._known[host] = connected.getpeername()[0]
@@ -111,7 +112,7 @@ def _describe_refusal(answer: Mapping[str, Any], status: int) -> str:
 
 
 class _Connection(http.client.HTTPConnection):
-    """An HTTP connection that uses the DNS cache, even when it reconnects after `Connection: close`."""
+    """An HTTP connection that resolves host names through the DNS cache. Automatic reconnections use the cache too."""
 
     def __init__(self, names: Names, address: Address) -> None:
         super().__init__(*address, timeout=_CONNECT_S)
@@ -140,14 +141,17 @@ class Agents:
         self._address = given[0]
         """Address of the agent that is currently in use."""
         self._asked: set[Address] = set()
-        """Addresses of the agents that have already been tried since the last success. Cleared when all have failed."""
+        """Addresses of the agents that have failed since the last successful request. Cleared once all have failed."""
         self._has_followed_hint = False
-        """Whether this client has already followed a redirect to the Raft leader while trying the agents in turn."""
+        """Whether the current pass through the agents has already followed a redirect to the Raft leader."""
         self._connection: _Connection | None = None
 
     @property
     def begins_round(self) -> bool:
-        """Whether no agent has been tried since the last request succeeded or the list of agents was exhausted."""
+        """Whether the next request begins a new pass through the list of agents.
+
+        A pass finishes when one agent succeeds or all have failed.
+        """
         return not self._asked
 
     def send(self, request: Request, *, urgent: bool) -> socket.socket:
@@ -203,7 +207,7 @@ class Agents:
         return answer
 
     def unavailable(self, reason: object, leader: Address | None = None) -> AgentUnavailable:
-        """Close the connection after a failed request, select another agent, and return an `AgentUnavailable` to raise.
+        """Handle a failed request: close the connection and select the next agent. Return the exception to raise.
 
         `leader` is the address of the Raft leader, if the failed agent reported it.
         """
@@ -223,7 +227,7 @@ class Agents:
         return AgentUnavailable(f"request to the agent at {host}:{port} failed: {reason}")
 
     def _refused(self, reason: str, status: int | None = None) -> RequestRefused:
-        """Close the connection after a rejected request, select the next agent, and return a `RequestRefused` to raise.
+        """Handle a rejected request: close the connection and select the next agent. Return the exception to raise.
 
         Another agent may accept the request, for example because it has the keys to verify the service account token.
         """

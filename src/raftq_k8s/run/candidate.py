@@ -34,13 +34,13 @@ _NAMESPACE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
 _RETRY_MS = (50.0, 100.0, 200.0, 500.0, 1000.0)
 """Back-off delays in milliseconds after all agents have failed to respond. The last delay repeats."""
 _QUIET_ROUNDS = 3
-"""Number of times that a request may fail on every agent before an error is logged.
+"""Number of failed passes through the list of agents that are tolerated without logging an error.
 
 Some failures are normal during a Raft election.
 """
 _CONFLICT = 409
 _REPORT_MS = 5000.0
-"""Milliseconds for which `raftq run` keeps trying to report the program's exit before it exits itself.
+"""Milliseconds that `raftq run` spends trying to report the program's exit. After that, it gives up and exits.
 
 Without the report, a standby has to wait for other proof of the exit, or for the lease to expire.
 """
@@ -52,11 +52,11 @@ kubelet usually kills the process much earlier.
 """
 _KEEP_IS_UNKNOWN = "the agents' version does not support --on-outage keep: upgrade the agents, or remove the option"
 _REPORTS_ON = (
-    "cannot report the program's exit, because no agent responds; retrying. If the report never succeeds, run raftq "
-    "elections release so that a standby can start"
+    "cannot report the program's exit, because the Raft leader cannot be reached; retrying. If the report never "
+    "succeeds, run raftq elections release so that a standby can start"
 )
 _SHORT_MS = 10_000.0
-"""A program that exits within this many milliseconds of its start gets a troubleshooting hint in the log."""
+"""Run time in milliseconds below which a program's exit is logged with a troubleshooting hint."""
 _WHY_IT_ENDED = {
     0: "The program must stay in the foreground: when it exits, its background processes are killed. If it is meant to "
     "finish, use a CronJob instead",
@@ -98,13 +98,13 @@ class RunCandidate:
         """Problems that have been logged since the latest status message."""
         self._exit_code = 0
         self._exit_by = math.inf
-        """Time at which this process exits even if it has not been able to report the program's exit."""
+        """Deadline for reporting the program's exit to the agents. At this time, the process gives up and exits."""
         self._is_ending = False
         self._started_at = 0.0
         """Time at which the watchdog last reported that it had started the program."""
         self._health_check = health_check
         self._health: HealthWatch | None = None
-        """The background health checker, or `None` if there is no health check or the program should not run."""
+        """The background health checker. It exists only while a program with `--health-check` should be running."""
         self._signals, self._signal_writer = socket.socketpair()
 
     def run(self) -> int:
@@ -128,7 +128,7 @@ class RunCandidate:
         self._is_ending = True
 
     def _wait(self, now: float) -> None:
-        """Wait for a response, a watchdog report, a signal or the next deadline, and handle it."""
+        """Wait for the next event and handle it: an agent's response, a watchdog message, a signal or a timeout."""
         if self._health is not None and not self._is_ending and not self._failed_rounds:
             self._end_hanging_program(self._health.problem)
         if self._is_ending:
@@ -209,14 +209,14 @@ class RunCandidate:
             self._retry_at = boottime() + _RETRY_MS[-1]
 
     def _log(self, message: str) -> None:
-        """Log a status message, unless it repeats the previous one and no problem was logged in between."""
+        """Log a status message. A repeated message is skipped, unless a problem has been logged in between."""
         if message != self._last_message or self._problems:
             print(f"raftq run: {message}", file=sys.stderr, flush=True)
         self._last_message = message
         self._problems.clear()
 
     def _log_problem(self, message: str) -> None:
-        """Log a problem, unless it has already been logged since the latest status message."""
+        """Log a problem once. The same problem is logged again only after a status message."""
         if message not in self._problems:
             print(f"raftq run: {message}", file=sys.stderr, flush=True)
         self._problems.add(message)
@@ -230,7 +230,10 @@ class RunCandidate:
 
     @property
     def _is_urgent(self) -> bool:
-        """Whether requests must not wait for DNS, because the program is running or this process is exiting."""
+        """Whether blocking DNS lookups must be avoided.
+
+        This is true while the program runs or this process is exiting.
+        """
         return self._program_runs or self._is_ending
 
     def _change(self, change: Callable[[], None]) -> None:
@@ -257,7 +260,7 @@ class RunCandidate:
             self._health = HealthWatch(self._health_check.find_problem, self._wake)
 
     def _end_hanging_program(self, problem: str | None) -> None:
-        """Begin to shut down with a non-zero exit code if the health check has reported a `problem`.
+        """If the program's health check has failed (`problem`), begin to shut down with a non-zero exit code.
 
         This is not called while the agents are unreachable. No other pod could take over then, and the same outage may
         be what makes the check fail.

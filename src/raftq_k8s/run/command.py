@@ -114,7 +114,10 @@ class _Parser(argparse.ArgumentParser):
 
 
 def _open_standard_streams() -> None:
-    """Open `/dev/null` in place of a closed stdin, stdout or stderr, so that no socket gets that file descriptor."""
+    """Open `/dev/null` for each of stdin, stdout and stderr that is closed.
+
+    Otherwise a socket could get that file descriptor.
+    """
     for descriptor in range(3):
         try:
             os.fstat(descriptor)
@@ -195,9 +198,9 @@ def _parse_on_outage(text: str) -> str:
 
 
 def _find_escapes() -> str | None:
-    """Return an error message if this process runs in a pod but is not PID 1, or `None` otherwise.
+    """Check that `raftq run` is PID 1 if it runs in a pod. Return an error message, or `None` if the check passes.
 
-    COMMAND could then outlive `raftq run`. Outside a pod, only print a warning.
+    COMMAND could outlive a `raftq run` that is not PID 1. Outside a pod, this only causes a warning.
     """
     if os.getpid() == 1:
         return None
@@ -233,7 +236,9 @@ def _follower_command(own: list[str]) -> list[str]:
 
 
 def _lock(server: str) -> None:
-    """Wait until no other `raftq run` in this network namespace uses the same agent address.
+    """Take a lock on the agent's address, waiting while another `raftq run` process holds it.
+
+    The lock applies within one network namespace.
 
     The lock keeps two programs from running at the same time if version 0.1.0 is involved. Its agents let every polling
     program run, and its wrappers send no key by which an agent could tell them apart. Current versions do not depend on
@@ -252,7 +257,7 @@ def _lock(server: str) -> None:
 def _become_watchdog(
     command: list[str], controller: list[str], container: str, variables: Mapping[str, str] | None = None
 ) -> NoReturn:
-    """Replace this process with the watchdog, in an interpreter that loads only the standard library.
+    """Replace this process with the watchdog. The new Python interpreter runs without site packages.
 
     `container` is the identity of this container. `variables` are environment variables that only COMMAND gets.
     """

@@ -33,7 +33,9 @@ PROGRAM_HEADER = "Raftq-Program"
 The value is a JSON object with the fields of `Program` (`programs/program_claim.py`).
 """
 IDENTITY_VARIABLE = "_RAFTQ_CONTAINER"
-"""Environment variable that passes the container's identity to the `raftq run` subprocess that talks to the agents.
+"""Internal environment variable with the container's identity. `raftq run` sets it for its controller process.
+
+The controller is the subprocess that tells the watchdog when to run COMMAND.
 
 COMMAND does not get this variable.
 """
@@ -52,7 +54,7 @@ def container_of_watchdog() -> str | None:
 
 
 def claim_container() -> str:
-    """Return an ID for this container (`POD-UID/CONTAINER/NETWORK-NAMESPACE`), or an empty string if it has none.
+    """Return this container's ID (`POD-UID/CONTAINER/NETWORK-NAMESPACE`). Return `""` if no safe ID is available.
 
     Also take a lock, by which a second running instance of the same container can detect this one.
 

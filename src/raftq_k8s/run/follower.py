@@ -49,7 +49,10 @@ class AgentEnded(AgentUnavailable):
 
 
 class ReportRefused(AgentUnavailable):
-    """The agent rejected a state report with 409 Conflict, because it is outdated or another program is running."""
+    """The agent responded to a `promoted` or `stopped` report with 409 Conflict.
+
+    For example, the report is outdated or another program is running.
+    """
 
 
 class ApplicationClient:
@@ -120,7 +123,7 @@ class RunFollower:
         self._key = urandom(8).hex()
         """Random ID of the program's current run, or of its next run if it is not running."""
         self._unreported: tuple[str, int | None] | None = None
-        """Key and Raft term of a program run whose exit has not yet been reported to the agent."""
+        """The program exit that must still be reported to the agent, as the run's key and Raft term."""
         self._term: int | None = None
         """Raft term in which the program was last started."""
         self._wanted = False
@@ -217,7 +220,9 @@ class RunFollower:
             self._report_end()
 
     def _report_end(self) -> None:
-        """Send a pending exit report, so that the next leader need not wait for the lease to expire.
+        """Tell the agent that the program has exited, if that has not been reported yet.
+
+        The next leader then need not wait for the application lease to expire.
 
         May raise `AgentUnavailable`.
         """
@@ -259,7 +264,7 @@ class RunFollower:
         return None
 
     def _log_change(self, message: str) -> None:
-        """Log a message, unless it is empty or repeats that of the previous poll."""
+        """Log a non-empty message if it differs from the previous poll's message."""
         if message not in ("", self._last_message):
             print(f"raftq run: {message}", file=sys.stderr, flush=True)
         self._last_message = message

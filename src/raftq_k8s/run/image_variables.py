@@ -1,4 +1,4 @@
-"""Passes variables such as `LD_PRELOAD` on to COMMAND without letting them affect the interpreter of `raftq run`.
+"""Passes environment variables such as `LD_PRELOAD` to COMMAND, but hides them from the interpreter of `raftq run`.
 
 An image may use variables to preload a library or to choose a different allocator. They are meant for the image's C
 library, whereas the directory `/raftq` brings its own. The launcher in that directory (`deploy/portable_folder.py`)
@@ -33,7 +33,7 @@ secrets.
 
 
 def take_hidden() -> dict[str, str]:
-    """Recover environment variables such as `LD_PRELOAD`, which were renamed to protect the bundled interpreter.
+    """Recover the environment variables that were hidden from the bundled interpreter, such as `LD_PRELOAD`.
 
     The launcher in `/raftq` renames them before Python starts. Return those that glibc reads, such as `LD_PRELOAD`.
     Restore the others to this process's environment.

@@ -18,9 +18,9 @@ from raftq_k8s.text_input import trim
 INTERVAL_S = 3.0
 """Seconds between two health checks. This is also the timeout of each check."""
 TRIES = 10
-"""Number of consecutive failed health checks after which the singleton is stopped so that a standby takes over."""
+"""Number of consecutive failed health checks that causes the singleton to be stopped. A standby then takes over."""
 FIRST_TRIES = 100
-"""Number of failed health checks after which a singleton is stopped if it has not passed a check yet.
+"""Number of failed health checks that stops a singleton during startup. Startup lasts until a check passes.
 
 It is higher than `TRIES` to allow for a slow start.
 """
@@ -97,7 +97,7 @@ def parse_health_check(text: str) -> HealthCheck:
 
 
 def _is_local(host: str) -> bool:
-    """Return whether `host` is localhost or an IP address of this machine, by trying to bind a socket to it."""
+    """Return whether `host` is localhost or an IP address of this machine. Addresses are tested by binding a socket."""
     if host == "localhost":
         return True
     try:
@@ -125,7 +125,10 @@ class HealthWatch:
         self._interval_s = interval_s
         self._has_ended = Event()
         self.problem: str | None = None
-        """Description of the failure once too many consecutive checks have failed, and `None` otherwise."""
+        """Why the program is unhealthy.
+
+        It is `None` until the number of consecutive failed checks reaches the limit.
+        """
         Thread(target=self._watch, name="health check", daemon=True).start()
 
     def end(self) -> None:

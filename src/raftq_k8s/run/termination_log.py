@@ -16,7 +16,9 @@ from hashlib import sha256
 from pathlib import Path
 
 _LINE = "raftq run could not report the program's exit to the agents: see this container's log [start {}]\n"
-"""Template of the line that `raftq run` keeps in the termination log until it has reported the program's exit.
+"""Template of the marker line that `raftq run` writes to the container's termination log.
+
+The line is removed once the program's exit has been reported to the agents.
 
 Agents parse only the `[start …]` suffix, so the wording may vary between versions.
 """
@@ -26,7 +28,7 @@ _SHOWN_BYTES = 4096
 
 
 def named_start(message: str) -> bytes | None:
-    """Return the digest in the `[start DIGEST]` marker on the first line of a termination message, or `None`."""
+    """Extract DIGEST from a termination message whose first line ends in `[start DIGEST]`. Otherwise return `None`."""
     found = _NAMED.match(message)
     return None if found is None else bytes.fromhex(found[1])
 
@@ -38,7 +40,9 @@ class TerminationLog:
         """The line that this process last wrote, or tried to write, to the file."""
 
     def name_start(self, key: str | None) -> None:
-        """Write a marker for the program's current run to the termination log, or remove the marker if `key` is `None`.
+        """Write a marker to the termination log that identifies the program's current run.
+
+        If `key` is `None`, remove the marker instead.
 
         Errors are ignored. The agents then rely on other proof of the program's exit, or on the expiry of its lease.
         """

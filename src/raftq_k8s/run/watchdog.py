@@ -59,7 +59,7 @@ from raftq_k8s.run.watchdog_state import MIN_POLL_MS, Order, WatchdogState
 PACKET_BYTES = 65536
 _FINAL_KILL_MS = 1000.0
 _MAX_REAPED = 1000
-"""Maximum number of processes to reap at a time, so that a program that keeps forking cannot stall the watchdog."""
+"""Maximum number of processes to reap at a time. The limit keeps a forking program from stalling the watchdog."""
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
 _ENDING_SIGNALS = {signal.SIGTERM, signal.SIGINT}
@@ -82,7 +82,7 @@ _WAS_KILLED = (
 
 
 def die_with_parent(parent: int) -> Callable[[], None]:
-    """Return a `preexec_fn` that makes the kernel kill the child when the thread that started it exits (Linux only).
+    """Return a `preexec_fn` that makes the kernel kill the child when its parent thread exits. Works only on Linux.
 
     `parent` is the caller's process ID. It is needed because the caller may exit before the child runs the function.
     """
@@ -114,7 +114,7 @@ class Watchdog:
         self._tree = ProcessTree(command)
         self._name = command[0]
         self._command_exit: int | None = None
-        """Exit code of COMMAND while the watchdog waits for its remaining child processes. `None` at other times."""
+        """Exit code of COMMAND. It is stored here until all of COMMAND's child processes have exited too."""
         self._advice: str | None = None
         """Pending warning that COMMAND had to be killed or left background processes behind."""
         self._controller_exit: int | None = None

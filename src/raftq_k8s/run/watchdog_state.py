@@ -14,12 +14,12 @@ It is short because a poll timeout pauses while the machine is suspended, but th
 _MAX_IDLE_POLL_MS = 60_000.0
 MIN_POLL_MS = 5.0
 _HELPER_MS = 100.0
-"""Milliseconds that leftover child processes get to exit before SIGTERM, if COMMAND exited on its own.
+"""Milliseconds between an unrequested exit of COMMAND and the SIGTERM to its leftover child processes.
 
 Helpers such as those of Python's `multiprocessing` need this time to notice the exit.
 """
 _REMAINDER_MS = 3000.0
-"""Milliseconds after which leftover child processes are killed, if COMMAND exited on its own.
+"""Milliseconds between an unrequested exit of COMMAND and the SIGKILL to its leftover child processes.
 
 The value matches the default of s6-overlay. The program cannot start elsewhere until these processes are gone.
 """
@@ -39,7 +39,7 @@ class Order(NamedTuple):
     `kill_at` still applies.
     """
     start_by: float = math.inf
-    """Deadline for starting COMMAND. If the watchdog handles the request later, it does not start COMMAND."""
+    """Deadline for starting COMMAND. Once it has passed, this order no longer starts COMMAND."""
 
 
 class WatchdogState:
@@ -71,7 +71,7 @@ class WatchdogState:
                 self._kill_at = order.kill_at if may_extend else min(self._kill_at, order.kill_at)
 
     def lose_controller(self, now: float) -> None:
-        """Schedule the stop of COMMAND after the subprocess that renews its lease has exited."""
+        """Schedule COMMAND to be stopped, because the subprocess that renews its lease has exited."""
         self._kill_at = min(self._kill_at, now + self._stop_timeout_ms)
         self._order = Order(0, 0.0, self._kill_at, {})
         self._terminate_at = 0.0

@@ -24,11 +24,14 @@ KEEPS_MS = 10**12
 A standby must wait for proof that the program has exited, or for an operator (`raftq elections release`).
 """
 _KEEPS_PACE_MS = 10_000
-"""Substitute lease duration, in milliseconds, from which request intervals are calculated with `--on-outage keep`."""
+"""Lease duration in milliseconds that is used to calculate request intervals with `--on-outage keep`.
+
+The real lease never expires, so it would give useless intervals.
+"""
 _LOST_MS = 1000.0
-"""Milliseconds that a program gets to stop after the agents have refused to renew its lease."""
+"""Milliseconds that the program has to stop if the agents refuse to renew its lease."""
 _REPORT_SHARE = 0.1
-"""Fraction of the stop timeout that is reserved for reporting the program's exit when the pod terminates.
+"""Fraction of `--stop-timeout` that is reserved for reporting the program's exit. Used when the pod terminates.
 
 The kubelet kills the container at the end of the grace period, after which the wrapper can no longer report the exit.
 """
@@ -38,7 +41,7 @@ _RENEWALS = 10
 _STOP_SHARE = 0.3
 """Fraction of the lease duration that the program gets for a graceful shutdown if renewals fail."""
 _LATE_SHARE = 0.7
-"""If less than this fraction of the lease remains, the wrapper renews it immediately instead of by long polling."""
+"""Fraction of the lease that must remain for a renewal to use long polling. With less, it is renewed immediately."""
 
 
 class Request(NamedTuple):
@@ -89,7 +92,7 @@ class Wrapper:
         """Whether the watchdog was told to run the program and has not yet reported its exit."""
         self._kill_at = 0.0
         self._start_by = 0.0
-        """Deadline for starting the program after the latest lease renewal.
+        """Latest time at which the program may be started. Each lease renewal moves this deadline.
 
         A later start would be unsafe, because an operator may have released the election in the meantime.
         """
@@ -177,7 +180,9 @@ class Wrapper:
     # ----------------------------------------------------------------------------------------------------------- orders
 
     def order(self) -> dict[str, Any] | None:
-        """Return the instruction that tells the watchdog to run or stop the program, or `None` while nothing runs.
+        """Return the message that tells the watchdog to run or stop the program.
+
+        Return `None` if the program is neither running nor due to start.
 
         Send this message after each change of state.
         """
@@ -232,7 +237,7 @@ class Wrapper:
 
     @property
     def unreported_key(self) -> str | None:
-        """Secret key of the current or last run of the program, or `None` once the agents know that the run has exited.
+        """Secret key of the program's current or last run. `None` if there is no run whose exit is still unreported.
 
         The key is available from the moment this candidate is chosen, before the program starts.
         """
