@@ -42,7 +42,7 @@ class Access(Enum):
     __hash__ = object.__hash__  # `Enum.__hash__` is slow Python code, and each request calls it three times
 
     PROBE = "probe"
-    """The route reveals nothing confidential and needs no token, so that the kubelet and Prometheus can call it."""
+    """The route needs no API token, because it reveals nothing confidential. Examples are the probes and `/metrics`."""
     READ = "read"
     WRITE = "write"
     """The route changes the replicated JSON document, or opens or closes a write session."""
@@ -90,7 +90,7 @@ class Authorizer:
         return access not in self._open and not self._trusts_clients
 
     def check(self, request: web.BaseRequest, access: Access) -> None:
-        """Raise `Problem` (401 or 403) if the client may not call a route with this kind of access."""
+        """Check that the client may call a route of the category `access`. If not, raise `Problem` (401 or 403)."""
         if self._trusts_clients and access is not Access.PROBE:
             _check_not_rebound(request, self._advertised)
         if access in self._open:
@@ -123,7 +123,9 @@ def _check_token(request: web.BaseRequest, digests: tuple[bytes, ...]) -> None:
 
 
 def _check_not_cross_site(request: web.BaseRequest) -> None:
-    """Reject a request that a browser marked as cross-site, so that other websites cannot write to this agent."""
+    """Reject a request with the header `Sec-Fetch-Site: cross-site`. This stops other websites from writing data
+    through a user's browser.
+    """
     if request.headers.get("Sec-Fetch-Site") == "cross-site":
         raise _forbidden("cross-site browser requests are not allowed to write data")
 
@@ -136,8 +138,8 @@ def _check_not_rebound(request: web.BaseRequest, advertised: str) -> None:
     """
     if not _names_this_agent(request.headers.get("Host", ""), advertised):
         raise _forbidden(
-            "the request's Host header is not allowed: an agent without an API token accepts only localhost, an IP "
-            "address, or the host in the setting advertise_http"
+            "the request's Host header is not allowed. This agent has no API token, so the header must be localhost, "
+            "an IP address, or the host in the setting advertise_http"
         )
 
 
@@ -153,7 +155,9 @@ def _names_this_agent(host: str, advertised: str) -> bool:
 
 
 def _check_not_forwarded(request: web.BaseRequest) -> None:
-    """Reject a request that a proxy forwarded, or that a web page with a non-local origin sent."""
+    """Reject a request that has a proxy header, such as `X-Forwarded-For`. Also reject a request whose `Origin` header
+    is not a loopback host.
+    """
     if any(name in request.headers for name in _FORWARDING_HEADERS):
         raise _forbidden(
             "this agent has no API token, so it rejects administrative requests that a proxy forwarded: set "
@@ -161,8 +165,8 @@ def _check_not_forwarded(request: web.BaseRequest) -> None:
         )
     if not all(map(_is_local_origin, request.headers.getall("Origin", ()))):
         raise _forbidden(
-            "this agent has no API token, so it rejects administrative requests from web pages that are not on "
-            "localhost"
+            "cannot accept an administrative request from this web page. This agent has no API token, so the page "
+            "must be served from localhost"
         )
 
 

@@ -43,8 +43,9 @@ from raftq_k8s.raft.types import Incarnation, MemberId, Milliseconds, Term
 from raftq_k8s.state.commands import MAX_REASON_LENGTH, PauseCluster, ResumeCluster
 
 MAX_SNAPSHOTS = 2
-"""Maximum number of concurrent downloads of `/v1/snapshot`. It bounds memory use: values that are overwritten during a
-download stay in memory until that download finishes.
+"""Maximum number of concurrent downloads of `/v1/snapshot`.
+
+The limit bounds memory use, because each download keeps overwritten values in memory until it finishes.
 """
 
 ROUND_S = 1.0
@@ -66,8 +67,8 @@ class LeaderStatus(msgspec.Struct, frozen=True):
     is_me: bool
     """Whether this agent is the leader."""
     established: bool
-    """Whether a quorum has stored a log entry from the leader's current term. The leader's pod gets the leader label
-    only after that.
+    """Whether a quorum has stored a log entry from the leader's current term. Until then, the leader's pod does not get
+    the leader label.
     """
     lease_left_ms: Milliseconds
     """Milliseconds left on the leader lease at the time of the response. No other member can be elected during this
@@ -126,8 +127,8 @@ class ClusterApi:
         self._pause_requests = JsonReader(PauseRequest)
         self._snapshots = 0
         self.backup_sent_at: float | None = None
-        """When this agent last finished sending a backup, in seconds on the event loop's clock. `None` if it has sent
-        none.
+        """When this agent last finished sending a backup, in seconds on the event loop's clock. `None` if the agent has
+        sent no backup since it started.
         """
 
     def routes(self) -> Iterator[Route]:
@@ -147,7 +148,7 @@ class ClusterApi:
     async def get_leader(self, request: web.BaseRequest) -> web.StreamResponse:
         status = self._raftq.status()
         if status.leader is None:
-            raise no_leader()
+            raise no_leader("no leader is known; nothing was done")
         return web.Response(body=encode_leader(status), headers={hdrs.CONTENT_TYPE: JSON})
 
     async def get_cluster(self, request: web.BaseRequest) -> web.StreamResponse:

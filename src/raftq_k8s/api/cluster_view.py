@@ -31,7 +31,9 @@ _T = TypeVar("_T")
 class LabelReport(msgspec.Struct, frozen=True):
     pending: bool = False
     labelled_leaders: int | None = None
-    """Number of pods with the leader label. `None` until the member has read the pods after its last change of role."""
+    """Number of pods with the leader label. When the member's role changes, this is `None` until the member has read
+    the pods again.
+    """
     leaders: tuple[str, ...] | None = None
     """Names of the pods with the leader label. `None` if the member runs the first 0.1.0 release."""
 
@@ -84,10 +86,10 @@ class Answer(NamedTuple):
     """What one member reported about itself and the other members."""
 
     at: float
-    """When the report was received, in seconds on the event loop's clock."""
+    """When the member's response arrived, in seconds on the event loop's clock."""
     status: StatusReport
     members: Sequence[MemberStatus]
-    """Status of all members, as seen by the member that sent this report.
+    """Status of all members, as seen by the member that was queried.
 
     It is filled in only in the reports of the leader and of this agent itself.
     """
@@ -116,8 +118,8 @@ class MemberView(msgspec.Struct, frozen=True):
     log_entries: int | None
     """Number of entries in the member's log."""
     label: str | None
-    """Role label of the member's pod: `leader` or `follower`, or `pending` while the label is being updated. `None` if
-    pods are not labelled.
+    """Role label of the member's pod: `leader` or `follower`. The value is `pending` while the label is being updated.
+    It is `None` if pods are not labelled, or if the member has not responded.
     """
     compacted: float | None
     """Fraction of the member's Raft log that has been removed by compaction, from 0 to 1."""
@@ -129,8 +131,8 @@ class MemberView(msgspec.Struct, frozen=True):
     """Host at which other members reach this member."""
     http_address: str | None
     slow_sync_ms: Milliseconds
-    """Duration in milliseconds of the member's most recent slow disk write, or 0 if there was none in the last minute.
-    A write counts as slow if it could delay a Raft election.
+    """Duration in milliseconds of the member's most recent slow disk write. A write counts as slow if it could delay a
+    Raft election. The value is 0 if no write was slow in the last minute.
     """
     volume_full: bool
     term: int | None
@@ -142,8 +144,8 @@ class MemberView(msgspec.Struct, frozen=True):
     `commit` covers client writes, from submission to commit.
     """
     problem: str | None
-    """Why the last query of the member's HTTP API failed, or `None` if it succeeded. After a failure, fields that come
-    from the member itself are stale or empty.
+    """Why the member's HTTP API could not be queried, or `None` if the last query succeeded. If this is set, fields
+    such as `version` and `term` may be stale or empty.
     """
     answered_s_ago: float | None
     """Seconds since the member last responded."""
@@ -156,7 +158,9 @@ class MemberView(msgspec.Struct, frozen=True):
 
     @property
     def is_unhealthy(self) -> bool:
-        """Whether the member's pod is known not to be Ready, or its application is known to fail the health check."""
+        """Whether the member's pod is not Ready or its application fails the health check. An unknown state counts as
+        healthy.
+        """
         return self.pod_ready is False or self.application_healthy is False
 
 
@@ -176,14 +180,16 @@ class ClusterView(msgspec.Struct, frozen=True):
     leader_for_s: float | None
     """Seconds since the current leader was elected, or `None` if that is unknown."""
     leaderless_s: float
-    """Seconds for which the responding member has known no leader, or 0 if there is a leader."""
+    """Seconds for which the responding member has been without a leader. The value is 0 if `leader` is set."""
     voters: int
     tolerates: int
-    """Number of additional voters that can fail without losing the quorum, or -1 if the quorum is already lost."""
+    """Number of additional voters that can fail while the cluster keeps its quorum. The value is -1 if the quorum is
+    already lost.
+    """
     paused: str | None
     label: LabelReport | None
-    """State of the leader label, or `None` if pods are not labelled. The leader reports it. If the leader is
-    unavailable, the responding member's own report is used.
+    """State of the leader label, as seen by the leader. If the leader is unavailable, this is the state that the
+    responding member sees. `None` if pods are not labelled.
     """
     members: tuple[MemberView, ...]
     last_failover: Failover | None
@@ -197,7 +203,7 @@ class ClusterView(msgspec.Struct, frozen=True):
 def summarize(
     asked: MemberId, answers: Mapping[MemberId, Answer], problems: Mapping[MemberId, str], now: float, now_s: float
 ) -> ClusterView:
-    """Combine the members' reports into a cluster view.
+    """Combine the status responses of all members into one `ClusterView`.
 
     `answers` holds the latest report of each member, and must include that of `asked`. `problems` holds the error for
     each member whose latest query failed. `now` is the event loop time, and `now_s` is in seconds since the epoch.
@@ -295,13 +301,15 @@ def _summarize_member(
 
 
 class Collector:
-    """Queries all members for their state, and builds a `ClusterView` from their reports.
+    """Queries the other members over HTTP, and builds a `ClusterView` from their responses and this agent's status.
 
     Use it as an async context manager. It remembers each member's last report between calls of `collect`.
     """
 
     def __init__(self, own_answer: Callable[[], Answer], headers: Mapping[str, str]) -> None:
-        """Create a collector. `own_answer` returns this agent's report, and `headers` are sent to the other members."""
+        """Create a collector. `own_answer` returns this agent's own status. `headers` are added to each HTTP request to
+        another member.
+        """
         self._own_answer = own_answer
         self._headers = headers
         self._answers: dict[MemberId, Answer] = {}

@@ -44,7 +44,9 @@ from raftq_k8s.state.document import NoKeysError
 from raftq_k8s.state.json_text import InvalidJson, validate_document, validate_value
 
 MAX_LARGE_READS = 4
-"""Maximum number of concurrent responses to `GET /v1/data` while the document is larger than `CHUNK_BYTES`."""
+"""Maximum number of concurrent downloads of a large document from `GET /v1/data`. A document is large if it exceeds
+`CHUNK_BYTES`.
+"""
 
 _ACCEPT_PATCH = {"Accept-Patch": "application/merge-patch+json"}
 
@@ -111,7 +113,9 @@ class DataApi:
     # ----------------------------------------------------------------------------------------------- the whole document
 
     async def get_document(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Respond with the document or, given `?prefix=`, with the matching keys and their revisions."""
+        """Respond with the whole document. If the request has `?prefix=`, respond with the matching keys, their values
+        and their revisions instead.
+        """
         redirect_if_asked(self._raftq, request)
         await self._wait_readable(request)
         document = self._raftq.state.document
@@ -151,7 +155,8 @@ class DataApi:
             raise problems.not_json(error) from None
 
     def _document_chunks(self, request: web.BaseRequest) -> Callable[[], Iterable[bytes]]:
-        """Take a snapshot of the document, and return a function that yields the response body in chunks.
+        """Return a function that yields the body for `GET /v1/data` in chunks. The body shows the document as it is
+        now.
 
         The function can be called repeatedly, and always uses the same snapshot. Raise `Problem` if a prefix is
         requested but the document is not a JSON object.
@@ -168,7 +173,10 @@ class DataApi:
     # ------------------------------------------------------------------------------------------------- reads and writes
 
     async def _wait_readable(self, request: web.BaseRequest) -> None:
-        """Wait until the document can be read with the requested consistency. Raise `Problem` or `Overloaded`."""
+        """Wait until this member can serve a read at the level given by `?consistency=`.
+
+        A `local` read never waits. Raise `Problem` or `Overloaded` if the read cannot be served.
+        """
         consistency = request.query.get("consistency", "linearizable") if request.query_string else "linearizable"
         try:
             match consistency:
@@ -185,7 +193,8 @@ class DataApi:
                     raise Problem(400, "bad-consistency", "Invalid consistency parameter", detail)
         except NoLeader:
             raise problems.no_leader(
-                "use ?consistency=local to read this member's copy of the data, which may be stale"
+                "cannot read the latest data, because the leader is unavailable or has changed: retry, or use "
+                "?consistency=local to read this member's possibly stale copy"
             ) from None
 
     def _read_headers(self, revision: int) -> dict[str, str]:
@@ -292,7 +301,8 @@ def _if_match(request: web.BaseRequest, key: str | None) -> commands.RevisionCon
 def _if_none_match(request: web.BaseRequest, key: str | None) -> commands.RevisionCondition:
     if _header_value(request, hdrs.IF_NONE_MATCH) != "*":
         raise _bad_condition(
-            "for a write, If-None-Match must be *, which writes only if the key does not exist; nothing was done"
+            "in a write, If-None-Match must be *. The write then succeeds only if the key does not exist; nothing was "
+            "done"
         )
     if key is None:
         raise problems.precondition_failed(
@@ -331,7 +341,7 @@ def _bad_condition(detail: str) -> Problem:
 
 
 def whole_document(segments: Sequence[dict[str, VersionedValue]]) -> Iterator[bytes]:
-    """Yield the document as JSON in chunks, so that encoding a large document does not delay Raft heartbeats."""
+    """Yield the document as JSON, in chunks. Encoding a large document in one step would delay Raft heartbeats."""
     yield b"{"
     yield from _join(
         (b"%s:%s" % (encode_json(key), value) for key, (value, _) in segment.items()) for segment in segments

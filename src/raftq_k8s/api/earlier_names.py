@@ -1,4 +1,4 @@
-"""Deprecated names from the first 0.1.0 release, which the API keeps so that old clients still work.
+"""Deprecated names from the first 0.1.0 release. The API keeps these names so that old clients still work.
 
 Deprecated fields are declared in their structs: `heard_ms` in `cluster.py`, and `ask_left_ms` in `programs/hooks.py`.
 This module has the names that appear as values in fields and metric labels. A field with a single value cannot hold
@@ -38,7 +38,7 @@ OUTCOMES: Final[Mapping[str, str]] = MappingProxyType({"rejected": "refused"})
 
 
 def renamed(values: Mapping[str, _T], names: Mapping[str, str]) -> dict[str, _T]:
-    """Return a copy of `values` in which each key is replaced by its deprecated name, if it has one."""
+    """Return a copy of `values` with deprecated names as its keys. A key that is not in `names` stays unchanged."""
     return {names.get(name, name): value for name, value in values.items()}
 
 

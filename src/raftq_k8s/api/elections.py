@@ -35,7 +35,8 @@ from raftq_k8s.run.wrapper import ELECTION_NAME, KEEPS_MS
 
 SHORTEST_LEASE: Final = 5000
 _ABOUT_POD_TOKEN: Final = {"token_kind": "pod"}
-"""Field that marks an error response as being about the pod's service account token rather than the API token.
+"""Extra JSON field for errors about a pod's service account token. It distinguishes these errors from errors about the
+API token.
 
 The wrapper (`raftq run`) reads this field.
 
@@ -60,8 +61,8 @@ class _Whereabouts(msgspec.Struct, frozen=True, kw_only=True):
     empty if its program could survive such a restart.
     """
     pod: _Place = ""
-    """Name of the caller's pod or machine. It is ignored if the request has a service account token, which contains the
-    pod's name.
+    """Name of the caller's pod or machine. If the request has a service account token, the pod name in that token is
+    used instead.
     """
     namespace: _Place = ""
 
@@ -74,8 +75,8 @@ class JoinRequest(_Whereabouts, frozen=True, kw_only=True):
     the lease cannot be renewed. The special value 10^12 means that it keeps running (`--on-outage keep`).
     """
     hold_ms: _Hold = 0.0
-    """Maximum milliseconds for which the agent may delay its response while the candidate is not yet allowed to start
-    (long polling).
+    """Long-polling timeout in milliseconds. If the candidate may not start yet, the agent delays its response for up to
+    this time.
     """
     began_at: float = 0.0
     """Start time of the wrapper, in seconds since the epoch."""
@@ -83,22 +84,22 @@ class JoinRequest(_Whereabouts, frozen=True, kw_only=True):
 
 class JoinAnswer(msgspec.Struct, frozen=True):
     members: tuple[str, ...]
-    """`host:port` of each agent, with the Raft leader first."""
+    """`host:port` of each agent whose address is known. The Raft leader comes first."""
     namespace: str
     """Namespace of the candidate's pod. Empty outside of Kubernetes."""
     token: int | None = None
-    """Fencing token granted to the candidate, or `None` if the candidate must keep waiting and join again.
+    """Fencing token granted to the candidate. If it is `None`, the candidate must keep waiting and join again.
 
     The candidate must renew its lease successfully with this token before it starts the program.
     """
     previous: int | None = None
-    """Fencing token of the program that ran in this container before the container restarted, if any.
+    """Fencing token of the program that the candidate's container was running before a restart. `None` if there is no
+    such program.
 
     If it is set, the candidate must report that program as stopped, and then join again.
     """
     problem: str | None = None
-    """Description of a configuration problem and its remedy, for the waiting candidate to log. `None` if there is no
-    problem.
+    """A configuration problem and its remedy, or `None` if there is no problem. The waiting candidate logs this text.
     """
 
 
@@ -112,8 +113,8 @@ class RenewRequest(msgspec.Struct, frozen=True):
 class RenewAnswer(msgspec.Struct, frozen=True):
     members: tuple[str, ...]
     lease_ms: Milliseconds | None
-    """Milliseconds for which the program may run, counted from just before the wrapper sent the request. If `None`, the
-    program must stop immediately.
+    """Milliseconds for which the program may run. The time counts from just before the wrapper sent the request. If
+    `None`, the program must stop immediately.
     """
     stop: bool
     """Whether the program should stop, because another candidate is to take over."""
@@ -181,8 +182,8 @@ class ElectionApi:
     # ------------------------------------------------------------------------------------------------------- candidates
 
     async def join(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Add a candidate to a singleton's election. Respond when it may start its program, or after `hold_ms` at the
-        latest.
+        """Add a candidate to a singleton's election. Wait up to `hold_ms` for the candidate to be chosen, and then
+        respond.
         """
         asked = await self._joins.read(request)
         if LONGEST_LEASE < asked.stops_within_ms < KEEPS_MS:
@@ -213,7 +214,9 @@ class ElectionApi:
         return json_response(JoinAnswer(self._members(request), pod.namespace, token, previous, problem))
 
     async def renew(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Renew the lease of a running program. Respond after `hold_ms`, or as soon as the program should stop."""
+        """Renew a singleton's lease. The response may be delayed for up to `hold_ms` (long polling). If the program
+        should stop, respond immediately.
+        """
         asked = await self._renewals.read(request)
         name, digest = _named(request, asked.namespace), _digest(asked.key)
         _end_with_connection(request)
@@ -230,7 +233,10 @@ class ElectionApi:
         return json_response(RenewAnswer(self._members(request), renewal.lease_ms, renewal.stop))
 
     async def report_stopped(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Record that a singleton's program has exited. Respond once the record is in the Raft log."""
+        """Record in the Raft log that a singleton's program has exited.
+
+        If the request's fencing token is not the current holder's, record nothing and respond with success.
+        """
         report = await self._stops.read(request)
         namespace, digest = report.namespace, None if report.key is None else _digest(report.key)
         container = ""
@@ -270,7 +276,8 @@ class ElectionApi:
         return pod
 
     def _container(self, claimed: _Whereabouts, pod: PodIdentity) -> str:
-        """Return the container ID from the request if it can be trusted, and otherwise an empty string.
+        """Return the request's `container` field (`POD-UID/NAME`). If the field cannot be trusted, return an empty
+        string.
 
         A later restart of this container is taken as proof that the program has exited. In Kubernetes, the ID is
         therefore trusted only if the request has a service account token. The ID alone is ambiguous, because static
@@ -294,7 +301,7 @@ class ElectionApi:
     # ---------------------------------------------------------------------------------------------------------- members
 
     def _members(self, request: web.BaseRequest) -> tuple[str, ...]:
-        """Return `host:port` of each agent, with the Raft leader first."""
+        """Return `host:port` of each agent whose address is known. The Raft leader comes first."""
         status = self._raftq.status()
         found: dict[MemberId, str] = {}
         for member in self._raftq.members.statuses():
@@ -376,7 +383,10 @@ def _own_address(request: web.BaseRequest) -> str | None:
 
 
 def _named(request: web.BaseRequest, namespace: str) -> str:
-    """Return the election name from the URL, prefixed with `namespace` if any. Raise `Problem` if it is invalid."""
+    """Return `NAMESPACE/NAME` for the election in the URL, or just `NAME` if `namespace` is empty.
+
+    Raise `Problem` if the name is invalid.
+    """
     name = path_parameter(request)
     if ELECTION_NAME.fullmatch(name) is None:
         detail = (

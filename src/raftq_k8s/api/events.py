@@ -47,7 +47,7 @@ KEEP_ALIVE_S = 15.0
 CLIENTS_PER_TURN = 8
 """Number of clients to write to before yielding to the event loop."""
 CATCH_UP_EVENTS = 64
-"""Number of past events sent in one batch to a client that resumes."""
+"""Maximum number of missed events that a reconnecting client is sent in one batch."""
 MAX_UNREAD_BYTES = 32 << 20
 """Total number of bytes that one `Broadcast` may buffer for its slow clients.
 
@@ -164,7 +164,7 @@ class Broadcast:
             self._cancel_tasks()
 
     async def send(self, events_for: Callable[[EventStream], bytes]) -> None:
-        """Call `events_for` for each client's stream, and send the result to that client unless it is empty."""
+        """Send each client the bytes that `events_for` returns for its stream. Skip a client if the result is empty."""
         loop = asyncio.get_running_loop()
         worked_s = 0.0
         streams = tuple(self._streams)
@@ -189,7 +189,7 @@ class Broadcast:
             await self.send(self._keep_alive)
 
     async def _run(self, feed: Feed) -> None:
-        """Run the coroutine function `feed`, and close all client streams when it returns or fails."""
+        """Run the coroutine function `feed`. When `feed` returns or fails, close the streams of all clients."""
         try:
             await feed()
         except Exception:
@@ -364,7 +364,8 @@ class Revision(NamedTuple):
 
 
 def _new_events(revisions: Sequence[Revision], applied_index: Index) -> Callable[[EventStream], bytes]:
-    """Return a function that takes a client's stream and encodes the `revisions` that the client has not received yet.
+    """Return a function that encodes the pending events for one client's stream. The function skips any of `revisions`
+    that the client has already been sent.
 
     The function also advances the stream's position to `applied_index`. `revisions` must hold all new changes up to
     that index. Streams with the same position and prefix share the encoded bytes.
@@ -382,12 +383,14 @@ def _new_events(revisions: Sequence[Revision], applied_index: Index) -> Callable
 
 
 def encode_events(revisions: Iterable[Revision], position: int, prefix: str) -> bytes:
-    """Encode the revisions after `position` as events, with only the keys that start with `prefix`."""
+    """Encode each revision after `position` as a server-sent event. Leave out keys that do not start with `prefix`."""
     return b"".join(_encode_revision(revision, prefix) for revision in revisions if revision.revision > position)
 
 
 def _position(position: int) -> bytes:
-    """Encode a server-sent event without data, which tells the client to resume after the revision `position`."""
+    """Encode a server-sent event that has only an ID, the revision `position`. If the client reconnects, it resumes
+    after that revision.
+    """
     return b":\nid: %d\n\n" % position
 
 

@@ -94,13 +94,13 @@ def _common_problems(route: Route, operation: Operation) -> dict[int, str]:
     if route.access is not Access.PROBE:
         problems |= {
             401: "the request has no bearer token",
-            403: ("the API token is invalid, or the request requires an API token but the agent has none configured"),
+            403: "access is denied, for example because the API token is invalid or the agent has none configured",
             503: "the agent temporarily cannot serve the request; nothing was done, so it is safe to retry",
         }
     if route.access in (Access.WRITE, Access.ADMINISTER):
         problems |= {
             429: "too many requests are already waiting to be processed",
-            504: "the request timed out, and it is unknown whether it took effect",
+            504: "it is unknown whether the request took effect, for example because it timed out",
         }
     if operation.body is not None:
         problems |= {
@@ -292,8 +292,8 @@ _LOOK = _parameter(
     "query",
     "look",
     {"enum": ["0", "1"], "default": "0"},
-    "set to 1 to read the state without side effects, as monitoring should; with 0, the agent assumes that the caller "
-    "is the application, and that it will start if the response allows it",
+    "set to 1 for monitoring, so that the request has no side effects. With 0, the agent treats the caller as the "
+    "application. If the response allows a start, the agent assumes that the application starts",
 )
 _PREFIX = _parameter("query", "prefix", _TEXT, "include only keys that start with this prefix")
 _ENTITY_TAG = r'^(\*|"[0-9]{1,18}")$'
@@ -342,7 +342,8 @@ _WRITE_RESPONSES = {
 }
 _WRITE_PROBLEMS = {
     404: "the key does not exist",
-    409: "the document is not a JSON object, or the session has expired or was closed",
+    409: "the write conflicts with the current state, for example because its session has expired or the document is "
+    "not a JSON object",
     412: "a precondition was not met; nothing was changed",
     422: "this Idempotency-Key was already used for a different write",
     507: (

@@ -33,7 +33,7 @@ class LoopStatistics(Protocol):
 
     @property
     def stalls(self) -> int:
-        """Number of times that the loop was blocked for more than 25 % of the minimum election timeout."""
+        """Number of event loop stalls. A stall counts if it lasts longer than 25% of the minimum election timeout."""
 
 
 class KubernetesParts(Protocol):
@@ -74,10 +74,14 @@ class AgentParts(NamedTuple):
     loop: LoopStatistics | None = None
     elections: Elections | None = None
     failovers: Callable[[], tuple[Failover, ...]] | None = None
-    """Returns the failovers that this member remembers, including those from before its process last started."""
+    """A function that returns this member's failover history. The history includes failovers from before the agent last
+    restarted.
+    """
 
     def health(self, status: NodeStatus) -> HealthReport:
-        """Return the readiness of this agent's pod and the health of its application, given this agent's `status`."""
+        """Build the `health` section of `/v1/status`. It shows, for example, whether this pod is Ready and its
+        application is healthy.
+        """
         readiness = None if self.pods is None else self.pods.readiness
         pod = None if readiness is None else readiness.health(status.member)
         blocked = None if self.handover is None else self.handover.blocked

@@ -1,4 +1,5 @@
-"""The response to `GET /is-application-healthy`. A leader checks it before it hands leadership to another agent.
+"""The response to `GET /is-application-healthy`. Before a handover, the leader requests this route from a possible
+successor.
 
 The status code shows whether the application passes its health check. The other values are in two headers, so that
 agents of earlier versions still understand the response. The route needs no API token. Past events are sent as ages in

@@ -18,7 +18,7 @@ PROBLEM_JSON = "application/problem+json"
 RETRY_AFTER = {"Retry-After": "1"}
 
 _EARLIER_ATTEMPT_UNKNOWN = (
-    "this request was not applied, and it is no longer known whether a previous attempt was applied"
+    "this attempt to write had no effect; whether an earlier attempt took effect is no longer known"
 )
 
 _encode = msgspec.json.Encoder().encode
@@ -100,12 +100,12 @@ def internal_error() -> Problem:
 # ---------------------------------------------------------------------------------------------------- node and document
 
 
-def no_leader(advice: str = "nothing was done") -> Problem:
-    return Problem(503, "no-leader", "No leader", f"no leader is known; {advice}", headers=RETRY_AFTER)
+def no_leader(detail: str) -> Problem:
+    return Problem(503, "no-leader", "No leader", detail, headers=RETRY_AFTER)
 
 
 def not_caught_up() -> Problem:
-    detail = "this member cannot serve data yet, because it has not caught up with the leader since it started"
+    detail = "cannot serve data yet: since its start, this member has not caught up with a leader; retry later"
     return Problem(503, "not-caught-up", "Not caught up", detail, headers=RETRY_AFTER)
 
 
@@ -127,7 +127,10 @@ def from_error(error: Exception) -> Problem:
     """Convert an exception raised by `Raftq` to an HTTP error. An unexpected exception becomes status 500."""
     match error:
         case errors.NoLeader() | errors.NotLeader() | errors.NotStarted():
-            return no_leader()
+            return no_leader(
+                "no leader handled the request, so nothing was done: retry later. The leader may be unavailable or "
+                "may have changed, or this member may be starting or stopping"
+            )
         case errors.Overloaded():
             detail = "too many requests are already waiting to be processed: retry later; nothing was done"
             return Problem(429, "overloaded", "Overloaded", detail, headers=RETRY_AFTER)
@@ -163,8 +166,8 @@ def from_document_rejection(
             command, commands.FinishUpload
         ) and condition == len(command.conditions):
             detail = (
-                f"cannot finish the upload: the request expects {command.keys} keys, but the upload has {found} (the "
-                "count may be wrong, or another session's upload may have replaced this one); check the count, and "
+                f"cannot finish the upload: the request expects {command.keys} keys, but the upload has {found}. The "
+                "count may be wrong, or another session's upload may have replaced yours. Check the count, and "
                 "upload the document again; nothing changed"
             )
             return Problem(409, "upload-incomplete", "Upload incomplete", detail, members={"revision": revision})

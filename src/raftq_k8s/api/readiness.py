@@ -27,11 +27,12 @@ from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds
 
 READY_WITHOUT_LEADER_MS: Milliseconds = 60_000.0
 _REPORT_AFTER_MS: Milliseconds = 10_000.0
-"""Milliseconds without a leader after which this member logs a warning that lists the unreachable voters."""
+"""Milliseconds that this member waits for a leader before it logs a warning. The warning lists the unreachable voters.
+"""
 _CHECK_INTERVAL_S = 5.0
 _LISTS = 3
-"""Number of consecutive queries to the Kubernetes API that must find no leader pod before this member assumes that
-there is none.
+"""Number of recent pod lists that the readiness check remembers. If any of these lists has a Ready pod with the leader
+label, that pod still counts as the leader.
 """
 
 _log = logging.getLogger(__name__)
@@ -74,7 +75,8 @@ class Readiness:
             await asyncio.sleep(_CHECK_INTERVAL_S)
 
     async def check(self) -> None:
-        """Log warnings if the cluster has no leader or is split, and check whether another pod has the leader label.
+        """Log a missing leader, and any peers that belong to another cluster. If readiness depends on it, also ask
+        Kubernetes whether another pod has the leader label.
 
         Peers that belong to another cluster are always logged. After 10 seconds without a leader, the unreachable
         voters are logged too. After 45 seconds, a member that has not caught up also lists the pods with the leader
@@ -133,7 +135,7 @@ def unready_reason(status: NodeStatus, ready_leaders: tuple[str, ...] | None) ->
     if status.leaderless_ms < READY_WITHOUT_LEADER_MS:
         return (
             f"{problem}; after {READY_WITHOUT_LEADER_MS / 1000:.0f} s without a leader, this member becomes ready "
-            "anyway, unless another pod is the leader"
+            "anyway, unless another pod has the leader label"
         )
     if ready_leaders is None:
         return f"{problem}; waiting for the Kubernetes API to report whether another pod is the leader"

@@ -1,4 +1,4 @@
-"""Finds the reasons why traffic does not reach the leader's application although Raft has a leader.
+"""Finds routing problems that Raft itself does not show, such as a leader whose pod is not Ready.
 
 `GET /v1/cluster` returns them, and `raftq status`, `raftq doctor` and the web UI show them.
 """
@@ -28,8 +28,9 @@ class HealthReport(msgspec.Struct, frozen=True):
     outside of Kubernetes, and until the pods have been read.
     """
     handover_blocked: str | None = None
-    """Why this agent remains the leader although its pod or application is unhealthy: `disabled`, `paused`, `starting`,
-    `no-successor`, `back-off`, `api-unavailable` or `transfer-failed`. `None` if no handover is blocked.
+    """Why this agent remains the leader although its pod or application is unhealthy. `None` if no handover is blocked.
+    The reasons are `disabled`, `paused`, `starting`, `no-successor`, `back-off`, `api-unavailable` and
+    `transfer-failed`.
     """
 
 
@@ -49,7 +50,7 @@ class RoutingProblem(msgspec.Struct, frozen=True):
 def find_routing_problems(
     leader: MemberId | None, health: HealthReport, leader_endpoints: Sequence[str] | None
 ) -> Iterator[RoutingProblem]:
-    """Yield the reasons why traffic does not reach a healthy application on the leader, root causes first.
+    """Yield the problems that keep traffic from reaching a healthy application on the leader. Root causes come first.
 
     `health` is the leader's report about itself. Pass an empty `HealthReport` if that report is unavailable.
     """

@@ -64,9 +64,13 @@ class HttpLimits(msgspec.Struct, frozen=True):
     body_bytes: int = 1 << 20
     connections: int = 2048
     idle_timeout_s: float = 75.0
-    """Seconds after which a connection is closed if its client sends no request or does not read its response."""
+    """Idle timeout of a connection, in seconds. A connection is idle while its client sends no request, or leaves a
+    response unread.
+    """
     operation_timeout_s: float = 5.0
-    """Maximum seconds that a write waits to be committed, or that a read waits for a leader."""
+    """Timeout in seconds for an operation that waits for the cluster, such as a write, a linearizable read or a
+    leadership transfer.
+    """
 
 
 class HttpApi:
@@ -167,7 +171,9 @@ class HttpApi:
         self.connections.is_draining = self._readiness.is_draining = True
 
     def role_changed(self, role: RaftRole) -> None:
-        """Make clients reconnect when this node loses leadership, so that a Service routes them to the new leader."""
+        """Handle a change of this node's Raft role. If the node has lost leadership, make its HTTP clients reconnect. A
+        Service can then route them to the new leader.
+        """
         if role is RaftRole.LEADER:
             self.connections.outdated_before = -inf
         elif self._was_leader:
@@ -175,7 +181,7 @@ class HttpApi:
         self._was_leader = role is RaftRole.LEADER
 
     async def close(self) -> None:
-        """Accept no more connections, and let current requests finish within `SHUTDOWN_GRACE_S`."""
+        """Stop accepting connections, and close the event streams. Other requests get `SHUTDOWN_GRACE_S` to finish."""
         self.connections.is_draining = self.connections.is_closed = True
         if self._listener is not None:
             self._listener.close()
@@ -236,7 +242,7 @@ class HttpApi:
 
 
 def _is_well_formed(request: web.BaseRequest) -> bool:
-    """Return whether the request is well-formed HTTP. This catches two invalid cases that aiohttp's parser accepts.
+    """Return `False` for two kinds of invalid HTTP request that aiohttp's parser accepts.
 
     One is HTTP/0.9. The other is a request with an `Upgrade` header and an unknown transfer encoding, for which the
     length of the body cannot be determined.

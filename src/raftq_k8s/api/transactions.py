@@ -77,7 +77,7 @@ class DocumentWriter:
     async def submit(
         self, request: web.BaseRequest, command: commands.DocumentCommand | commands.UploadCommand
     ) -> commands.Applied | commands.TransactionApplied:
-        """Submit a change, and wait until it is committed and applied on this node.
+        """Submit a write to the document. Wait until the write is committed, and this node has applied it.
 
         Raise `Problem` if the change is rejected or `Idempotency-Key` is invalid. Errors of `Raftq.submit` propagate.
         """
@@ -153,8 +153,8 @@ def _in_session(
     session, sequence = (int(found[2]), int(found[3])) if found else (MAX_INTEGER + 1, 0)
     if max(session, sequence) > MAX_INTEGER:
         detail = (
-            f"{IDEMPOTENCY_KEY} must have the form SESSION/SEQUENCE, where SESSION is an ID returned by POST "
-            "/v1/sessions and SEQUENCE is a number"
+            f"{IDEMPOTENCY_KEY} must have the form SESSION/SEQUENCE. SESSION is an ID returned by POST "
+            "/v1/sessions, and SEQUENCE is a number"
         )
         raise Problem(400, "bad-idempotency-key", "Invalid idempotency key", detail)
     return commands.SessionCommand(session, sequence, commands.encode(command))
@@ -191,8 +191,8 @@ def _condition(body: ConditionBody) -> commands.RevisionCondition:
             return commands.RevisionCondition(body.key, (NO_INDEX,))
         case _:
             raise _bad_transaction(
-                'a condition must have the fields "key" and "revision", or "key" and "exists", or only "revision" to '
-                "check the whole document"
+                'a condition must have either "revision" or "exists", but not both. If "exists" is false, the '
+                'condition also needs "key"'
             )
 
 
@@ -211,8 +211,8 @@ def _operation(body: OperationBody) -> commands.Operation:
                 return commands.ReplaceDocument(validate_document(bytes(document)))
             case _:
                 raise _bad_transaction(
-                    'an operation must have exactly one of the fields "put", "delete", "patch" and "replace", and '
-                    '"put" also requires "value"'
+                    'an operation must have exactly one of the fields "put", "delete", "patch" and "replace". '
+                    'The field "value" is required with "put", and is not allowed otherwise'
                 )
     except InvalidJson as error:
         raise not_json(error) from None

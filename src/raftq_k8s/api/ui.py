@@ -66,9 +66,13 @@ class PageApi:
         self._polls: set[EventStream] = set()
         """The streams that were requested with `?once=1`. Each is closed after one event."""
         self._authorization: dict[str, str] = {}
-        """`Authorization` header of the browser that connected last. This agent uses it to query the other members."""
+        """`Authorization` header of the browser that connected last. This agent sends the header when it queries the
+        other members.
+        """
         self._latest = b""
-        """The most recent event. A newly connected browser gets it immediately, without waiting for the next update."""
+        """The last cluster view, encoded as a server-sent event. A browser that connects receives this event
+        immediately.
+        """
 
     def routes(self) -> Iterator[Route]:
         yield Route("GET", "/", Access.PROBE, self.redirect_to_page)

@@ -68,7 +68,7 @@ class UploadApi:
         return json_response({"revision": result.revision}, headers=self._writer.leader_header())
 
     async def _prepare(self, request: web.BaseRequest) -> None:
-        """Enable uploads by raising the cluster version to `UPLOAD_VERSION`, if it is still lower.
+        """Make sure that the cluster supports uploads. If the cluster version is below `UPLOAD_VERSION`, upgrade it.
 
         Only the leader can upgrade the version, so other nodes raise `Redirect` in that case. Raise `Problem` if the
         upgrade is not possible.
@@ -78,7 +78,7 @@ class UploadApi:
         redirect_to_leader(self._raftq, request)
         if not await self._raftq.members.raise_version(UPLOAD_VERSION, self._timeout_s):
             detail = (
-                "cannot enable uploads in this cluster yet: make sure that all members are up, that they all run a "
-                "raftq version that supports uploads, and that the cluster is not paused; nothing was done"
+                "cannot enable uploads in this cluster yet: all members must be up, and their raftq versions must "
+                "support uploads. Also check that the cluster is not paused; nothing was done"
             )
             raise Problem(409, "version-not-supported", "Version not supported", detail)

@@ -21,8 +21,8 @@ from raftq_k8s.programs.election_controller import Elections
 from raftq_k8s.programs.election_status import ElectionList, ElectionStatus
 
 MOST: Final = 200
-"""Maximum length of each of the two lists in the response: singletons and leader Services. Entries with a problem are
-listed first.
+"""Maximum number of singletons in the response of `/ui/workloads`. The same limit applies separately to leader
+Services. Entries with a problem are listed first.
 """
 
 _T = TypeVar("_T", ElectionStatus, ServiceStatus)
@@ -34,7 +34,7 @@ class Workloads(msgspec.Struct, frozen=True):
     problem: str | None
     """Why the singletons could not be listed, or `None` if they were listed."""
     namespaces: dict[str, str]
-    """Namespaces whose leader Services cannot be read, each with a message that gives the remedy."""
+    """Error messages by namespace, for the namespaces whose leader Services cannot be read."""
 
 
 class WorkloadApi:
@@ -62,7 +62,7 @@ class WorkloadApi:
         if self._raftq.leadership().role == "leader":
             return self._elections.list(), None
         if not (leader := self._raftq.status().leader_http):
-            return (), "this agent knows of no Raft leader"
+            return (), "there is no Raft leader, or this agent does not know the leader's address"
         try:
             async with open_session() as session:
                 found = await get_json(session, f"http://{leader}/v1/elections", headers, ElectionList)
