@@ -16,12 +16,15 @@ _log = logging.getLogger(__name__)
 
 
 def backoff(failures: int, first: float, maximum: float) -> float:
-    """Return the delay after `failures` consecutive failures. It starts at `first` and doubles up to `maximum`."""
+    """Return the retry delay after `failures` consecutive failures.
+
+    The delay is `first` after one failure. It doubles with each further failure, up to `maximum`.
+    """
     return min(maximum, first * 2.0 ** min(failures - 1, 16))
 
 
 class ControlLoop:
-    """Lets one controller sleep until it is woken, back off after failures, and log each problem only once."""
+    """Helps one controller to sleep until it is woken, back off after failures, and avoid repeated log messages."""
 
     def __init__(self, log: logging.Logger) -> None:
         self._log = log
@@ -73,7 +76,7 @@ class ControlLoop:
         self._failures = 0
 
     def report(self, problem: str, detail: object = None, *, source: str = "") -> None:
-        """Log `problem` and `detail` as a warning, unless `problem` repeats the previous report.
+        """Log `problem` and `detail` as a warning. If `problem` was logged last and is still unresolved, do nothing.
 
         Repetitions are tracked separately for each value of `source`.
         """
@@ -82,7 +85,7 @@ class ControlLoop:
             self._log.warning("%s%s", problem, "" if detail is None else f": {detail}")
 
     def resolved(self, message: str | None = None, *, source: str = "") -> None:
-        """Mark the last reported problem as resolved, and log `message` if there was such a problem.
+        """Mark the problem last passed to `report` as resolved. If there was an unresolved problem, log `message`.
 
         Problems are tracked separately for each value of `source`.
         """
@@ -96,7 +99,7 @@ def loop_time() -> float:
 
 
 async def all_completed(calls: Iterable[Coroutine[Any, Any, None]]) -> None:
-    """Run the calls concurrently, wait for all of them, and then raise the first error, if any.
+    """Run the calls concurrently, and wait for all of them. If any failed, raise the first error in list order.
 
     A failure does not cancel the other calls, because a cancelled write has an unknown outcome.
     """
@@ -110,7 +113,7 @@ async def all_completed(calls: Iterable[Coroutine[Any, Any, None]]) -> None:
 
 
 async def run_with_restarts(name: str, run: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Run a controller until cancelled. If it returns or raises an exception, restart it after one second."""
+    """Run a controller until cancelled. If `run` returns or raises an exception, call it again after one second."""
     while True:
         try:
             await run()

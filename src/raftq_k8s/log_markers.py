@@ -1,4 +1,4 @@
-"""Fixed phrases in the agent's log that `raftq doctor` searches for to explain why a pod is not Ready.
+"""Fixed phrases in the agent's log. `raftq doctor` searches for them to diagnose problems.
 
 Never change these phrases, because `raftq doctor` also reads the logs of other raftq versions. The text around them may
 change.

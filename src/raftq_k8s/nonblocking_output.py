@@ -69,7 +69,7 @@ class NonblockingOutput(io.TextIOBase):
         return os.isatty(self._descriptor)
 
     def drain(self, timeout_s: float = _EXIT_WAIT_S) -> None:
-        """Wait until everything is written, but no longer than `timeout_s`."""
+        """Wait until all queued text has been written, or until `timeout_s` seconds have passed."""
         with self._changed:
             self._changed.wait_for(lambda: not self._waiting and not self._is_writing, timeout_s)
 
@@ -92,7 +92,7 @@ class NonblockingOutput(io.TextIOBase):
             import logging  # imported late, because it would add 5 ms to every start of `raftq run`
 
             logging.getLogger(__name__).error(
-                "dropped %d lines of %s, because the process that reads the output was too slow or writing failed",
+                "dropped %d lines of %s, because the output was read too slowly or could not be written",
                 lost,
                 self._name,
             )
@@ -130,7 +130,7 @@ def install_stdout(on_closed: Callable[[], None]) -> None:
 
 
 def print_unless_full(line: str) -> None:
-    """Print a line to standard error, or drop it if the pipe is full or closed.
+    """Print a line to standard error. If the pipe is full or closed, drop the line.
 
     This is for processes that must not start a second thread.
     """
@@ -140,7 +140,7 @@ def print_unless_full(line: str) -> None:
 
 
 def drain() -> None:
-    """Wait up to one second each for the queued lines of `sys.stdout` and `sys.stderr` to be written.
+    """Wait for the queued lines of `sys.stdout` and `sys.stderr` to be written. The limit is one second per stream.
 
     This runs automatically on a normal exit. Call it explicitly before `os._exit` or `os.exec*`.
     """

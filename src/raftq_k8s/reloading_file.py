@@ -53,14 +53,17 @@ class ReloadingFile(Generic[_T]):
         self._logged_error: str | None = None
 
     def get(self) -> _T:
-        """Return the value, reloading it if the files have changed. Raises `UnusableFile` if they cannot be loaded."""
+        """Return the value loaded from the files, and reload it first if the files have changed.
+
+        Raises `UnusableFile` if the files cannot be loaded.
+        """
         self._refresh()
         if self._error is not None or self._value is None:
             raise UnusableFile(self._error)
         return self._value[0]
 
     def get_last_valid(self) -> _T:
-        """Return the value, reloading it if the files have changed.
+        """Return the last valid value loaded from the files. If the files have changed, try to reload them first.
 
         If the changed files are unusable, log the error once and return the previous value. Raises `UnusableFile` if no
         load has succeeded yet.
@@ -107,7 +110,7 @@ class ReloadingFile(Generic[_T]):
 
 
 def _version(path: Path) -> tuple[int, int, int, int] | None:
-    """Return the file's inode, mtime, ctime and size for detecting changes, or `None` if `stat` fails.
+    """Return the file's inode, mtime, ctime and size, which are used to detect changes. Return `None` on an error.
 
     The ctime is included so that a change of permissions is detected too.
     """

@@ -60,7 +60,7 @@ def _module_getattr(module: str, names: Mapping[str, str]) -> Callable[[str], An
 
 
 class EarlierMember:
-    """A descriptor for a deprecated attribute name. It emits a warning and returns the attribute's current value.
+    """A descriptor for a deprecated attribute name. Reading it emits a warning and returns the renamed attribute.
 
     The current name may be a dotted path, such as `state.document`.
     """

@@ -15,7 +15,7 @@ _AROUND = string.whitespace + "\u00a0\u200b\ufeff"
 
 
 def to_utf8(data: bytes) -> bytes:
-    """Convert UTF-16, or UTF-8 with a byte order mark, to plain UTF-8.
+    """Convert text to UTF-8 without a byte order mark. The input may be UTF-8 or UTF-16.
 
     Other data is returned unchanged, so that the code that parses it can report any error.
     """
@@ -26,7 +26,10 @@ def to_utf8(data: bytes) -> bytes:
 
 
 def _encoding_of(data: bytes) -> str:
-    """Detect UTF-16, or UTF-8 with a byte order mark, and return the codec's name. Otherwise return an empty string."""
+    """Return the name of the codec that is needed to convert `data` to plain UTF-8.
+
+    Return an empty string if `data` neither has a byte order mark nor looks like UTF-16.
+    """
     if data.startswith(codecs.BOM_UTF8):
         return "utf-8-sig"
     if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
@@ -46,7 +49,10 @@ def read_text(path: Path) -> str:
 
 
 def suggest(name: str, names: Iterable[str]) -> str:
-    """Return a "did you mean" suffix for an error about an unknown name, or an empty string if no name is similar."""
+    """Return a "did you mean" hint with the entry of `names` that is most similar to the unknown `name`.
+
+    Return an empty string if no entry is similar.
+    """
     import difflib  # imported late, because only error messages need it
 
     close = difflib.get_close_matches(name.partition("=")[0], [*names], 1)
@@ -54,5 +60,5 @@ def suggest(name: str, names: Iterable[str]) -> str:
 
 
 def trim(value: str) -> str:
-    """Return the value without leading and trailing whitespace and byte order marks."""
+    """Remove whitespace, zero-width spaces and byte order marks from both ends of the value."""
     return value.strip(_AROUND)

@@ -12,7 +12,7 @@ def rfc3339(seconds: float | None = None) -> str:
 
 
 def seconds_since(written: str) -> float:
-    """Return the minimum number of seconds that have passed since the RFC 3339 timestamp `written`.
+    """Return the age of the RFC 3339 timestamp `written` in seconds, as a lower bound.
 
     One second is subtracted, because `rfc3339` rounds down to whole seconds. The result is never negative, and assumes
     that the writer's clock agrees with this machine's. Raises `ValueError` for an invalid timestamp.

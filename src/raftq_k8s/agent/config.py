@@ -42,14 +42,16 @@ The chart's RBAC Role lists the same number of pod names.
 
 
 def _doc(text: str, *, ge: float | None = None, le: float | None = None) -> Meta:
-    """Return the metadata of a setting: its description for help and documentation, and the limits of its value."""
+    """Return the metadata of a setting: its help text, and optionally its minimum (`ge`) and maximum (`le`)."""
     return Meta(description=text, ge=ge, le=le)
 
 
 class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     name: Annotated[
         str,
-        _doc("name of this member, which must end in an ordinal, such as raftq-0 (default: the pod name or host name)"),
+        _doc(
+            "name of this member. The name must end in an ordinal, as in raftq-0 (default: the pod name or host name)"
+        ),
     ] = ""
     data: Annotated[
         str,
@@ -61,8 +63,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     reserve_bytes: Annotated[
         int,
         _doc(
-            "bytes of disk space that the agent reserves in the data directory, so that it can still vote and compact "
-            "its log when the disk is full",
+            "bytes of disk space to reserve in the data directory. When the disk is full, the agent uses this reserve "
+            "to vote and to compact its log",
             ge=0,
             le=1 << 40,
         ),
@@ -82,8 +84,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     advertise_http: Annotated[
         str,
         _doc(
-            "HOST:PORT at which clients and other members reach this member's HTTP API (default: this member's host "
-            "in peers, or its DNS name in the headless Service, with http_port)"
+            "HOST:PORT at which clients and other members reach this member's HTTP API. By default, PORT is "
+            "http_port. The default HOST is this member's host in peers, or else its DNS name in the headless Service"
         ),
     ] = ""
 
@@ -97,8 +99,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     service: Annotated[
         str,
         _doc(
-            "name of the headless Service through whose DNS records the members discover each other. Set either "
-            "service or peers"
+            "name of the members' headless Service. The members use its DNS records to discover each other. Set "
+            "either service or peers"
         ),
     ] = ""
     namespace: Annotated[str, _doc("Kubernetes namespace of the agents' pods (default: the namespace of this pod)")] = (
@@ -173,7 +175,7 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     lease_reads: Annotated[
         Literal["off", "on"],
         _doc(
-            "whether the leader holds a leader lease, so that it can serve reads with consistency=lease without "
+            "whether the leader holds a leader lease. The lease lets it serve reads with consistency=lease without "
             "contacting other members. With a leader lease, failover after a crash takes an election timeout instead "
             "of milliseconds"
         ),
@@ -182,9 +184,9 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     profile: Annotated[
         Profile,
         _doc(
-            "preset for the Raft timeouts. Use fast (heartbeat 100 ms, election timeout 400-800 ms) if the agent is "
-            "alone in its pod, and steady (heartbeat 250 ms, election timeout 1000-2000 ms) if it shares the pod with "
-            "an application"
+            "preset for the Raft timeouts. If the agent is alone in its pod, use fast (heartbeat 100 ms, election "
+            "timeout 400-800 ms). If it shares the pod with an application, use steady (heartbeat 250 ms, election "
+            "timeout 1000-2000 ms)"
         ),
     ] = "fast"
     heartbeat_ms: Annotated[
@@ -296,9 +298,9 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     direct_route: Annotated[
         str,
         _doc(
-            "name of a Service whose EndpointSlices the leader writes directly, so that traffic reaches a new leader "
-            "sooner than with the leader label. Requires pod_uid, pod_ips and RBAC permission to write the "
-            "EndpointSlices"
+            "name of a Service whose EndpointSlices the leader writes directly. Such a Service reaches a new leader "
+            "sooner than a Service that selects the leader label. Requires pod_uid, pod_ips and RBAC permission to "
+            "write the EndpointSlices"
         ),
     ] = ""
     direct_route_ports: Annotated[
@@ -322,24 +324,25 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         str,
         _doc(
             "comma-separated Kubernetes Leases of other workloads, each in the form NAMESPACE/LEASE. The agents "
-            "release such a Lease as soon as its holder crashes. After an entry, add a space and pods=NAMESPACE if "
-            "the workload's pods are in another namespace, or container=NAME if only that container can hold the "
-            "Lease. Requires RBAC permission to read the pods and patch the Leases"
+            "release such a Lease as soon as its holder crashes. An entry can be followed by space-separated options. "
+            "Add pods=NAMESPACE if the workload's pods are in another namespace. Add container=NAME if only that "
+            "container can hold the Lease. Requires RBAC permission to read the pods and patch the Leases"
         ),
     ] = ""
 
     quorum_wait_ms: Annotated[
         _Wait | None,
         _doc(
-            "maximum time in milliseconds for which a stopping agent waits for a missing voter to return. The agent "
-            "waits only if the cluster would otherwise lose its quorum (default: 10000 on Kubernetes, otherwise 0)"
+            "maximum time in milliseconds for which an agent delays its shutdown until a missing voter returns. The "
+            "agent waits only if its shutdown would leave the cluster without a quorum (default: 10000 on Kubernetes, "
+            "otherwise 0)"
         ),
     ] = None
     endpoint_settle_ms: Annotated[
         _Wait | None,
         _doc(
-            "time in milliseconds for which the agent keeps forwarding requests during shutdown, so that Services "
-            "have time to stop routing to it (default: 3000 on Kubernetes, otherwise 0)"
+            "time in milliseconds for which the agent keeps forwarding requests during shutdown. This gives Services "
+            "time to stop routing to the pod (default: 3000 on Kubernetes, otherwise 0)"
         ),
     ] = None
 
@@ -355,8 +358,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     application_exec: Annotated[
         str,
         _doc(
-            "command that the agent runs whenever the application's role changes, with the environment variables "
-            "RAFTQ_ROLE, RAFTQ_TERM and RAFTQ_LEADER set"
+            "command that the agent runs whenever the application's role changes. The command receives the "
+            "environment variables RAFTQ_ROLE, RAFTQ_TERM and RAFTQ_LEADER"
         ),
     ] = ""
     application_webhook: Annotated[
@@ -365,8 +368,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     application_file: Annotated[
         str,
         _doc(
-            "file to which the agent writes the current leader and the time until which the application may rely on "
-            "that information"
+            "file to which the agent writes the current leader, together with the time at which that information "
+            "expires"
         ),
     ] = ""
     application_status_source: Annotated[
@@ -398,8 +401,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     application_unhealthy_after_ms: Annotated[
         float,
         _doc(
-            "time in milliseconds for which the leader's application may be unhealthy before the agent transfers "
-            "leadership to another member",
+            "time in milliseconds for which the leader's application may be unhealthy. After this time, the agent "
+            "transfers leadership to another member",
             ge=100,
             le=3600000,
         ),
@@ -427,8 +430,9 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     trace: Annotated[
         str,
         _doc(
-            "file to which the agent records all inputs of its Raft node, up to 256 MiB, for debugging with python -m "
-            "simulator --replay FILE. The recording includes the replicated data (default: no recording)"
+            "file in which the agent records the inputs of its Raft node for debugging. Replay it with python -m "
+            "simulator --replay FILE. The recording is limited to 256 MiB, and includes the replicated data (default: "
+            "no recording)"
         ),
     ] = ""
 
@@ -531,7 +535,9 @@ class ResolvedConfig(NamedTuple):
     kubernetes: bool
     """Whether the Kubernetes API is used."""
     direct_route: OwnRoute | None
-    """The details that this member writes to the EndpointSlices of the `direct_route` Service when it is the leader.
+    """This pod's endpoint for the Service in the `direct_route` setting.
+
+    While this member is the leader, it writes the endpoint to that Service's EndpointSlices.
 
     It is `None` if no direct route is configured or the agent does not use Kubernetes.
     """
@@ -542,7 +548,7 @@ class ResolvedConfig(NamedTuple):
     """Leader priority of each member, by ordinal."""
     timings: RaftTimings
     address: str | None
-    """This member's host: its pod's first IP address, or else its host in `peers`. `None` if neither is set."""
+    """The first IP address of this member's pod. If that is not set, the member's host in `peers`, or else `None`."""
     advertise_http: str
     warnings: tuple[str, ...]
 
@@ -586,8 +592,8 @@ def resolve(config: AgentConfig) -> ResolvedConfig:
     if peers and peers[name].port != config.raft_port:
         warnings.append(
             f"other members may be unable to connect: the peers setting lists port {peers[name].port} for {name}, but "
-            f"this agent listens on raft_port {config.raft_port}; use the same port in both, unless you forward one "
-            "to the other"
+            f"this agent listens on raft_port {config.raft_port}; use the same port in both settings, unless you "
+            "use port forwarding"
         )
     return ResolvedConfig(
         config=config,
@@ -627,8 +633,8 @@ def _check_cluster(config: AgentConfig, peers: Mapping[MemberId, HostPort]) -> N
         )
     if config.service and not config.namespace:
         raise ConfigError(
-            "the service setting requires the namespace setting when the agent runs outside of a pod, because the "
-            "members' DNS names include the namespace"
+            "the service setting requires the namespace setting, because the members' DNS names include the "
+            "namespace; outside of a pod, namespace has no default"
         )
 
 
@@ -702,8 +708,8 @@ def split_member_name(name: str) -> tuple[str, int]:
     match = _NAME.fullmatch(name)
     if match is None:
         raise ConfigError(
-            f"invalid member name {name!r}: it must be a valid host name that ends in an ordinal from 0 to 99999 "
-            "without leading zeros, such as raftq-0"
+            f"invalid member name {name!r}: it must be a valid host name that ends in an ordinal, such as raftq-0; "
+            "the ordinal must be between 0 and 99999, and must not have leading zeros"
         )
     return match["prefix"], int(match["ordinal"])
 
@@ -768,7 +774,7 @@ def _initial_members(config: AgentConfig, name_prefix: str, peers: Mapping[Membe
     ):
         raise ConfigError(
             f"the peers setting must include all {size} initial members ({', '.join(members)}), and every name must "
-            f"have the same prefix; it lists {', '.join(sorted(peers))}"
+            f"have the same prefix; the setting lists {', '.join(sorted(peers))}"
         )
     return members
 

@@ -1,4 +1,6 @@
-"""Reads the settings from defaults, a TOML file, environment variables and options. Later sources take precedence.
+"""Reads the agent's settings.
+
+Command-line options override environment variables, which override the TOML file and the defaults.
 
 The setting `raft_port` is the TOML key `raft_port`, the variable `RAFTQ_RAFT_PORT` and the option `--raft-port`. An
 unknown name is an error in all three, because a misspelt setting would otherwise be ignored silently.
@@ -43,7 +45,7 @@ _OTHER_VARIABLES = frozenset(
         "RAFTQ_LEADER_ADDRESS",
     }
 )
-"""Environment variables that start with `RAFTQ_` but are not settings."""
+"""Environment variables with the prefix `RAFTQ_` that the agent ignores when it looks for settings."""
 _NAMESPACE_FILE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
 _SERVICE_LINK = re.compile(r"(.+_)?(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)")
 _SERVICE_LINK_URL = re.compile(r"(tcp|udp|sctp)://.*")
@@ -97,7 +99,7 @@ class SettingInfo(msgspec.Struct, frozen=True):
 
 @cache
 def all_settings() -> Mapping[str, SettingInfo]:
-    """Return all settings that are not deprecated, by key and in the order of `SECTIONS`."""
+    """Return the agent's settings by name, in the order of `SECTIONS`. Deprecated settings are left out."""
     fields = {field.name: field for field in msgspec.structs.fields(AgentConfig)}
     return {
         key: SettingInfo(key, _description(fields[key].type), fields[key].default, fields[key].type)
@@ -108,7 +110,7 @@ def all_settings() -> Mapping[str, SettingInfo]:
 
 @cache
 def _readable_settings() -> Mapping[str, SettingInfo]:
-    """Return all settings that the agent accepts, including the deprecated ones, by key."""
+    """Return the agent's settings by name. Deprecated settings are included."""
     renamed = {earlier: msgspec.structs.replace(all_settings()[key], key=earlier) for earlier, key in RENAMED.items()}
     return {**all_settings(), **renamed, BIRTH: SettingInfo(BIRTH, "", None, BirthRule)}
 
@@ -135,7 +137,10 @@ def load_config(arguments: Sequence[str], environment: Mapping[str, str]) -> Age
 
 
 def _parse_options(arguments: Sequence[str]) -> dict[str, Any]:
-    """Return the values of the command-line options by key. Raise `ConfigError` for an unknown or malformed option."""
+    """Parse the command-line options, and return their values by setting name.
+
+    Raise `ConfigError` for an unknown or malformed option.
+    """
     parser = build_parser()
     options, unknown = parser.parse_known_args(arguments)
     if unknown:
@@ -183,7 +188,10 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def _help_width() -> int:
-    """Return the width for `--help` in columns: one less than the terminal's width, but at most `_HELP_WIDTH`."""
+    """Return the width of the `--help` text in columns.
+
+    It is one less than the terminal's width, and is capped at `_HELP_WIDTH`.
+    """
     return min(_HELP_WIDTH, shutil.get_terminal_size((_HELP_WIDTH + 1, 0)).columns - 1)
 
 
@@ -193,7 +201,9 @@ class _OneLineParser(argparse.ArgumentParser):
 
 
 def _from_pod(environment: Mapping[str, str]) -> dict[str, Any]:
-    """Return the defaults for the settings `name` and `namespace`, from `POD_NAME` and `POD_NAMESPACE`.
+    """Return default values for the settings `name` and `namespace`.
+
+    They come from the environment variables `POD_NAME` and `POD_NAMESPACE`.
 
     If `POD_NAMESPACE` is not set, the namespace is read from the mounted service account.
     """
@@ -242,7 +252,7 @@ def _is_service_link(variable: str, value: str) -> bool:
 
 
 def _converted(given: Mapping[str, tuple[str, Any]]) -> dict[str, Any]:
-    """Convert each value to the type of its setting, and return the values by key.
+    """Convert each value in `given` to the type of its setting. Return the converted values by setting name.
 
     `given` maps the origin of each value, such as `--raft-port`, to `(key, value)`. Strings are parsed, and other
     values must already have the correct type. An invalid value raises a `ConfigError` that includes its origin.
@@ -261,7 +271,7 @@ def _converted(given: Mapping[str, tuple[str, Any]]) -> dict[str, Any]:
 
 
 def _parts(kind: Any) -> tuple[Any, ...]:
-    """Return a type annotation together with all types and metadata that are nested in it, as a flat tuple."""
+    """Flatten a type annotation into a tuple. The tuple holds the annotation and all nested types and metadata."""
     inner = () if get_origin(kind) is Literal else get_args(kind)
     return (kind, *(part for each in inner for part in _parts(each)))
 

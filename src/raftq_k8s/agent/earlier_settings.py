@@ -28,7 +28,7 @@ BirthRule = Literal["lowest", "witness"]
 
 
 def use_current_names(given: Mapping[str, Any]) -> tuple[dict[str, Any], list[str]]:
-    """Rename the deprecated settings in `given`. Return the renamed settings, and a warning for each deprecated name.
+    """Return a copy of `given` that uses the current setting names, and a warning for each name that was replaced.
 
     Raise `ConfigError` if a setting is given under both names with different values. The deprecated setting `birth` is
     left unchanged, because `replace_birth` handles it.
@@ -48,7 +48,7 @@ def use_current_names(given: Mapping[str, Any]) -> tuple[dict[str, Any], list[st
 
 
 def replace_birth(values: dict[str, Any]) -> list[str]:
-    """Remove the deprecated setting `birth` from `values`, and return a deprecation warning if it was set.
+    """Remove the deprecated setting `birth` from `values`. If `birth` was set, return a deprecation warning.
 
     `birth=lowest` has no effect, because it describes the default behaviour. `birth=witness` needs the bootstrap
     ConfigMap, so it sets `kubernetes` to `on`. Raise `ConfigError` if `birth=witness` is combined with

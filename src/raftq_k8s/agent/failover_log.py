@@ -1,4 +1,4 @@
-"""The failover history of this member, which survives restarts of its process.
+"""Saves the leader changes that this member has seen to a file, so that the history survives restarts.
 
 The history is kept in a small file next to the database, and is only informational: elections, labels and writes do not
 depend on it. A file that is damaged, was written by another program or belongs to another cluster is ignored. A failure
@@ -72,7 +72,7 @@ class FailoverLog:
         self._node = node
         self._path = directory / FILE
         self._earlier: Remembered | None = None
-        """The failover history that earlier processes saved, or `None` until the file has been read."""
+        """The failover history that was read from the file at startup. It is `None` until the file has been read."""
         self._written: Remembered | None = None
         self._writing = threading.Lock()
         self._loop = ControlLoop(log)
@@ -85,7 +85,10 @@ class FailoverLog:
         return merge_failovers({self._node.status().member: (*self._earlier.failovers, *seen)})
 
     async def run(self) -> None:
-        """Load the saved failover history, and then save it after each change of leader until the node stops."""
+        """Load the failover history from its file, and save it again after each leader change.
+
+        This runs until the Raft node stops.
+        """
         if self._earlier is None:
             self._earlier = self._written = await asyncio.to_thread(self._read)
         with contextlib.suppress(NotStarted):
@@ -96,7 +99,7 @@ class FailoverLog:
                 await asyncio.sleep(WRITE_DELAY_S)
 
     async def save(self) -> None:
-        """Save the failover history if it has changed and the volume is not full.
+        """Save the failover history if it has changed. If the volume is full, do nothing.
 
         Write errors are logged, not raised.
         """
@@ -135,7 +138,7 @@ class FailoverLog:
 
 
 def _terms(remembered: Remembered | None) -> Sequence[object]:
-    """Return the cluster ID and the term of each failover, for checking whether two histories differ.
+    """Return the values by which two failover histories are compared: the cluster ID and the failovers' terms.
 
     The times of the failovers are omitted, because they vary slightly each time they are computed.
     """
@@ -143,7 +146,10 @@ def _terms(remembered: Remembered | None) -> Sequence[object]:
 
 
 def _read_file(path: Path) -> bytes:
-    """Read the file. Raise `OSError` if that fails, or `ValueError` if it is not a regular file or is too large."""
+    """Return the content of the failover history file.
+
+    Raise `OSError` if it cannot be read. Raise `ValueError` if it is too large or is not a regular file.
+    """
     descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)  # opening a pipe does not block
     with os.fdopen(descriptor, "rb") as file:
         found = os.fstat(descriptor)

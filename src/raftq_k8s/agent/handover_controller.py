@@ -41,7 +41,9 @@ from raftq_k8s.raft.types import MemberId
 _POLL_S: Final = 1.0
 _REQUIRED_ANSWER_S: Final = 2.0
 _OPTIONAL_ANSWER_S: Final = 0.5
-"""Seconds to wait for another agent's health report if no application health check is configured.
+"""Seconds to wait for another agent to answer a health query.
+
+This timeout applies only if the agent does not monitor an always-running application with a health check.
 
 The timeout is short because a member can then become the leader even if it does not answer.
 """
@@ -49,7 +51,7 @@ _TRANSFER_TIMEOUT_S: Final = 5.0
 _FIRST_RETRY_S: Final = 1.0
 _MAX_RETRY_S: Final = 30.0
 _REMEMBERED_HANDOVERS: Final = 16
-"""Number of recent leadership transfers whose times are kept, for delaying repeated transfers.
+"""Number of recent leadership transfers that the controller remembers. Their times determine the back-off.
 
 The back-off reaches its maximum with fewer handovers than this.
 """
@@ -70,7 +72,7 @@ class HandoverController:
         ask: Callable[[str, float], Awaitable[PeerHealth | None]] = ask_peer,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Create a controller that transfers leadership away from `member` when its pod or application is unhealthy.
+        """Create a controller that transfers leadership if the pod or the application of `member` is unhealthy.
 
         If `pods` is `None`, pod readiness is ignored. If `application` is given, it is stopped before each transfer.
         `ask` queries the health of the agent at `host:port`, with a timeout in seconds. `clock` returns seconds.
@@ -93,7 +95,7 @@ class HandoverController:
         self._attempts: dict[MemberId, float] = {}
         self._handovers: deque[float] = deque(maxlen=_REMEMBERED_HANDOVERS)
         self.blocked: StayReason | None = None
-        """Why this unhealthy leader has not transferred its leadership, or `None` if no transfer is blocked."""
+        """The reason why this member keeps its leadership although it is unhealthy, or `None` if there is none."""
         if pods is not None:
             pods.on_change = self._pods_changed
         if health_check is not None:
@@ -104,7 +106,7 @@ class HandoverController:
         return self._pods is not None
 
     def peer_health(self) -> PeerHealth:
-        """Return this agent's health report, which an unhealthy leader uses to choose its successor."""
+        """Return this member's health. An unhealthy leader queries this from each member to choose the next leader."""
         healthy = self._health_check is None or self._health_check.is_healthy
         now = self._clock()
         return PeerHealth(healthy, self._may_lead(), tuple(now - at for at in self._handovers))
@@ -122,7 +124,9 @@ class HandoverController:
         return best_successor(Candidate(peer.name) for peer in peers if peer.pod == PodHealth(ready=True))
 
     async def run(self) -> None:
-        """Call `check` whenever health or leadership changes, until cancelled.
+        """Call `check` whenever pod readiness or leadership changes, or the application fails its health check.
+
+        This runs until it is cancelled.
 
         While this member is an unhealthy leader, `check` is also called every second.
         """
@@ -135,7 +139,10 @@ class HandoverController:
                 await self._loop.rest(_POLL_S if is_unhealthy_leader else None)
 
     async def check(self) -> None:
-        """Transfer leadership if this member is an unhealthy leader and `decide_handover` chooses a successor."""
+        """If this member is the leader and is unhealthy, try to transfer leadership to another member.
+
+        `decide_handover` decides whether to transfer, and to which member.
+        """
         if not self._leads() or find_cause(self._leader_health()) is None:
             self._stay(None)
             self._loop.succeeded()

@@ -1,4 +1,4 @@
-"""Leader preference: transfers leadership to the preferred member while that member is healthy.
+"""Transfers leadership to the preferred leader, as configured by `leader_priority` and `leader_zone`.
 
 Members are ranked by their priority, and then by whether they run in the preferred zone. Both settings are the same on
 all members, so the leader can rank the others without contacting them. Only the leader acts, and it uses an ordinary
@@ -58,16 +58,17 @@ class Preference(msgspec.Struct, frozen=True):
 def preferred_leader(
     me: MemberId, members: Sequence[MemberStatus], rank: Callable[[MemberId], tuple[int, bool]]
 ) -> MemberId | None:
-    """Return the healthy voter with the highest rank, or `None` if it does not outrank the current leader `me`."""
+    """Return the healthy voter that is most preferred as the leader.
+
+    Return `None` if no healthy voter has a higher `rank` than the current leader `me`.
+    """
     healthy = (each for each in successor_candidates(me, members) if each.lag is not None and not each.volume_full)
     best = best_successor(Candidate(each.name, preference=rank(each.name)) for each in healthy)
     return best if best is not None and rank(best) > rank(me) else None
 
 
 def stable_time(target: MemberId, failed_transfers: int, failovers: Sequence[Failover], time_s: float) -> float:
-    """Return the seconds to wait before transferring leadership to the preferred member `target`.
-
-    The member must remain the best choice for that whole time.
+    """Return how many seconds `target` must remain the preferred leader before leadership is transferred to it.
 
     The time is 60 seconds, and grows if transfers to `target` failed or if it repeatedly lost leadership within the
     last hour. `time_s` is the current time in seconds since the epoch.
@@ -123,7 +124,7 @@ class PreferenceController:
             await asyncio.sleep(_CHECK_INTERVAL_S)
 
     async def check(self) -> None:
-        """Transfer leadership to the preferred member if it has been the best choice for long enough.
+        """Transfer leadership to another member if that member has been the preferred leader for long enough.
 
         `stable_time` computes the required time, which is at least 60 seconds.
         """
@@ -153,9 +154,11 @@ class PreferenceController:
         return preferred_leader(status.member, members, lambda member: self._preference.rank(member, self._zones))
 
     async def _read_zones(self, me: MemberId) -> None:
-        """Read the pods' availability zones from the Kubernetes API, at most once a minute.
+        """Read the pods' availability zones from the EndpointSlices of the headless Service.
 
-        Do nothing if no zone is preferred, or if this leader is already in the preferred zone.
+        The zones are read at most once a minute.
+
+        Do nothing without Kubernetes, if no zone is preferred, or if this leader is already in the preferred zone.
         """
         zone, now = self._preference.zone, self._clock()
         if self._kube is None or zone in ("", self._zones.get(me)) or now - self._zones_read_at < _ZONES_INTERVAL_S:

@@ -42,7 +42,10 @@ class LoopMonitor:
         self._not_logged = 0
         self.lag = Histogram(_BUCKETS_S)
         self.stalls = 0
-        """Number of times that the monitor's timer ran late by more than 25% of the minimum election timeout."""
+        """Number of event loop stalls detected so far.
+
+        A stall is counted when the monitor's timer is late by more than 25% of the minimum election timeout.
+        """
 
     async def run(self) -> None:
         while True:
@@ -64,7 +67,7 @@ class LoopMonitor:
             if cpu_s > lag_s / 2
             else "the process was probably frozen, throttled or starved of CPU"
         )
-        more = f"; {self._not_logged} more stalls since the last message" if self._not_logged else ""
+        more = f"; {self._not_logged} more stalls since the previous stall warning" if self._not_logged else ""
         log.warning(
             "%s for %.0f ms (%.0f ms CPU time): %s%s", log_markers.LOOP_STALLED, lag_s * 1000, cpu_s * 1000, cause, more
         )

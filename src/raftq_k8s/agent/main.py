@@ -26,15 +26,15 @@ from raftq_k8s.release import release
 from raftq_k8s.storage.volume import DiskFull, VolumeUnusable, WriteFailed
 
 CLOSE_TIMEOUT_S = 5.0
-"""Seconds that closing the agent may take before the process exits anyway.
+"""Timeout for closing the agent, in seconds. When it expires, the process exits without waiting any longer.
 
 This fits into the part of a pod's termination grace period that remains after the graceful shutdown.
 """
 
 _STOP_REQUESTED = 1
-"""Position of the stop signal among the arguments of `_first`, which returns the position that finished first.
+"""The value that `_first` returns if a stop signal arrived before the other calls finished.
 
-Callers must therefore pass `signals.stop.wait()` as the second argument.
+`_first` returns the index of the call that finished, so `signals.stop.wait()` must be its second argument.
 """
 
 logger = logging.getLogger(__name__)
@@ -84,7 +84,10 @@ async def _run(resolved: ResolvedConfig, close_timeout_s: float) -> int | None:
 
 
 async def _run_agent(agent: Agent, log_filter: process.MemberLogFilter, signals: "_Signals") -> int | None:
-    """Run the agent until it is stopped, fails or requests a restart. Return the exit code, or `None` for a restart."""
+    """Run the agent until it is stopped, fails or requests a restart.
+
+    Return the exit code, or `None` if the process should restart.
+    """
     try:
         ended = await _first(_start_and_wait(agent, log_filter), signals.stop.wait(), agent.restart.wait_requested())
         if ended == _STOP_REQUESTED:
@@ -135,7 +138,7 @@ async def _first(*calls: Coroutine[Any, Any, Any]) -> int:
 
 
 class _BoundedClose:
-    """Waits for the agent to close, and exits the process if that takes too long or another stop signal arrives.
+    """Waits for the agent to close. If that times out or a stop signal arrives, the process exits immediately.
 
     Exiting is the only option if the disk hangs, because a blocked thread can be neither cancelled nor joined. It is
     safe, because every acknowledged write is already on disk.

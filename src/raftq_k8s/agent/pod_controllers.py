@@ -46,7 +46,10 @@ from raftq_k8s.raft.types import MemberId
 from raftq_k8s.state.commands import ElectionStarting
 
 _READINESS_TIMEOUT_S = 0.5
-"""Timeout in seconds for rereading the pods' readiness when a leader that is shutting down chooses its successor."""
+"""Timeout in seconds for reading the pods' readiness from the Kubernetes API during a shutdown.
+
+The leader uses the result to choose its successor.
+"""
 
 
 class PodControllers:
@@ -94,7 +97,7 @@ class PodControllers:
         follow = config.follow_pod_readiness
         is_followed = follow == "on" or (follow == "auto" and application is None)
         self.followed_readiness = self.readiness if is_followed else None
-        """The tracker of pod readiness, or `None` if readiness does not influence which member leads.
+        """The tracker of pod readiness that is used to choose the leader. `None` if that choice ignores readiness.
 
         The setting `follow_pod_readiness` decides this.
         """
@@ -175,11 +178,16 @@ class PodControllers:
         return readiness.unready()
 
     async def release_routes(self) -> None:
-        """Remove this pod's leader label, and remove its address from the direct route. Both steps have a timeout."""
+        """Remove the leader label from this pod, and remove the pod's address from the direct route.
+
+        Both steps have a timeout.
+        """
         await all_completed(route.release() for route in (self.label, self.direct_route) if route is not None)
 
     async def is_routed_to(self, successor: MemberId) -> bool:
-        """Return whether the Services `NAME-leader` and `NAME-leader-direct` route only to `successor`.
+        """Return whether the Services `NAME-leader` and `NAME-leader-direct` route to `successor` and to no other pod.
+
+        `NAME-leader-direct` may also have no ready endpoint, and a Service without EndpointSlices is ignored.
 
         Return `False` if the Kubernetes API is unreachable, so that the caller tries again. Raise `KubeError` for other
         errors.
@@ -269,7 +277,7 @@ def choose_successor(
 
 
 def is_routed_to(pod: MemberId, service: str, slices: Collection[EndpointSlice]) -> bool:
-    """Return whether `service` routes to `pod`, and all ready endpoints in `slices` belong to that pod.
+    """Return whether `service` routes to `pod`, and no other pod has a ready endpoint in `slices`.
 
     If `service` has no EndpointSlices, it is assumed not to exist, and only the second condition is checked.
     """

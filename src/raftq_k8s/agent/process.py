@@ -30,7 +30,7 @@ _MAX_OPEN_FILES_OF_MACOS = 10240
 
 
 def raise_open_file_limit() -> None:
-    """Raise the soft limit on open files to `MAX_OPEN_FILES`, or as close to it as the system allows.
+    """Increase the soft limit on open files to `MAX_OPEN_FILES`. If the system's maximum is lower, use that.
 
     Sockets count as open files, and many systems allow only 1024 by default. The HTTP API adapts its connection limit
     to the new value.
@@ -89,7 +89,7 @@ def _listen(address: ListenAddress, sockets: ExitStack) -> None:
 
 
 class MemberLogFilter(logging.Filter):
-    """Adds the member's name to each log record, and its term and role once they are known."""
+    """Adds the member's name to each log record. Once the Raft node has started, it also adds the term and role."""
 
     def __init__(self, member: str) -> None:
         super().__init__()
@@ -173,7 +173,7 @@ def _json_formatter() -> logging.Formatter:
 
 
 RestartWork: TypeAlias = Callable[[], None]
-"""A blocking function that modifies the volume during a restart, after the agent has closed the volume.
+"""A blocking function that modifies the volume during a restart. It is called after the volume is closed.
 
 If the function raises an exception, it must leave the volume's data unchanged.
 """
@@ -192,7 +192,7 @@ class Restart:
         """The function to call after the agent has been closed."""
 
     def request(self, work: RestartWork) -> bool:
-        """Request a restart, during which `work` is called.
+        """Request a restart of the agent. `work` is called after the agent has closed, and before it starts again.
 
         If a restart was already requested, ignore `work` and return `False`.
         """

@@ -1,4 +1,4 @@
-"""Recovery from a lost quorum, which `raftq recover` requests from a running agent.
+"""Carries out `raftq recover` in a running agent, to recover from a lost quorum.
 
 The agent stops its Raft node and archives its volume. It then either converts the volume to that of a new cluster, or
 empties it to join such a cluster. Finally, it restarts in the same process.
@@ -27,10 +27,7 @@ from raftq_k8s.storage.offline import archive_volume, copy_to_archive
 from raftq_k8s.storage.sqlite import SqliteVolume
 
 LEADERLESS_ELECTION_TIMEOUTS = 10
-"""How long a member must have had no leader before it allows a recovery.
-
-The value is a multiple of the maximum election timeout.
-"""
+"""How long a member must be without a leader before it accepts `raftq recover`, in maximum election timeouts."""
 
 log = logging.getLogger(__name__)
 
@@ -81,7 +78,9 @@ class LocalAgentOperations:
         self.on_drain()
 
     async def recover(self, old: ClusterId) -> ClusterId:
-        """Schedule a restart as the only member of a new cluster, and return the new cluster's ID.
+        """Schedule a restart that creates a new cluster with this member as its only member.
+
+        Return the new cluster's ID.
 
         The new cluster keeps this member's data. `old` must be the ID of the member's current cluster.
         """
@@ -118,7 +117,7 @@ class LocalAgentOperations:
         return new
 
     async def join(self, new: ClusterId) -> None:
-        """Schedule a restart in which this member archives its volume and joins cluster `new` with an empty one."""
+        """Schedule a restart that archives this member's volume. The member then joins cluster `new` with no data."""
         self.join_cluster(new)
 
     def join_cluster(self, new: ClusterId) -> None:
@@ -138,7 +137,7 @@ class LocalAgentOperations:
         self._restart(empty_volume)
 
     def join_recovered(self, new: ClusterId) -> None:
-        """Try to join the cluster `new`, which a recovery has created. If joining is not allowed yet, log the reason.
+        """Try to join the cluster `new`, which `raftq recover` has created. If joining is refused, log the reason.
 
         This is called when the bootstrap ConfigMap shows that a recovery has replaced this member's cluster with `new`.
         """
@@ -152,7 +151,9 @@ class LocalAgentOperations:
             log.warning("not joining the recovered cluster yet: %s", error)
 
     def check_still_leaderless(self) -> None:
-        """Cancel a pending recovery or join if the cluster has had a leader since the request.
+        """Check again that the cluster has no leader. If it has or recently had one, cancel any scheduled recovery.
+
+        A scheduled join of a recovered cluster is cancelled too.
 
         Call this just before the Raft node stops.
         """

@@ -1,4 +1,4 @@
-"""Graceful shutdown of an agent, which moves its clients and its leadership to other members.
+"""Shuts an agent down gracefully, by moving its clients and its leadership to other members.
 
 Each step has a time limit:
 
@@ -57,7 +57,7 @@ class ShutdownTimeouts(msgspec.Struct, frozen=True):
     route: float
     """Maximum seconds to wait until the Services `NAME-leader` and `NAME-leader-direct` route to the new leader."""
     settle: float
-    """Seconds for which the agent keeps forwarding requests at the end of the shutdown. This is a fixed delay."""
+    """A fixed delay at the end of the shutdown, in seconds. The agent keeps forwarding requests during this time."""
 
 
 class Shutdown:

@@ -1,4 +1,4 @@
-"""Makes clients reconnect if the Service `NAME-leader` or `NAME-leader-direct` sent them to a former leader.
+"""Asks HTTP clients to reconnect if they reached a former leader through `NAME-leader` or `NAME-leader-direct`.
 
 An open connection stays with its pod even when a Service's endpoints change. The HTTP API therefore asks its clients to
 reconnect for 5 seconds after it loses leadership, which is usually long enough for the Services to be updated.
@@ -26,7 +26,7 @@ The delay grows from `FIRST_DELAY_S` to `LAST_DELAY_S`. If the Kubernetes API re
 an RBAC permission is missing, the delay grows to `REJECTED_DELAY_S` instead.
 """
 PROXY_DELAY_S = 60.0
-"""Seconds for which Kubernetes nodes may still use outdated Service endpoints after a Kubernetes API outage.
+"""Seconds that Kubernetes nodes may need to update their Service endpoints once a Kubernetes API outage is over.
 
 kube-proxy can take this long to reconnect to the API.
 """
@@ -54,7 +54,7 @@ class StaleRoutes:
         self._sleep = sleep
 
     async def run(self) -> None:
-        """Ask HTTP clients to reconnect if a Service sent them to this pod after it lost leadership.
+        """Ask HTTP clients to reconnect if a Service wrongly routed them to this pod, which is no longer the leader.
 
         This runs until it is cancelled.
 
@@ -72,7 +72,7 @@ class StaleRoutes:
         await asyncio.Event().wait()  # the node has stopped
 
     async def _follow_routes(self) -> None:
-        """Wait until `NAME-leader` and `NAME-leader-direct` stop routing here, and then ask HTTP clients to reconnect.
+        """Wait until neither `NAME-leader` nor `NAME-leader-direct` routes to this pod. Then ask clients to reconnect.
 
         The clients are not asked if the first check already shows that the Services route elsewhere. Return early if
         this member becomes the leader.
@@ -84,8 +84,8 @@ class StaleRoutes:
                 if not await self._is_routed_here():
                     if settle_s:
                         log.info(
-                            "asking clients to reconnect, because this pod is not the leader and the leader's "
-                            "Services no longer route to it"
+                            "asking clients to reconnect: this pod is not the leader, and the Kubernetes Services "
+                            "for the leader no longer route to this pod"
                         )
                         self._reconnect_clients(settle_s)
                     return

@@ -1,4 +1,4 @@
-"""Archives this member's volume at startup if the cluster no longer accepts it.
+"""Archives this member's volume at startup if the member was removed or the volume is an outdated copy.
 
 This module also reads and writes the files that record a recovery.
 
@@ -46,11 +46,13 @@ log = logging.getLogger(__name__)
 FencedKind: TypeAlias = Literal["removed", "rolled-back"]
 
 FENCING_REJECTIONS: Mapping[str, FencedKind] = {"removed": "removed", "rolled-back": "rolled-back"}
-"""The rejection reasons after which this member must archive its volume and rejoin the cluster."""
+"""The reasons for a rejected connection that require this member to archive its volume."""
 
 
 class FencedVolume(msgspec.Struct, frozen=True):
-    """A record, stored on the volume, that this member was removed or that its volume is an outdated copy.
+    """The content of the file `raftq.fenced`, which records that the cluster no longer accepts this volume.
+
+    Either the member was removed, or the volume is an outdated copy.
 
     It tells the next process to archive the volume.
     """
@@ -58,20 +60,23 @@ class FencedVolume(msgspec.Struct, frozen=True):
     kind: FencedKind
     cluster: ClusterId
     incarnation: Incarnation
-    """This member's incarnation at the time when it was removed or rolled back.
+    """The incarnation (unique ID) of the volume that the cluster no longer accepts.
 
     A volume with another incarnation is not archived.
     """
     others: tuple[str, ...]
-    """HTTP addresses of the cluster's members as `host:port`, for checking whether the cluster has a leader."""
+    """HTTP addresses of the members, as `host:port`. They are queried to check whether the cluster has a leader."""
 
 
 HasLeader: TypeAlias = Callable[[ClusterId, tuple[str, ...]], Awaitable[bool]]
-"""A function that queries the given HTTP addresses, and returns whether the cluster has a leader with a quorum."""
+"""A function that returns whether a cluster has a leader with a quorum.
+
+Its arguments are the cluster's ID and the HTTP addresses of the members to query.
+"""
 
 
 async def run_startup_tasks(data: Path, has_leader: HasLeader) -> None:
-    """Archive the volume if the previous process learned that this member was removed or rolled back.
+    """Archive the volume if an earlier run of the agent recorded that the cluster no longer accepts it.
 
     A rolled-back volume is archived only if the cluster has a leader with a quorum. Any archiving that was interrupted
     earlier is completed first. Raise `VolumeUnusable` if the volume is not accessible or cannot be archived.
@@ -88,8 +93,8 @@ async def run_startup_tasks(data: Path, has_leader: HasLeader) -> None:
         return
     if not await may_be_archived(fenced, has_leader):
         log.warning(
-            "this member cannot rejoin yet, because its volume is an outdated copy; it can archive the volume and "
-            "rejoin once cluster %s has a leader with a quorum",
+            "this member cannot rejoin yet, because its volume is an outdated copy; once cluster %s has a leader "
+            "with a quorum, the member can archive the volume and rejoin",
             fenced.cluster,
         )
         return
@@ -106,7 +111,7 @@ async def run_startup_tasks(data: Path, has_leader: HasLeader) -> None:
 
 
 def _delete_earlier_archives(latest: Path) -> None:
-    """Delete the volume archives from this member's earlier removals, and keep only `latest`.
+    """Delete the volume archives that earlier removals of this member left behind. Keep the archive `latest`.
 
     Otherwise the archives would accumulate if an autoscaler removed the member regularly.
     """
@@ -118,7 +123,9 @@ def _delete_earlier_archives(latest: Path) -> None:
 async def watch_fencing(
     node: Raftq, data: Path, has_leader: HasLeader, restart: Callable[[], object], poll_s: float = _POLL_S
 ) -> None:
-    """Wait until this member learns that it was removed or rolled back, and record that on the volume.
+    """Wait until this member learns that it was removed, or that its volume is an outdated copy.
+
+    Then record that fact in the file `raftq.fenced`.
 
     If the member has not caught up with the cluster since it started, call `restart` as soon as the volume may be
     archived.
@@ -129,7 +136,7 @@ async def watch_fencing(
         await asyncio.to_thread(write_fenced_volume, data, fenced)
     except OSError as error:  # the next process learns it again from its peers
         log.warning(
-            "the cluster no longer accepts this member's volume (reason: %s), and recording this on disk failed: %s",
+            "cannot record on disk that the cluster no longer accepts this member's volume (reason: %s): %s",
             fenced.kind,
             error,
         )
@@ -141,7 +148,10 @@ async def watch_fencing(
 
 
 def fenced_volume(node: Raftq) -> FencedVolume | None:
-    """Return a `FencedVolume` if this member has learned that it was removed or rolled back, and otherwise `None`."""
+    """Return a `FencedVolume` if this member knows that it was removed or that its volume is an outdated copy.
+
+    Otherwise return `None`.
+    """
     status = node.status()
     kind = FENCING_REJECTIONS.get(status.fenced or "")
     if kind is None or status.cluster is None or status.incarnation is None:
@@ -159,7 +169,9 @@ def write_fenced_volume(data: Path, fenced: FencedVolume) -> None:
 
 
 def _read_fenced_volume(data: Path) -> FencedVolume | None:
-    """Read the `FencedVolume` that a previous process stored. Return `None` if the file is missing or damaged.
+    """Read the file `raftq.fenced`, which records that the cluster no longer accepts this volume.
+
+    Return `None` if the file is missing or damaged.
 
     Losing the file is harmless, because the peers will reject the member again.
     """
@@ -179,7 +191,7 @@ class _Status(msgspec.Struct):
 
 
 async def has_leader(cluster: ClusterId, members: tuple[str, ...]) -> bool:
-    """Return whether `cluster` has a leader with a quorum, by querying its members over HTTP.
+    """Query the members over HTTP, and return whether `cluster` has a leader with a quorum.
 
     `members` are `host:port` addresses. The list may be incomplete, so any leader that they report is queried too.
     """
@@ -226,7 +238,7 @@ def write_recovery_record(data: Path, recovered: RecoveryRecord) -> None:
 
 
 def read_recovery_record(data: Path) -> RecoveryRecord | None:
-    """Return the old and new cluster IDs of the last recovery that was started on this volume.
+    """Return the old and the new cluster ID that `raftq recover` last recorded on this volume.
 
     The recovery may not have completed. Return `None` if the file is missing or damaged.
     """

@@ -61,15 +61,15 @@ class DiscoveryPoller:
         self._last_poll: float | None = None
         self._last_message = ""
         self._found: set[MemberId] = set()
-        """Names of the peers that have been discovered so far, except those whose pods are known to be gone."""
+        """Names of the peers that have been discovered so far. A peer is removed when its pod is known to be gone."""
         self._passed_on: set[MemberId] = set()
         """Peers whose addresses have been passed to the transport at least once."""
         self._new_pods: set[MemberId] = set()
         """Pods that the Kubernetes API has listed, but that discovery has not found yet."""
         self._listed: set[MemberId] | None = None
-        """The latest list of pod names from the Kubernetes API, or `None` if there is no new list to process."""
+        """The pod names that the Kubernetes API last listed, or `None` if there is no new list to process."""
         self.peer_counts: dict[str, int] = {}
-        """Number of other members that each discovery source last reported.
+        """Number of other members that were last found, for each discovery source.
 
         The key is `dns`, `static` or `kubernetes`.
         """

@@ -1,4 +1,4 @@
-"""Sources of discovered peers: the DNS records of a headless Service, or a fixed list.
+"""Finds the other members, either in the DNS records of a headless Service or in a fixed list.
 
 One SRV query returns all pods of the Service and their Raft ports. An expected member that is missing from the answer
 is looked up by its own DNS name. Discovery returns DNS names rather than IP addresses. A name is resolved again for
@@ -51,7 +51,7 @@ class DiscoveryFailed(Exception):
     def __init__(self, reason: str, configured: Sequence[DiscoveredPeer] = ()) -> None:
         super().__init__(reason)
         self.configured = configured
-        """The peers that the configuration expects. They can be dialed, although discovery has not confirmed them."""
+        """The peers that are expected from the settings. Discovery has not confirmed that their addresses exist."""
 
 
 class PeerSource(Protocol):
@@ -194,7 +194,9 @@ async def _query(resolver: aiodns.DNSResolver, name: str, kind: str) -> list[obj
 
 
 def cluster_domain(resolv_conf: str) -> str:
-    """Return the cluster domain found in the text of a resolv.conf file, or `DEFAULT_CLUSTER_DOMAIN` if it has none.
+    """Return the Kubernetes cluster's DNS domain, given the text of a resolv.conf file.
+
+    Return `DEFAULT_CLUSTER_DOMAIN` if the search list has no entry of the form `svc.DOMAIN`.
 
     The kubelet writes the search list as `NAMESPACE.svc.DOMAIN svc.DOMAIN DOMAIN`.
     """
@@ -209,7 +211,10 @@ def cluster_domain(resolv_conf: str) -> str:
 
 
 def local_cluster_domain(path: Path = RESOLV_CONF) -> str:
-    """Return the domain of the Kubernetes cluster that this pod runs in, or the default if `path` is unreadable."""
+    """Read the Kubernetes cluster's DNS domain from the resolv.conf file at `path`.
+
+    Return `DEFAULT_CLUSTER_DOMAIN` if the file is unreadable or does not contain the domain.
+    """
     try:
         return cluster_domain(path.read_text(errors="replace"))
     except OSError:

@@ -39,7 +39,7 @@ from raftq_k8s.transport.frames import CloseCode
 CHALLENGE_HEADER = "Raftq-Challenge"
 LISTENER, DIALER = b"raftq listener ", b"raftq dialer "
 LEGACY_DIALER = b"raftq dialler "
-"""The spelling of `DIALER` that the first 0.1.0 release uses when it authenticates with the shared secret.
+"""The HMAC prefix that the first 0.1.0 release uses instead of `DIALER` to authenticate with the shared secret.
 
 A listener always accepts this prefix. A dialer tries it after a listener has rejected its proof with `DIALER`.
 """
@@ -48,7 +48,7 @@ _CHALLENGE_BYTES = 32
 _MIN_SECRET_BYTES = 16
 
 _MAX_HANDSHAKE_ROUNDS = 4
-"""Number of message exchanges between the client and the server in the in-memory TLS test handshake.
+"""Number of round trips that the in-memory TLS handshake performs when it tests this member's certificate.
 
 A successful handshake needs fewer.
 """
@@ -92,7 +92,7 @@ class TlsFiles(NamedTuple):
     """Paths of the PEM files for mutual TLS between members."""
 
     certificate: Path
-    """Path of this member's certificate, which may be followed by intermediate CA certificates in the same file."""
+    """Path of this member's certificate. The file may also contain intermediate CA certificates after it."""
     key: Path
     """Path of this member's private key, which must not have a passphrase."""
     ca: Path
@@ -146,8 +146,8 @@ class PeerTls:
         except ssl.SSLError as error:
             raise UnusableFile(
                 f"cannot use the certificate {self._files.certificate}: a test handshake failed ({_reason(error)}); "
-                f"it must be signed by a CA in {self._files.ca}, be within its validity period, and allow both client "
-                "and server authentication"
+                f"the certificate must be signed by a CA in {self._files.ca}, be within its validity period, and "
+                "allow both client and server authentication"
             ) from None
         if not is_certificate_of(own, self._member, self._zone):
             raise UnusableFile(
@@ -242,14 +242,17 @@ class SecretMismatch(Exception):
 
 
 class SharedSecret:
-    """The shared secrets with which members authenticate each other, read from a file with one secret per line.
+    """The shared secrets that members use to authenticate each other. They are read from a file, one per line.
 
     This member proves that it knows the first secret, and accepts any of the secrets from its peers. To rotate a
     secret, add the new one to every member's file before moving it to the first line.
     """
 
     def __init__(self, path: Path) -> None:
-        """Load the secrets. Raises `UnusableFile` if the file is unreadable or empty, or a secret is too short."""
+        """Load the shared secrets from the file `path`.
+
+        Raises `UnusableFile` if the file is unreadable or empty, or if a secret is too short.
+        """
         self._secrets = ReloadingFile("shared secret", [path], lambda: _read_secrets(path))
         self._secrets.get()
 
@@ -331,7 +334,9 @@ def _proof(secret: bytes, side: bytes, challenges: bytes) -> bytes:
 
 
 def _read_secrets(path: Path) -> tuple[bytes, ...]:
-    """Read the shared secrets from a file. This member authenticates with the first result, and accepts all of them.
+    """Return the shared secrets in a file.
+
+    This member authenticates itself with the first returned secret, and accepts any of them from its peers.
 
     Raises `UnusableFile` if the file contains no secret or one that is too short.
     """

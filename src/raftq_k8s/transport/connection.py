@@ -25,7 +25,7 @@ from raftq_k8s.transport.frames import CloseCode, Frame, InvalidFrame, SendQueue
 WebSocket: TypeAlias = ClientWebSocketResponse | WebSocketResponse
 
 PING_INTERVAL_S = 4.0
-"""Seconds without incoming data after which a websocket ping is sent.
+"""Seconds for which a peer may be silent before this member sends it a websocket ping.
 
 The connection is closed if no pong arrives within half this time. Pings detect a half-open connection that is idle. If
 sent data remains unacknowledged, `TCP_USER_TIMEOUT_MS` closes the connection sooner.
@@ -39,7 +39,9 @@ logger = logging.getLogger(__name__)
 
 
 def close_reason(rejection: Rejection) -> str:
-    """Format a rejection as the websocket close reason `KIND: REASON`, which the peer's `ConnectionClosed` parses.
+    """Format a rejection as a websocket close reason of the form `KIND: REASON`.
+
+    The peer parses this text in `ConnectionClosed`.
 
     The kind comes first, because a close reason is truncated to 123 bytes.
     """
@@ -138,7 +140,7 @@ class PeerWebSocket:
         await self.close(CloseCode.REJECTED, close_reason(rejection))
 
     async def close(self, code: CloseCode, reason: str) -> None:
-        """Close the websocket with `code` and `reason`, waiting up to `CLOSE_TIMEOUT_S` for the peer to confirm.
+        """Close the websocket with `code` and `reason`. Wait up to `CLOSE_TIMEOUT_S` for the peer to confirm the close.
 
         Frames that are still queued may be dropped.
         """

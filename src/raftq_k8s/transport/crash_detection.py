@@ -1,4 +1,4 @@
-"""Detects that a peer's process has exited, without waiting for an election timeout.
+"""Detects quickly that a peer's process has exited, so that the members need not wait for an election timeout.
 
 When a process exits, the kernel closes its connections and refuses new ones (ECONNREFUSED). A peer therefore counts as
 crashed if two things happen: its last connection closes, and a new connection to its address is refused.
@@ -23,7 +23,9 @@ from raftq_k8s.raft.membership import Identity
 from raftq_k8s.transport.dialer import HostPort
 
 CHECK_TIMEOUT_S = 1.0
-"""Seconds for which `is_refused_soon` tests whether a disconnected peer's port refuses connections.
+"""Time limit in seconds for checking whether a disconnected peer has crashed.
+
+The peer counts as crashed if its port refuses a connection within this time.
 
 An exiting process closes its listening socket within milliseconds of its connections. A longer test would gain little,
 because the followers start an election after their election timeout anyway.
@@ -31,14 +33,16 @@ because the followers start an election after their election timeout anyway.
 
 
 class AnsweredDial(NamedTuple):
-    """A peer process that this node has connected to, and the address at which it reached that process."""
+    """The result of a successful outgoing connection: the peer's address, and the process that answered there."""
 
     address: HostPort
     process: Identity
 
 
 async def is_refused_soon(address: HostPort) -> bool:
-    """Return whether a connection to `address`, an IP address and port, is refused within `CHECK_TIMEOUT_S`.
+    """Try to connect to `address`, and return whether a connection is refused within `CHECK_TIMEOUT_S`.
+
+    The host in `address` must be an IP address.
 
     The kernel may accept a connection at first, because the sockets of an exiting process are closed one after another.
     Such a connection is reset when the listening socket closes, and this function then connects again.

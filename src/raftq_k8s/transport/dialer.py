@@ -1,4 +1,4 @@
-"""Connects to a peer by trying all of its addresses concurrently, and computes the delay between attempts.
+"""Connects to a peer by trying all of its addresses concurrently. Also computes the delay between retries.
 
 Discovery provides a host, usually a DNS name that outlives the pod's IP address. The name is resolved for each attempt
 and never cached, because all pods may restart with new addresses at the same time.
@@ -30,7 +30,10 @@ MAX_ADDRESSES = 4
 MIN_DELAY_S = 0.05
 MAX_DELAY_S = 2.0
 REDIAL_INTERVAL_S = 0.25
-"""Seconds between connection attempts to a peer's known addresses while its DNS lookup is still in progress."""
+"""Seconds between attempts to connect to a peer while its DNS lookup is in progress.
+
+These attempts use the addresses that are already known.
+"""
 
 T = TypeVar("T")
 
@@ -85,7 +88,7 @@ class UncachedResolver(AbstractResolver):
 
 
 def dial_delay_s(dials: int) -> float:
-    """Return the seconds to wait before the next dial, given the number of dials so far.
+    """Return the seconds to wait before trying to connect to a peer. `dials` is the number of attempts so far.
 
     The first dial has no delay. After that, the delay starts at 50 ms and doubles up to 2 s. It is multiplied by a
     random factor between 0.5 and 1, so that two peers do not keep dialing each other simultaneously.
@@ -100,7 +103,7 @@ class Spawn(Protocol):
 
 
 class AddressRace(Generic[T]):
-    """One attempt to connect to a peer, which tries all of the peer's addresses concurrently.
+    """Connects to a peer by trying all of its addresses concurrently. The first successful connection is used.
 
     Known addresses are tried immediately, and the addresses from `resolve` are added when it returns. While `resolve`
     is pending, the known addresses are retried, because a restarted peer may soon listen there again. If discovery
@@ -126,7 +129,10 @@ class AddressRace(Generic[T]):
     async def run(
         self, known: Callable[[], list[HostPort]], address_changed: asyncio.Event
     ) -> tuple[T, HostPort] | None:
-        """Try all addresses, and return the first successful result with its address, or `None` if all fail."""
+        """Try to connect to all of the peer's addresses. Return the first successful connection and its address.
+
+        Return `None` if all attempts fail.
+        """
         self._start_attempts(known())
         resolving: asyncio.Task[list[HostPort]] | None = self._spawn(self._resolve())
         changed = self._spawn(address_changed.wait())
@@ -163,7 +169,7 @@ class AddressRace(Generic[T]):
                 self._attempts[self._spawn(self._connect(address))] = address
 
     def _take_winner(self) -> tuple[T, HostPort] | None:
-        """Return the result and address of a connection attempt that has succeeded, or `None` if none has yet.
+        """Return the result and the address of a successful connection attempt. Return `None` if none has succeeded.
 
         That attempt, and any failed attempts before it, are removed from `_attempts`.
         """

@@ -1,4 +1,4 @@
-"""Translates frames to and from the legacy format of the first 0.1.0 release, so that it can be upgraded.
+"""Translates frames to and from the format of the first 0.1.0 release, to allow rolling upgrades from it.
 
 The legacy format has the same messages as the current one, but different type tags for the results of forwarded
 commands (see `state/earlier_tags.py`). A legacy peer cannot decode the current tags.
@@ -18,14 +18,14 @@ from raftq_k8s.raft.messages import AppendResponse, VoteResponse
 from raftq_k8s.state.earlier_tags import EARLIER_TAGS, TODAYS_TAGS, retagged
 
 _LENGTHS: Final = {"append!": 10, "vote!": 7}
-"""Array lengths that identify append and vote responses from the first 0.1.0 release, by message type tag.
+"""Length of an encoded `AppendResponse` and `VoteResponse` in the first 0.1.0 release, by message type tag.
 
 The lengths are those of the msgpack arrays that encode an `AppendResponse` and a `VoteResponse`.
 """
 
 
 class EarlierForwardResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="forward!"):
-    """A `ForwardResponse` in the format of the first 0.1.0 release, which uses different type tags in `outcome`."""
+    """A `ForwardResponse` in the format of the first 0.1.0 release. Only the type tags in `outcome` differ."""
 
     source: str
     destination: str
@@ -34,7 +34,7 @@ class EarlierForwardResponse(msgspec.Struct, frozen=True, array_like=True, gc=Fa
 
 
 def shows_release(frame: Sequence[object]) -> bool:
-    """Return whether this frame can be used to detect a peer that runs the first 0.1.0 release.
+    """Return whether this frame reveals if its sender runs the first 0.1.0 release.
 
     Only frames that start with a `VoteResponse` or `AppendResponse` do.
     """

@@ -92,7 +92,10 @@ class SendQueue:
         self._messages = 0
 
     def put(self, messages: Sequence[PeerMessage | EarlierForwardResponse]) -> int:
-        """Queue the messages, and return how many were dropped because they are too large or the queue is full."""
+        """Queue the messages, and return how many were dropped.
+
+        A message is dropped if it is too large or the queue is full.
+        """
         return sum(not self._put(message) for message in messages)
 
     def put_hello_frame(self, messages: Sequence[Hello]) -> None:

@@ -25,14 +25,18 @@ from aiohttp import web
 HANDSHAKE_TIMEOUT_S = 5.0
 MAX_PENDING_CONNECTIONS = 64
 MAX_HANDSHAKE_BYTES = 64 << 10
-"""Number of bytes after which reading from a new connection pauses until its handshake is accepted.
+"""Number of bytes that are read from a new connection before its handshake is accepted.
+
+Once more than this has arrived, reading pauses until the handshake is accepted.
 
 A member's websocket upgrade request and its hello message take a few hundred bytes each.
 """
 SHUTDOWN_TIMEOUT_S = 0.5
 
 _LOWER_DESCRIPTORS = 64
-"""Number of file descriptors that are reserved temporarily, so that the listening socket gets a high number.
+"""Number of placeholder files that are held open while the listening socket is created.
+
+They give the socket a high file descriptor number, and are closed afterwards.
 
 Connections to members reuse these descriptors, so the listening socket has a higher one. When a process is killed,
 Linux closes its descriptors from the highest down. The port therefore already refuses connections when a peer notices
@@ -211,7 +215,7 @@ class PeerListener:
         return connection in self._pending
 
     def accepted(self, connection: web.RequestHandler) -> None:
-        """Remove the handshake timeout and the read limit from a connection, once its handshake has succeeded."""
+        """Mark a connection's handshake as successful. This removes the handshake timeout and the read limit."""
         self.remove_pending(connection)
         connection.resume_reading()
 
@@ -226,13 +230,13 @@ class PeerListener:
         return task
 
     def _handshake_done(self, task: "asyncio.Task[None]") -> None:
-        """Forget a finished TLS handshake task, and log its exception if it has one.
+        """Stop tracking a finished TLS handshake task. If the task raised an exception, log the exception.
 
         The exception is not raised, because any client could otherwise stop the node.
         """
         self._handshakes.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
-            logger.error("the handshake of an incoming peer connection failed", exc_info=error)
+            logger.error("the TLS handshake of an incoming peer connection failed unexpectedly", exc_info=error)
 
     async def close(self) -> None:
         """Stop listening and close all connections."""

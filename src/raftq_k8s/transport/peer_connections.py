@@ -37,13 +37,13 @@ class PeerConnection:
 
 
 class PeerState:
-    """The open connections to one peer, and the addresses and retry state for connecting to it."""
+    """This member's state for one peer: the open connections, the known addresses and the reconnection back-off."""
 
     def __init__(self) -> None:
         self.address: HostPort | None = None
-        """The peer's address from discovery, or `None` if the peer has not been discovered or its pod is gone."""
+        """The address that discovery reported for the peer. `None` if there is none yet or the peer's pod is gone."""
         self.answered: AnsweredDial | None = None
-        """The result of this node's last successful connection to the peer: the address and the peer's process.
+        """The address at which this node last connected to the peer, and the peer process that answered there.
 
         It is `None` if there was no such connection, or if another member has since answered at that address.
         """
@@ -59,12 +59,12 @@ class PeerState:
         self.dial_needed.set()
         self.address_changed = asyncio.Event()
         self.dials = 0
-        """Number of recent attempts to connect to the peer, which determines the back-off delay.
+        """Number of recent attempts to connect to the peer. The back-off delay grows with this number.
 
         It is reset when discovery reports the peer, and when a connection that had been stable closes.
         """
         self.dialer_label = DIALER
-        """The constant prefix of the HMAC input that this node uses to authenticate to this peer.
+        """The prefix of the HMAC input with which this node proves to the peer that it knows the shared secret.
 
         It is `DIALER`, or `LEGACY_DIALER` if the peer may run the first 0.1.0 release.
         """
@@ -80,7 +80,9 @@ class PeerState:
             self.dial_needed.clear()
 
     def address_of(self, process: Identity) -> HostPort | None:
-        """Return the address at which this node last connected to the peer process `process`, or `None` if unknown.
+        """Return the address at which this node last connected to the peer, if `process` answered that connection.
+
+        Otherwise return `None`.
 
         Only the most recent successful connection to the peer is remembered.
         """
@@ -89,7 +91,7 @@ class PeerState:
 
     @property
     def answered_host(self) -> str | None:
-        """The IP address at which this node last reached the peer, even if the peer is currently disconnected.
+        """The IP address at which this node last reached the peer. It remains available while the peer is disconnected.
 
         It is `None` if the peer was never reached or its pod is gone. It is also `None` if the peer has moved, that is,
         if a newer process of the peer is connected but did not answer at that address.
@@ -126,13 +128,16 @@ class PeerState:
 
 
 def preferred_connection(connections: Sequence[PeerConnection], this_side: MemberId) -> PeerConnection | None:
-    """Return the connection to send on, if any. `connections` must be in the order in which they were accepted."""
+    """Choose which of the connections to one peer is used for sending. Return `None` if there are no connections.
+
+    `connections` must be in the order in which they were accepted.
+    """
     present = [each for each in connections if each.identity.incarnation == connections[-1].identity.incarnation]
     return max(reversed(present), key=lambda connection: _rank(connection, this_side), default=None)
 
 
 def connections_to_close(connections: Sequence[PeerConnection], this_side: MemberId) -> list[PeerConnection]:
-    """Return the duplicate connections that this side should close now."""
+    """Return the redundant connections to one peer that this member should close now."""
     kept = preferred_connection(connections, this_side)
     if kept is None:
         return []

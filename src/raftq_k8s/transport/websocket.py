@@ -56,19 +56,21 @@ It is long enough to survive one lost SYN, and short enough that other addresses
 LOG_INTERVAL_S = 60.0
 """Minimum number of seconds between two log messages about the same kind of authentication failure."""
 STABLE_CONNECTION_S = 1.0
-"""Seconds after which a connection counts as stable.
+"""Seconds for which a peer must stay connected before the connection counts as stable.
 
 When a stable connection is lost, the reconnection back-off is reset.
 """
 DIALS_AFTER_CRASH = 4
-"""Number of failed attempts to assume after a peer has crashed, so that reconnecting starts with a longer delay.
+"""The minimum value to which a peer's count of connection attempts is raised when that peer crashes.
+
+A higher count makes the back-off start with a longer delay.
 
 Reconnecting is not urgent, because the peer dials this node when it restarts. Meanwhile, this node may have to run a
 Raft election.
 """
 
 _PEER_PORT_MARKER = "This port is for members"
-"""Start of the error text that an ordinary HTTP client receives if it connects to the Raft port.
+"""The first words of the error response to an ordinary HTTP request on the Raft port.
 
 Do not reword it. Clients, including those of earlier versions, match it to detect that they were given the wrong port.
 """
@@ -106,9 +108,13 @@ class WebsocketTransport:
         tls: PeerTls | None = None,
         secret: SharedSecret | None = None,
     ) -> None:
-        """Create the transport. Peers must authenticate with `tls` and with `secret`, if these are given."""
+        """Create the transport.
+
+        If `tls` is given, peers must present a valid certificate. If `secret` is given, peers must know the shared
+        secret.
+        """
         self.invalid_frames: dict[str, int] = defaultdict(int)
-        """Number of connections closed because of invalid data or failed authentication, by kind of failure."""
+        """Number of peer connections that failed, by cause. Examples are invalid data and failed authentication."""
         self.dropped_messages: dict[str, int] = defaultdict(int)
         """Number of outgoing messages that were dropped, by reason.
 
@@ -151,7 +157,7 @@ class WebsocketTransport:
                 self._dial(member)
 
     def peer_discovered(self, member: MemberId, host: str, port: int) -> None:
-        """Store the discovered address of `member`, and connect to it without delay if a connection is needed."""
+        """Store the address that discovery reported for `member`. If a connection is needed, connect immediately."""
         if member == self._member:
             return
         peer = self._peers[member]
@@ -162,7 +168,7 @@ class WebsocketTransport:
         self._dial(member)
 
     def peer_away(self, member: MemberId) -> None:
-        """Stop dialing `member` until it is discovered again. An existing connection stays open."""
+        """Stop trying to connect to `member` until discovery reports it again. An existing connection stays open."""
         peer = self._peers.get(member)
         if peer is None:
             return
@@ -200,7 +206,7 @@ class WebsocketTransport:
                 self._spawn(connection.websocket.reject(rejection))
 
     def hello_changed(self) -> None:
-        """Send a new hello message to all connected peers, because this node's handshake information has changed."""
+        """Send this node's current hello message to all connected peers. Call this when that message changes."""
         hello = self._node.hello()
         for websocket in self._websockets:
             websocket.send_hello(hello)
@@ -226,7 +232,10 @@ class WebsocketTransport:
             peer.dialer = self._spawn(self._keep_dialing(self._session, member, peer))
 
     async def _keep_dialing(self, session: aiohttp.ClientSession, member: MemberId, peer: PeerState) -> None:
-        """Connect to the peer whenever `peer.dial_needed` is set, backing off between attempts. Run until cancelled."""
+        """Try to connect to the peer whenever a connection is needed (`peer.dial_needed`).
+
+        The delay between attempts grows. This runs until it is cancelled.
+        """
         while True:
             await peer.dial_needed.wait()
             if peer.crash_check is not None:
@@ -277,7 +286,7 @@ class WebsocketTransport:
         return await resolve_address(peer.address, self._resolver) if peer.address else []
 
     async def _connect(self, session: aiohttp.ClientSession, member: MemberId, address: HostPort) -> DialResult | None:
-        """Open a websocket to `member` at `address`, and receive its hello message. Return `None` if that fails.
+        """Open a websocket to `member` at `address`, and receive the peer's hello message. Return `None` on failure.
 
         This node does not send its own hello yet. The peer therefore ignores the connection if another address wins.
         """
@@ -446,7 +455,7 @@ class WebsocketTransport:
             )
         if self._tls is not None and not self._tls.is_certificate_of(websocket.certificate, peer):
             self._authentication_failed(
-                "tls-name", f"a peer that identifies itself as {peer} presented a certificate for another name"
+                "tls-name", f"a peer identified itself as {peer}, but its certificate is not valid for that name"
             )
             raise HandshakeRejected("certificate", f"the presented certificate is not valid for the name {peer}")
         try:
@@ -530,7 +539,7 @@ class WebsocketTransport:
             peer.crash_check = self._spawn(self._check_crash(peer, connection.identity, address))
 
     async def _check_crash(self, peer: PeerState, process: Identity, address: HostPort) -> None:
-        """Report a disconnected peer as crashed if its address refuses new connections."""
+        """Check whether a disconnected peer's address refuses connections. If so, report the peer as crashed."""
         if await is_refused_soon(address) and peer.address_of(process) == address:
             peer.dials = max(peer.dials, DIALS_AFTER_CRASH)
             self._node.peer_crashed(process)
@@ -545,7 +554,7 @@ class WebsocketTransport:
         logger.debug("closed an invalid peer connection: %s", kind)
 
     def _authentication_failed(self, kind: str, reason: str) -> None:
-        """Count a failed authentication, and log it. Each `kind` is logged at most once per `LOG_INTERVAL_S`."""
+        """Count and log a failed authentication. Each `kind` of failure is logged at most once a minute."""
         self._count_invalid(kind)
         now = asyncio.get_running_loop().time()
         if now >= self._next_log.get(kind, 0.0):
