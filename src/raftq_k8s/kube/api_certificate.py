@@ -20,7 +20,9 @@ TlsOption: TypeAlias = ssl.SSLContext | bool
 
 
 def api_tls(url: str, authority: Path | None) -> ReloadingFile[TlsOption]:
-    """Return the TLS settings for the API server at `url`. They are reloaded when the CA file `authority` changes.
+    """Return the TLS settings for the API server at `url`.
+
+    `authority` is the file with the CA certificates. The settings are reloaded when that file changes.
 
     If `authority` is `None`, the CA certificates of the operating system are trusted.
     """

@@ -1,4 +1,4 @@
-"""Generates the values of the Secret `NAME-auth`, and copies them to the agent's volume.
+"""Generates the credentials in the Secret `NAME-auth`, and copies them to the agent's volume.
 
 The Secret holds the members' shared secret and the clients' API token.
 
@@ -41,16 +41,16 @@ COPIES: Final = {"secret": "raftq.secret", "token": "raftq.token"}
 _RANDOM_BYTES: Final = 32
 
 Values: TypeAlias = Mapping[str, bytes]
-"""The non-empty values of the Secret, by key."""
+"""The credentials in the Secret `NAME-auth`, by key. Empty values are omitted."""
 
 log = logging.getLogger(__name__)
 
 
 class AuthTimings(msgspec.Struct, frozen=True):
-    """Timings for reading the Secret `NAME-auth` and restoring its values, in seconds."""
+    """Timings for reading and refilling the Secret `NAME-auth`, in seconds."""
 
     retry: float = 0.5
-    """Delay after the first failed attempt to get the Secret's values at startup. It doubles up to `poll`."""
+    """Initial delay between attempts to read the Secret at startup. The delay doubles up to `poll`."""
     poll: float = 5.0
     """Interval between two reads of the mounted Secret."""
     write_back: float = 180.0
@@ -59,7 +59,7 @@ class AuthTimings(msgspec.Struct, frozen=True):
     After that, it generates new values. The other members may need 90 seconds to see the change in their mounts.
     """
     check: float = 60.0
-    """Seconds between attempts to refill the Secret while its mounted copy lacks a value.
+    """Seconds between attempts to restore credentials that are missing from the mounted Secret.
 
     The interval doubles after each attempt, up to `rare_check`.
     """
@@ -67,7 +67,7 @@ class AuthTimings(msgspec.Struct, frozen=True):
 
 
 class ValuesKnownElsewhere(Exception):
-    """The Secret lacks a value that other members of the cluster may still have on their volumes."""
+    """A credential is missing from the Secret `NAME-auth`. Other members may still have a copy on their volumes."""
 
 
 class AuthSecret:
@@ -91,13 +91,13 @@ class AuthSecret:
         self._timings = timings
         self._loop = ControlLoop(log)
         self._may_draw_at = float("inf")
-        """Deadline, on the event loop's clock, for other members to restore the Secret's missing values.
+        """The event loop time at which this agent stops waiting for other members to refill the Secret.
 
         After it, this agent generates new values.
         """
 
     async def obtain(self) -> None:
-        """Wait until the volume has a copy of the Secret's values.
+        """Get the credentials from the Secret `NAME-auth`, and save a copy on the volume. Retry until that succeeds.
 
         An existing copy is used if the Secret cannot be read. Raises `VolumeUnusable` if the volume cannot be written.
         """
@@ -119,7 +119,10 @@ class AuthSecret:
             await asyncio.sleep(max(requested_s, self._loop.retry_delay(self._timings.retry, self._timings.poll)))
 
     async def run(self) -> None:
-        """Keep the volume's copy of the Secret up to date, and refill the Secret if it is emptied, until cancelled."""
+        """Copy changes of the Secret `NAME-auth` to the volume.
+
+        If the Secret is emptied, refill it. Run until cancelled.
+        """
         saved = await asyncio.to_thread(self._copied)
         next_check = loop_time() + self._timings.check
         while True:
@@ -136,12 +139,18 @@ class AuthSecret:
                     if values != saved:
                         await asyncio.to_thread(self._save, values)
                         saved = values
-                    self._loop.resolved(f"Secret {self._name} has all its values, and they are copied to the volume")
+                    self._loop.resolved(
+                        f"Secret {self._name} now contains all required credentials, and the agent has saved a copy "
+                        "on its volume"
+                    )
             except (KubeError, ValuesKnownElsewhere, VolumeUnusable) as error:
                 self._report(error)
 
     async def _fill(self) -> Values:
-        """Add the missing values to the Secret, and return all values. Raises `KubeError` or `ValuesKnownElsewhere`."""
+        """Add any missing credentials to the Secret, and return its complete data.
+
+        Raises `KubeError` or `ValuesKnownElsewhere`.
+        """
         while True:
             found = await self._client.get_secret(self._name)
             values = _without_empty(found.data or {})
@@ -164,7 +173,7 @@ class AuthSecret:
         return any(CLUSTER_ANNOTATION in pod.annotations for pod in await self._client.list_pods(self._pods.selector))
 
     def _is_older(self, copied: Values) -> bool:
-        """Return whether this member's volume was created by a raftq version that predates the Secret `NAME-auth`.
+        """Return whether this member's volume comes from a raftq version that did not have the Secret `NAME-auth` yet.
 
         Such a volume has a database but no copy of the Secret. Later versions always write the copy first.
         """
@@ -195,7 +204,10 @@ class AuthSecret:
                     "the chart to this pod's ServiceAccount"
                 )
             case ValuesKnownElsewhere():
-                problem = "is incomplete; waiting up to 3 minutes for other members to restore the missing keys"
+                problem = (
+                    "is incomplete. This agent waits up to 3 minutes for other members to restore it, and then "
+                    "generates new credentials. Missing keys"
+                )
             case _:
                 problem = "cannot be copied to the volume"
         self._loop.report(f"Secret {self._name} {problem}", error)

@@ -1,4 +1,6 @@
-"""Reads and writes the bootstrap record in the ConfigMap `NAME-bootstrap`, following the rules in `bootstrap_record`.
+"""Reads and writes the ConfigMap `NAME-bootstrap`, which records that a Raft cluster exists.
+
+The module `bootstrap_record` contains the rules.
 
 While the local node belongs to no cluster, the controller reads the ConfigMap every 2 seconds and passes the contents
 to the node. It also does so as soon as the node proposes a new cluster. A cluster cannot be bootstrapped unless the
@@ -55,9 +57,10 @@ class BootstrapTimings(msgspec.Struct, frozen=True):
     """Intervals of the bootstrap controller, in seconds."""
 
     poll: float = 0.2
-    """Interval at which the local node's state is polled while it belongs to no cluster."""
+    """Interval between checks of the local Raft node's state. It applies until the node belongs to a cluster."""
     upkeep: float = 1.0
-    """Seconds between checks of the local Raft node for changes that must be written to the bootstrap ConfigMap.
+    """Seconds between checks of whether the bootstrap ConfigMap needs an update because the local Raft node has
+    changed.
 
     The checks start once the node belongs to a cluster. A change is written only after two consecutive checks have
     shown it. This delay lets a new leader update the routing first.
@@ -72,7 +75,7 @@ class BootstrapTimings(msgspec.Struct, frozen=True):
     From these reads, a member learns that an administrator has replaced its cluster through a recovery.
     """
     retry: float = 1.0
-    """Delay after the first failed check of the bootstrap record. It doubles up to `leaderless_check`."""
+    """Initial retry delay when the bootstrap record cannot be checked. The delay doubles up to `leaderless_check`."""
 
 
 class BootstrapController:
@@ -104,15 +107,22 @@ class BootstrapController:
         self._timings = timings
         self._loop = ControlLoop(log)
         self._may_ask_at = float("-inf")
-        """Event loop time before which no request is sent, because the Kubernetes API responded with `Retry-After`."""
+        """The earliest event loop time for the next Kubernetes API request, according to the last `Retry-After` header.
+        """
 
     async def run(self) -> None:
-        """Help the node to create or find its cluster, and then maintain the bootstrap record until cancelled."""
+        """Help the local Raft node to create or find its cluster.
+
+        Then keep the bootstrap ConfigMap up to date until cancelled.
+        """
         await self._bootstrap()
         await self._maintain()
 
     async def _bootstrap(self) -> None:
-        """Poll the bootstrap ConfigMap for the local Raft node until the node has created or joined a cluster."""
+        """Poll the bootstrap ConfigMap, and pass each result to the local Raft node.
+
+        Return when the node has a cluster.
+        """
         proposed: BootstrapRecord | None = None
         next_lookup = loop_time()
         while self._node.bootstrap_record is None:

@@ -38,7 +38,7 @@ from raftq_k8s.raft.membership import BootstrapRecord, Member
 from raftq_k8s.raft.types import MAX_TERM_JUMP, NO_TERM, ClusterId, Incarnation, MemberId, Term
 
 MAX_PREVIOUS_CLUSTERS: Final = 16
-"""Maximum number of earlier cluster IDs that the bootstrap ConfigMap keeps after recoveries.
+"""Maximum number of previous cluster IDs in the bootstrap ConfigMap. Each recovery adds one.
 
 They are stored in the key `recovered-from`, and the oldest are dropped first.
 """
@@ -69,7 +69,7 @@ class BootstrapConfigMap(msgspec.Struct, frozen=True):
     """The bootstrap record, or `None` if no cluster is recorded."""
     term: Term = NO_TERM
     recovered_from: tuple[ClusterId, ...] = ()
-    """IDs of the earlier clusters that were replaced through recoveries, oldest first."""
+    """IDs of the previous clusters, oldest first. Each recovery adds the ID of the cluster that it replaced."""
     invalid: str | None = None
     """The reason why the ConfigMap's data is invalid, or `None`. If it is set, ignore the other parsed fields."""
 
@@ -92,7 +92,7 @@ class ClusterNode(msgspec.Struct, frozen=True):
     recovered_from: ClusterId | None = None
     """If this node's cluster was created by a recovery, the ID of the cluster that it replaced. Otherwise `None`."""
     leaderless: bool = False
-    """Whether the node has seen no leader for so long that the quorum may be lost."""
+    """Whether the node has been without a leader for a long time, which suggests that the quorum is lost."""
 
 
 class InformNode(msgspec.Struct, frozen=True):
@@ -102,7 +102,10 @@ class InformNode(msgspec.Struct, frozen=True):
 
 
 class RecordWrite(msgspec.Struct, frozen=True):
-    """A conditional write to the ConfigMap. After sending it, read the ConfigMap and decide again."""
+    """The decision to write the bootstrap ConfigMap, provided that it has not changed since it was read.
+
+    After the write, the caller must read the ConfigMap and decide again.
+    """
 
     on: BootstrapConfigMap
     record: BootstrapRecord
@@ -111,7 +114,7 @@ class RecordWrite(msgspec.Struct, frozen=True):
 
 
 class JoinRecovered(msgspec.Struct, frozen=True):
-    """The decision to leave this node's cluster and join `cluster`, which has replaced it through a recovery."""
+    """The decision to join `cluster`. A recovery has created that cluster to replace this node's current one."""
 
     cluster: ClusterId
 

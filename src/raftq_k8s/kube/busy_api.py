@@ -45,7 +45,7 @@ def request_key(method: str, url: str, query: Mapping[str, str] | None) -> Reque
 
 
 class TimeLimits:
-    """Tracks a separate timeout for each Kubernetes API request, and doubles it whenever the request times out."""
+    """Tracks a separate timeout for each Kubernetes API request. A timeout doubles each time it expires, up to 15 s."""
 
     def __init__(self, first_s: float = FIRST_LIMIT_S) -> None:
         self._first_s = first_s

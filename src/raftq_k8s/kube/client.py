@@ -275,7 +275,10 @@ class KubeError(Exception):
     """A request to the Kubernetes API failed."""
 
     retry_after_s = 0.0
-    """Seconds to wait before the next attempt, from the `Retry-After` header. At most 10, and 0 without the header."""
+    """Seconds to wait before the next attempt, according to the `Retry-After` header.
+
+    The value is at most 10. It is 0 if the response has no such header.
+    """
 
 
 class KubeUnreachable(KubeError):
@@ -287,15 +290,15 @@ class KubeBusy(KubeUnreachable):
 
 
 class KubeTimeout(KubeUnreachable):
-    """The connection is open, but the request timed out. The API server is busy, frozen or down."""
+    """A request timed out while waiting for the response. The API server may be busy, frozen or down."""
 
 
 class KubeNotFound(KubeError):
-    """The object did not exist when the Kubernetes API processed the request."""
+    """The Kubernetes API responded that the object does not exist (status 404)."""
 
 
 class KubeConflict(KubeError):
-    """The write had no effect (status 409), because the object has changed since it was read or already exists."""
+    """The write had no effect (status 409). Either the object has changed since it was read, or it already exists."""
 
 
 class KubeRejected(KubeError):
@@ -303,7 +306,7 @@ class KubeRejected(KubeError):
 
 
 class KubeUnauthorized(KubeRejected):
-    """The service account token is missing, or was rejected even after it was reloaded."""
+    """The service account token cannot be loaded, or the Kubernetes API rejected it (status 401)."""
 
 
 class KubeForbidden(KubeRejected):
@@ -345,8 +348,9 @@ class KubeClientConfig(msgspec.Struct, frozen=True):
     token: Path | None = None
     """The file with the service account token. It is reloaded when the kubelet replaces it."""
     authority: Path | None = None
-    """The file with the API server's CA certificates, which is reloaded when it changes. It is ignored for an `http://`
-    URL.
+    """The file with the API server's CA certificates. It is reloaded when it changes.
+
+    It is ignored if `url` starts with `http://`.
     """
 
     @classmethod
@@ -389,14 +393,15 @@ class KubeClient:
         )
         self.time_limits = TimeLimits(first_limit_s)
         self.last_success = time.time()
-        """Unix time of the last successful request, or of the client's creation if there was none. Responses with
-        status 404 or 409 count as successful.
+        """Unix time of the last successful request. Initially, it is the time at which the client was created.
+
+        Responses with status 404 or 409 count as successful.
         """
         self.requests: Counter[tuple[str, str]] = Counter()
         """Request counts by method and status code. The code is `none` if there was no response."""
 
     def in_namespace(self, namespace: str) -> "KubeClient":
-        """Return a client for another namespace that shares this client's connections, timeouts and request counts.
+        """Return a client for another namespace. Both clients share their connections, timeouts and request counts.
 
         Do not close the returned client.
         """
@@ -424,7 +429,7 @@ class KubeClient:
         return found.metadata
 
     async def read_pod(self, name: str, kind: type[_Decoded]) -> _Decoded:
-        """Read a complete pod, and decode the fields that the type `kind` declares."""
+        """Read a pod, including its spec and status, and decode it as the type `kind`."""
         return await self._call("GET", f"{self._pods}/{name}", _OBJECT, kind)
 
     async def list_pods(self, selector: str) -> tuple[ObjectMeta, ...]:
@@ -464,7 +469,7 @@ class KubeClient:
         return (await self._call("GET", self._leases, _OBJECT, LeaseList)).items
 
     async def read_lease(self, name: str, kind: type[_Decoded]) -> _Decoded:
-        """Read a Lease, and decode the fields that the type `kind` declares."""
+        """Read a Lease, and decode it as the type `kind`."""
         return await self._call("GET", f"{self._leases}/{name}", _OBJECT, kind)
 
     async def patch_lease(self, name: str, patch: Mapping[str, Any]) -> Lease:
@@ -481,7 +486,7 @@ class KubeClient:
         return (await self._call("GET", self._endpoint_slices, _OBJECT, EndpointSliceList, query=query)).items
 
     async def apply_endpoint_slice(self, name: str, fields: Mapping[str, Any]) -> EndpointSlice:
-        """Create an EndpointSlice, or set the given fields on an existing one, with a server-side apply.
+        """Create or update an EndpointSlice with a server-side apply of `fields`.
 
         Unlike a `create` request, a server-side apply can be authorized by a Role that is limited with `resourceNames`.
         """

@@ -26,7 +26,7 @@ import msgspec
 from raftq_k8s.kube.client import ObjectMeta
 
 _OVER: Final = ("PodCompleted", "PodFailed")
-"""The reasons in a pod's `Ready` condition that mean that the kubelet has terminated the pod.
+"""The values of `reason` in a pod's `Ready` condition that show that the kubelet has terminated the pod.
 
 Only the kubelet writes them, and it records the containers' final states in the same update.
 """
@@ -74,7 +74,7 @@ class ContainerStatus(msgspec.Struct, frozen=True, rename="camel"):
 
     @property
     def instances(self) -> tuple[Running | Terminated, ...]:
-        """The instances (runs) of this container that the kubelet has recorded, newest first."""
+        """The current and previous runs of this container, as the kubelet has recorded them. The newest comes first."""
         found = (self.state.running, self.state.terminated, self.last_state.terminated)
         return tuple(each for each in found if each is not None)
 
@@ -163,7 +163,7 @@ class Doubt(StrEnum):
 
 
 class Unproven(Exception):
-    """Raised if there is no proof that a process has exited, so it may still be running. The message is for users."""
+    """There is no proof that a process has exited. The message gives the reason, and is meant for users."""
 
     def __init__(self, reason: StrEnum, message: str) -> None:
         super().__init__(message)
@@ -190,7 +190,7 @@ def check_isolation(pod: PodRecord) -> None:
 def recorded_end(
     pod: PodRecord, container: str, is_instance: Callable[[Running | Terminated], bool] = lambda instance: True
 ) -> Terminated:
-    """Return the kubelet's record of how one run of a container exited.
+    """Return the `terminated` status that the kubelet has recorded for one run of a container.
 
     `is_instance` selects the run. If several runs match, the newest is used. Raises `Unproven` if the pod's status does
     not prove that this run has exited.
@@ -203,7 +203,7 @@ def recorded_end(
     if not found.container_id or found.reason not in _SEEN or found.exit_code == _LOST_EXIT_CODE:
         raise Unproven(
             Doubt.UNSEEN_END,
-            f"cannot confirm that {named} has exited: its status shows {found}, but the container runtime may have "
-            "lost track of it",
+            f"cannot confirm that {named} has exited. Its status shows {found}, but this status can also mean that "
+            "the container runtime has lost track of the container",
         )
     return found

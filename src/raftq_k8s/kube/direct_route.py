@@ -77,7 +77,7 @@ If they are not enough, the controller retries after a delay.
 
 
 class OwnEndpoint(msgspec.Struct, frozen=True):
-    """The endpoint and ports that this agent writes to one EndpointSlice while it leads."""
+    """The endpoint and ports that this agent writes to one EndpointSlice while it is the leader."""
 
     service: str
     slice_name: str
@@ -89,7 +89,7 @@ class OwnEndpoint(msgspec.Struct, frozen=True):
 
 
 class OwnRoute(msgspec.Struct, frozen=True):
-    """The endpoints that this agent writes for a Service while it leads, one for each IP family."""
+    """The endpoints that this agent publishes for a Service while it is the leader. There is one for each IP family."""
 
     service: str
     pod: PodReference
@@ -112,7 +112,10 @@ class Promoting(msgspec.Struct, frozen=True):
 
 
 class Following(msgspec.Struct, frozen=True):
-    """The state of a member that is not the leader. It may only remove addresses from the EndpointSlices."""
+    """The state of a member that is not the leader.
+
+    Such a member can remove addresses from EndpointSlices, but never adds any.
+    """
 
     withdrawn: frozenset[Uid] = frozenset()
     """UIDs of the pods whose addresses this member should remove from the EndpointSlices.
@@ -191,7 +194,7 @@ class RouteTimings(RetryDelays, frozen=True):
 
     rejected_cap: float = 60.0
     leaderless: float = 5.0
-    """Seconds without a known leader after which a member removes a stale address from the EndpointSlices.
+    """Seconds that a member waits for a new leader before it removes a stale address from the EndpointSlices.
 
     A member removes only its own address or that of a deleted pod.
     """
@@ -227,7 +230,7 @@ class DirectRouteController:
         self._application = application
         self._timings = timings
         self._slices: dict[str, EndpointSlice] | None = None
-        """The EndpointSlices by name, as the API last returned them, or `None` if they must be read again."""
+        """The cached EndpointSlices, by name. `None` means that they must be read from the Kubernetes API again."""
         self._leadership: tuple[RouteRole, MemberId | None] | None = None
         """This member's role and the leader's name as last observed, used to detect changes."""
         self._may_be_routed = True
@@ -270,7 +273,7 @@ class DirectRouteController:
             self._loop.wake()
 
     def _role(self, absent: Iterable[Uid] = ()) -> RouteRole:
-        """Return whether this member should publish its address, wait for its application, or only remove addresses.
+        """Return what this member should do with the direct route, as a `Serving`, `Promoting` or `Following` state.
 
         `absent` lists the pods that no longer exist.
         """

@@ -1,4 +1,4 @@
-"""Creates Kubernetes Events one at a time in the background, so that an unresponsive API delays nothing else."""
+"""Creates Kubernetes Events in the background, one at a time. Callers therefore never wait for the Kubernetes API."""
 
 import asyncio
 import logging
@@ -23,7 +23,10 @@ class _Event(NamedTuple):
 
 class EventQueue:
     def __init__(self, about: str) -> None:
-        """Create an empty queue. `about` names the topic of the Events in the warning about a failed request."""
+        """Create an empty queue.
+
+        `about` describes the Events, and is used in the warning that is logged if a request fails.
+        """
         self._about = about
         self._waiting: asyncio.Queue[_Event] = asyncio.Queue(_MAX_WAITING)
         self._loop = ControlLoop(log)

@@ -37,7 +37,7 @@ class MemberTimings(msgspec.Struct, frozen=True):
     check: float = 30.0
     """Interval at which the leader checks for members to remove after a scale-down."""
     retry: float = 0.5
-    """Delay between attempts of `complete_scaling` to read the StatefulSet while the Kubernetes API is busy."""
+    """Minimum delay before `complete_scaling` reads the StatefulSet again after a response with status 429."""
     complete: float = 15.0
     """Maximum seconds that an agent delays its exit so that a scale-down can finish.
 
@@ -89,7 +89,9 @@ class MemberController:
             try:
                 await self._remove_departed_members()
             except KubeError as error:
-                self._loop.report("cannot check whether a scale-down deleted the pods of disconnected members", error)
+                self._loop.report(
+                    "cannot check whether disconnected members should be removed after a scale-down", error
+                )
                 await asyncio.sleep(error.retry_after_s)
             else:
                 self._loop.resolved()
@@ -135,7 +137,7 @@ class MemberController:
             )
 
     def _is_scaling(self, statefulset: StatefulSet | None) -> bool:
-        """Return whether a scale-down is still in progress, so that this member should delay its exit.
+        """Return whether this member should delay its exit because a scale-down is still in progress.
 
         A departing member waits for its own removal. A remaining member waits while departing members are connected.
         """

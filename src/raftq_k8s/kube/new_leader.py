@@ -1,4 +1,4 @@
-"""The steps after a new leader has labelled its pod: create a Kubernetes Event, and verify the Service's endpoints.
+"""Creates a Kubernetes Event and verifies the Service's endpoints each time that a new leader has labelled its pod.
 
 The verification works around a race in the EndpointSlice controller of Kubernetes, which reads its own last write from
 a cache. If it sees the new label before the cache shows the removal of the previous leader, it backs off. The back-off
@@ -49,7 +49,9 @@ class NewLeader:
         leads_in: Callable[[Term], bool],
         write_label_again: Callable[[], Awaitable[bool]],
     ) -> None:
-        """Set up the task that creates a Kubernetes Event and verifies the routing whenever this member is elected.
+        """Set up the task that runs after each election of this member.
+
+        The task creates a Kubernetes Event and verifies the Service's endpoints.
 
         `service` is the name of the Service that selects the leader label. `write_label_again` removes and reapplies
         the leader label, and returns `True` if the removal succeeded.
@@ -70,7 +72,7 @@ class NewLeader:
         self._labelled.put_nowait((term, uid))
 
     async def run(self) -> None:
-        """Each time this member is elected, create a Kubernetes Event and verify that the Service routes to its pod.
+        """After each election of this member, create a Kubernetes Event and verify the Service's endpoints.
 
         Run until cancelled.
         """
@@ -93,7 +95,7 @@ class NewLeader:
             self._loop.resolved(source="events")
 
     async def _check_endpoints(self, term: Term, uid: Uid) -> None:
-        """Poll the Service's endpoints until this pod is the only agent pod among them.
+        """Poll the Service's endpoints until they include this pod and no other agent's pod.
 
         Reapply the leader label each time that the endpoints change but are still wrong. Give up after `_MAX_LOOKS`
         checks, or when this member stops being the leader.

@@ -1,4 +1,4 @@
-"""Watches objects in a namespace with kopf, so that an agent notices changes without waiting for its next poll.
+"""Watches Kubernetes objects in a namespace, using kopf. An agent thus notices changes before its next poll.
 
 kopf runs in a thread with its own event loop, because it cancels tasks in its loop that it did not start. It is used
 only to read a few kinds of object in one namespace, without cluster scans, peering, or handlers that write to objects.
@@ -42,14 +42,17 @@ class WatchedKind(NamedTuple):
     """Function that converts each raw object to the value that the listener receives. It runs in kopf's thread."""
     selector: str | None = None
     name: str | None = None
-    """Name of the only object to watch, or `None` for no such restriction. With a name, the watch also works under a
-    Role that is limited with `resourceNames`.
+    """Name of the only object to watch. `None` means that objects are not filtered by name.
+
+    With a name, the watch also works under a Role that is limited with `resourceNames`.
     """
 
 
 ObjectListener: TypeAlias = Callable[[Any, bool], None]
-"""A callback that receives a decoded object and whether it was deleted. It is called for each object when the watch
-starts, and after each change."""
+"""A callback for watch events. Its arguments are the decoded object and whether the object was deleted.
+
+It is called once for each existing object when the watch starts, and then for each change.
+"""
 
 
 class ObjectWatch:
@@ -105,7 +108,7 @@ class ObjectWatch:
 
 
 def _no_diffs() -> Any:
-    """Return a kopf storage backend that disables diffs, which no handler here uses.
+    """Return a kopf storage backend that turns off kopf's computation of object diffs.
 
     No handler needs diffs, and computing them takes kopf longer than all other processing of an event. That work would
     compete for the CPU with a newly elected leader.
@@ -126,7 +129,10 @@ def _no_diffs() -> Any:
 
 
 async def _obey_retry_after(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
-    """Wait for `Retry-After` after a response with status 503. kopf itself obeys the header only for status 429."""
+    """Send a request. If the response has status 503, wait as long as its `Retry-After` header asks, up to 10 s.
+
+    kopf itself obeys the header only for status 429.
+    """
     response = await send(request)
     if response.status == 503:
         await asyncio.sleep(busy_api.requested_delay_s(response.status, response.headers))
@@ -187,7 +193,9 @@ class _KopfThread(threading.Thread):
 
         @kopf.on.login(registry=registry, errors=kopf.ErrorsMode.PERMANENT)
         async def login(**_: Any) -> kopf.AiohttpSession:
-            """Return the credentials for kopf, which calls this at startup and after each 401 response.
+            """Return the credentials for the Kubernetes API.
+
+            kopf calls this function at startup and after each 401 response.
 
             If the token has not changed, return the same object as before, which makes kopf exit.
             """

@@ -1,4 +1,4 @@
-"""Authenticates pods by their projected service account tokens for the audience `raftq`.
+"""Authenticates pods by their projected service account tokens. A token must have the audience `raftq`.
 
 The kubelet mounts such a token in the pod. The agent verifies it locally, with public keys that it fetches from the
 Kubernetes API every hour. Verification therefore keeps working during an API outage. The agent does not check whether
@@ -18,8 +18,9 @@ from raftq_k8s.kube.client import KubeClient, KubeError
 AUDIENCE: Final = "raftq"
 _REFRESH_S: Final = 3600.0
 _MIN_REFRESH_S: Final = 10.0
-"""Minimum seconds between two fetches of the public keys. A token with an unknown key ID triggers a fetch, so this
-limit stops forged tokens from flooding the Kubernetes API.
+"""Minimum seconds between two successful fetches of the public keys that verify service account tokens.
+
+A token with an unknown key ID triggers a fetch, so this limit stops forged tokens from flooding the Kubernetes API.
 """
 _CLOCK_DIFFERENCE_S: Final = 30
 _ALGORITHMS: Final = ["RS256", "RS384", "RS512", "ES256", "ES384", "ES512"]

@@ -12,8 +12,9 @@ class RetryDelays(msgspec.Struct, frozen=True):
     retry: float = 0.1
     """Initial retry delay when the Kubernetes API is unavailable. It doubles up to `retry_cap`."""
     retry_cap: float = 0.8
-    """Maximum retry delay while the Kubernetes API is unavailable. It is short, so that the leader's pod is labelled
-    within about a second after the API returns.
+    """Maximum retry delay while the Kubernetes API is unavailable.
+
+    It is short, so that the leader's pod is labelled within about a second after the API returns.
     """
     rejected: float = 1.0
     """Initial retry delay when the Kubernetes API rejects a request. It doubles up to `rejected_cap`."""

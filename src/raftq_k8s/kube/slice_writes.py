@@ -1,4 +1,4 @@
-"""Writes to the EndpointSlices that the agents manage, for the direct route and for leader Services.
+"""Creates and updates the EndpointSlices of the direct route and of leader Services.
 
 Kubernetes routes a Service to the addresses in its EndpointSlices, and the agents keep one slice for each IP family.
 Other modules decide what to write. Three rules apply to all of these writes:

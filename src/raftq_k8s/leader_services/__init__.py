@@ -1,1 +1,1 @@
-"""Leader Services, which send all new connections to one healthy pod of any workload, called the active pod."""
+"""Implements leader Services. A leader Service sends all new connections to one healthy pod of a workload."""

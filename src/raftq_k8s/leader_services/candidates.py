@@ -1,4 +1,4 @@
-"""Finds the pods that a leader Service may route to. They are the endpoints of another Service, called the *source*.
+"""Finds the pods that a leader Service may route to. They are the endpoints of another Service (the *source*).
 
 Only the EndpointSlices of Kubernetes' own controller are used. A source therefore provides no pods if it has no
 selector, is of type ExternalName, or is itself a leader Service.
@@ -33,7 +33,7 @@ class Candidate(msgspec.Struct, frozen=True):
 
     @property
     def workload(self) -> str:
-        """The name of the pod's ReplicaSet or StatefulSet, derived from the pod's name.
+        """The name of the pod's owner, such as its ReplicaSet or StatefulSet. It is derived from the pod's name.
 
         If that name is long, Kubernetes truncates it in the pod's name and omits the hyphen before the random suffix.
         """
@@ -43,12 +43,12 @@ class Candidate(msgspec.Struct, frozen=True):
 
     @property
     def tcp_port(self) -> int | None:
-        """The number of the pod's first TCP port, or `None` if it has no TCP port."""
+        """The port on this pod that the Service's first TCP port targets. `None` if the Service has no TCP port."""
         return next((port.port for port in self.ports if port.protocol == "TCP" and port.port), None)
 
 
 def candidates(slices: Iterable[EndpointSlice]) -> dict[Uid, Candidate]:
-    """Return the pods in a Service's EndpointSlices by uid, merging each pod's IPv4 and IPv6 endpoints."""
+    """Return the pods in a Service's EndpointSlices, keyed by UID. A pod's IPv4 and IPv6 endpoints are merged."""
     found: dict[Uid, Candidate] = {}
     for each in slices:
         if each.metadata.labels.get(MANAGER_LABEL) != SLICE_CONTROLLER:

@@ -1,4 +1,4 @@
-"""Probes a TCP port with a half-open connection, which the listening program normally does not notice.
+"""Probes a TCP port without completing the handshake. The listening program normally does not notice the probe.
 
 A connection that is held open would block a single-threaded server, and a connection that is closed again would appear
 in the server's log. The probe therefore never sends the third segment of the TCP handshake: the kernel delays that

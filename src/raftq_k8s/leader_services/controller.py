@@ -1,4 +1,4 @@
-"""Runs an agent's leader Services, with one cache and one watch per namespace and one controller per Service."""
+"""Manages all leader Services of an agent. Each namespace has a cache, and each leader Service has a controller."""
 
 import asyncio
 from collections.abc import Iterable
@@ -58,7 +58,7 @@ class LeaderServices:
                 controller.changed()
 
     def election_changed(self, namespace: str) -> None:
-        """Wake the controllers in a namespace. Call this when a singleton there starts in a pod."""
+        """Wake the controllers of all leader Services in `namespace`. Call this when a singleton starts there."""
         if namespace in self._namespaces:
             for controller in self._namespaces[namespace].controllers.values():
                 controller.changed()
@@ -68,7 +68,9 @@ class LeaderServices:
         return [each for namespace in self._namespaces.values() for each in namespace.controllers.values()]
 
     def changes(self) -> dict[tuple[str, str], int]:
-        """Return how often this agent has changed each leader Service's active pod, by `(NAMESPACE/NAME, reason)`.
+        """Return how many times this agent has changed the active pod of each leader Service.
+
+        The keys are `(NAMESPACE/NAME, reason)`.
 
         Counts of 0 are included, because Prometheus misses the first increase of a counter that first appears with the
         value 1.

@@ -1,4 +1,4 @@
-"""The rules that decide which pod a leader Service routes to. That pod is called the *active pod*.
+"""The rules that choose the *active pod*, which is the one pod that a leader Service routes to.
 
 A `Decider` receives the state from the Kubernetes API (`look`) and the results of port probes (`evidence`). It chooses
 the pods to probe and decides where to route. It has no clock and performs no I/O. `service_controller.py` carries out
@@ -74,7 +74,7 @@ from raftq_k8s.leader_services.reason import Reason
 
 CALM_S: Final = 10.0
 PATIENCE_S: Final = 5.0
-"""Seconds for which a leader Service keeps routing to a missing or failed pod if no healthy pod can replace it.
+"""Seconds that a leader Service waits for a healthy replacement when its active pod is missing or has failed.
 
 After this time, the address of a missing pod is removed, so that clients are refused instead of timing out (rule 1).
 Also, a ready pod may then become active even if its probes fail (rule 9).
@@ -84,9 +84,9 @@ PROBE_S: Final = 0.25
 PROXY_S: Final = 1.0
 HIDDEN_S: Final = 30.0
 SEARCH_S: Final = 0.1
-"""Seconds between port probes while the active pod is unhealthy or does not respond."""
+"""Seconds between port probes while the active pod is unhealthy or unresponsive."""
 LONG_SEARCH_S: Final = 10.0
-"""Seconds without a healthy pod after which probing slows down to once a second.
+"""Seconds that the agent probes at full speed while the active pod is unhealthy. Then it probes once a second.
 
 Little is lost by that, because Kubernetes also reports when a pod becomes ready.
 """
@@ -109,7 +109,7 @@ _MAY_WORK: Final = frozenset({PortState.ANSWERS, PortState.UNKNOWABLE, PortState
 
 
 class Stay(msgspec.Struct, frozen=True):
-    """The decision to leave the leader Service's endpoint unchanged."""
+    """The decision to keep the leader Service's current active pod."""
 
 
 class Lead(msgspec.Struct, frozen=True):
@@ -144,7 +144,7 @@ class Seen(msgspec.Struct, frozen=True):
     leader: Uid | None = None
     """The UID of the pod that the leader Service currently routes to. That pod may no longer be in `listed`."""
     reason: str | None = None
-    """Why the active pod was chosen: a `Reason` value, or an unknown code that a newer version wrote."""
+    """Why the active pod was chosen. This is normally a `Reason` value, but a newer raftq version may write others."""
     age_s: float = 0.0
     """Seconds for which the leader Service has routed to the active pod."""
     written: int = 0
@@ -153,14 +153,14 @@ class Seen(msgspec.Struct, frozen=True):
     It shows which of a workload's leader Services was updated last.
     """
     latest: "LatestRoute | None" = None
-    """The pod that all leader Services of this workload should route to, or `None` if none of them has an endpoint.
+    """The pod that all leader Services of this workload should route to. `None` if they all have no endpoint.
 
     See rule 4.
     """
 
     @property
     def elsewhere(self) -> Uid | None:
-        """The pod that this Service should switch to in order to match the workload's other leader Services.
+        """The pod that this Service should switch to, because another leader Service of the workload routes there.
 
         `None` if no switch is needed (rule 4).
         """
@@ -184,7 +184,7 @@ class LatestRoute(msgspec.Struct, frozen=True):
 
 
 def present(listed: Mapping[Uid, Candidate], evidence: PortEvidence) -> set[Uid]:
-    """Return the pods in `listed` that appear to exist: they are ready, or responded to their last probe.
+    """Return the pods in `listed` that appear to exist. A pod counts if it is ready or responded to its last probe.
 
     Kubernetes keeps listing some pods that have exited but were not deleted (`restartPolicy: Never`), and reassigns
     their addresses to other pods.
@@ -216,7 +216,10 @@ class Absence:
 
 
 class Arrivals:
-    """Tracks the order in which pods and their ReplicaSets or StatefulSets appeared, to break ties between pods."""
+    """Tracks the order in which pods and their owners (such as ReplicaSets) appeared.
+
+    The order breaks ties between equally healthy pods.
+    """
 
     def __init__(self) -> None:
         self._looks = 0
@@ -272,9 +275,12 @@ class Decider:
         self._calm_until = -math.inf
         self._absence = Absence()
         self._troubled_since: float | None = None
-        """The time since which there has been no healthy active pod, or `None` if there is one."""
+        """The time at which the agent found that there is no healthy active pod. `None` while there is one."""
         self._unheard_since: float | None = None
-        """The time at which the active pod became unready or first failed a probe. `None` while it is healthy."""
+        """The time at which the active pod became missing, unready or unresponsive.
+
+        `None` while it is ready and accepts probes.
+        """
         self._others_asked_at = -math.inf
         self._turn = 0
         self._just_ready: set[Uid] = set()
@@ -301,7 +307,9 @@ class Decider:
         self.evidence.keep(seen.listed)
 
     def lead_in(self, term: int) -> None:
-        """Record that this agent is the Raft leader in `term`. If the term is new, forget which probes have timed out.
+        """Record that this agent is the Raft leader in `term`.
+
+        If the term is new, restart the timers that measure how long the pods have been unresponsive.
 
         The Raft leader calls this before each reconciliation.
         """
@@ -327,7 +335,7 @@ class Decider:
         return rank(self.seen.listed[uid], self.state(uid, now), leads=uid == self.seen.leader)
 
     def can_take(self, uid: Uid, now: float) -> bool:
-        """Return whether a pod is healthy enough to become the active pod."""
+        """Return whether a standby pod counts as healthy, so that the leader Service can be moved to it."""
         return rank(self.seen.listed[uid], self.state(uid, now), leads=False) is Rank.WORKS
 
     def works(self, now: float) -> bool:
@@ -337,7 +345,7 @@ class Decider:
     # ------------------------------------------------------------------------------------------------------------ probe
 
     def first_to_ask(self, now: float) -> list[Uid]:
-        """Return the pods to probe first in a reconciliation.
+        """Return the pods whose ports should be probed first when the leader Service is reconciled.
 
         These are normally the active pod and any pod that the Service is about to move to. Standbys are added while the
         active pod is unready or does not accept probes.
@@ -351,7 +359,7 @@ class Decider:
         return [*dict.fromkeys([*due, *others])]
 
     def next_to_ask(self, now: float) -> list[Uid]:
-        """Return the standby pods to probe if the active pod has just become unready or failed a probe.
+        """Return the standby pods to probe if the active pod has just disappeared, become unready or failed a probe.
 
         Return an empty list otherwise.
 
@@ -389,7 +397,8 @@ class Decider:
         return self._hidden_to_ask(now) if self.evidence.is_hidden(now) else [leader.pod.uid]
 
     def voters(self) -> dict[Uid, Candidate]:
-        """Return the pods to ask over HTTP whether they are the workload's leader.
+        """Return the pods that should receive the next HTTP check, which asks a pod whether it is the workload's
+        leader.
 
         These are the active pod and up to 15 others. Each call returns the next batch of the others.
         """
@@ -486,7 +495,7 @@ class Decider:
         return Lead(min(listed), Reason.FOLLOWED) if listed and self.seen.leader not in listed else None
 
     def _believe_kubernetes(self, now: float) -> Decision | None:
-        """Choose a standby that Kubernetes reports as ready, even if its probes fail.
+        """Choose a standby pod that Kubernetes reports as ready, even if the agent's probes of its port fail.
 
         This is the last resort after 5 seconds without a healthy pod (rule 9).
 

@@ -27,19 +27,19 @@ _ELECTION: Final = re.compile(r"election/(?P<name>[A-Za-z0-9]([A-Za-z0-9_.-]*[A-
 
 
 class FollowLease(NamedTuple):
-    """Route the leader Service to the pod that holds a Kubernetes Lease."""
+    """The setting that makes a leader Service route to the pod that holds the Kubernetes Lease `name`."""
 
     name: str
 
 
 class FollowElection(NamedTuple):
-    """Route the leader Service to the pod in which the singleton `raftq run --election NAME` runs its program."""
+    """The setting that makes a leader Service route to the pod where the singleton `name` is running."""
 
     name: str
 
 
 class FollowHttp(NamedTuple):
-    """Route the leader Service to the pod that responds to an HTTP GET request with status 200."""
+    """The setting that makes a leader Service route to the pod that answers an HTTP GET request with status 200."""
 
     port: int
     path: str
@@ -63,7 +63,10 @@ class LeaderService(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, service: Service) -> "LeaderService | None":
-        """Parse a leader Service. Return `None` for an ordinary Service. Raises `InvalidService` if it is invalid."""
+        """Parse a leader Service. Return `None` if `service` is an ordinary Service.
+
+        Raises `InvalidService` if the leader Service is misconfigured.
+        """
         meta, spec = service.metadata, service.spec
         source = meta.labels.get(SOURCE_LABEL)
         if source is None:
@@ -134,13 +137,16 @@ def leader_service_for(source: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def followed_lease(service: Service | None) -> str | None:
-    """Return the Lease name in a Service's annotation `raftq.io/follow`, or `None`. The name is not validated."""
+    """Return the name of the Lease in the Service's `raftq.io/follow` annotation.
+
+    Return `None` if the Service follows no Lease. The name is not validated.
+    """
     follow = service.metadata.annotations.get(FOLLOW_ANNOTATION, "").strip() if service is not None else ""
     return follow.removeprefix("lease/") if follow.startswith("lease/") else None
 
 
 def check_source(leader_service: LeaderService, source: Service | None, *, has_own_pods: bool) -> None:
-    """Check the Service that the label `raftq.io/leader-of` refers to, and the leader Service's own selector.
+    """Validate a leader Service's selector and its source Service, which the label `raftq.io/leader-of` specifies.
 
     Raises `InvalidService` if that Service is missing or unsuitable, or if `has_own_pods` is true.
 
@@ -169,7 +175,9 @@ def check_source(leader_service: LeaderService, source: Service | None, *, has_o
 
 
 def routable(leader_service: LeaderService, listed: Mapping[Uid, Candidate]) -> dict[Uid, Candidate]:
-    """Return the pods that have all ports of the leader Service and an address in one of its IP families.
+    """Return the pods in `listed` that the leader Service can route to.
+
+    A pod needs all ports of the leader Service, and an address in one of the Service's IP families.
 
     A canary pod, for example, may lack a port. Raises `InvalidService` if pods are listed but none of them qualifies.
     """
@@ -228,7 +236,9 @@ def advise(leader_service: LeaderService, service: Service, listed: Mapping[Uid,
 
 
 def route_ports(leader_service: LeaderService, candidate: Candidate) -> tuple[EndpointPort, ...]:
-    """Return the ports for the leader Service's EndpointSlice: the pod's port numbers with the Service's port names.
+    """Return the ports to write to the leader Service's EndpointSlice.
+
+    The numbers come from the pod, and the names come from the leader Service.
 
     Raises `InvalidService` if the pod lacks one of the ports.
     """

@@ -1,4 +1,4 @@
-"""Finds the pod that a workload has elected as its own leader, for the annotation `raftq.io/follow`.
+"""Finds the pod that a workload has elected as its leader. This implements the annotation `raftq.io/follow`.
 
 That pod holds a Kubernetes Lease, runs the program of a singleton, or responds to an HTTP check with status 200.
 """
@@ -15,7 +15,7 @@ from raftq_k8s.leader_services.definition import FOLLOW_ANNOTATION, FollowHttp
 from raftq_k8s.state.commands import ElectionStarting
 
 CHECK_S: Final = 1.0
-"""Seconds between the HTTP requests that ask a workload's pods which is the leader.
+"""Seconds between the HTTP checks that ask each pod whether it is the workload's leader.
 
 Also the timeout of each request.
 """
@@ -39,7 +39,7 @@ def election_holder(start: ElectionStarting | None, listed: Mapping[Uid, Candida
 
 
 async def answering(check: FollowHttp, listed: Mapping[Uid, Candidate]) -> set[Uid]:
-    """Send the HTTP check to all given pods, and return those that respond with status 200."""
+    """Send the GET request `check` to every pod in `listed`. Return the pods that respond with status 200."""
     found: set[Uid] = set()
 
     async def ask(session: aiohttp.ClientSession, uid: Uid, candidate: Candidate) -> None:
@@ -86,7 +86,10 @@ def describe_election(name: str, start: ElectionStarting | None, source: str) ->
 
 
 def describe_answers(check: FollowHttp, pods: Collection[str], source: str) -> str | None:
-    """Return a message if no pod or several pods passed the HTTP leader check, or `None` if exactly one did."""
+    """Return an error message unless exactly one pod claims over HTTP to be the workload's leader.
+
+    `pods` contains the names of the pods that responded with status 200.
+    """
     if len(pods) == 1:
         return None
     asked = f"http:{check.port}{check.path}"

@@ -1,4 +1,4 @@
-"""Empties the EndpointSlices of former leader Services, which were deleted or have lost their label.
+"""Empties the EndpointSlices that remain when a leader Service is deleted or loses its `raftq.io/leader-of` label.
 
 Kubernetes deletes such a slice only together with the pod that it routes to. Until then, the Service, or a new Service
 with the same name, would keep routing to that pod, whether or not it is ready. If the pod has finished, the Service
@@ -20,12 +20,12 @@ from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role
 
 CHECK_S: Final = 300.0
-"""Seconds between checks for leftover endpoints of Services that were deleted or are no longer leader Services.
+"""Seconds between checks for endpoints that remain from former leader Services.
 
 A change triggers a check sooner.
 """
 SETTLE_S: Final = 5.0
-"""Seconds for which a leader Service keeps its endpoint after it is turned into an ordinary Service.
+"""Seconds to wait before removing the endpoint of a leader Service that has become an ordinary Service.
 
 This gives Kubernetes time to add the endpoints for the new selector.
 """
@@ -35,7 +35,7 @@ log = logging.getLogger(__name__)
 
 class LeftoverRoutes:
     def __init__(self, client: KubeClient, node: Raftq, release: str, pace: Pace) -> None:
-        """Set up the removal of leftover endpoints in the namespace of `client`.
+        """Set up the task that empties the EndpointSlices of former leader Services in the namespace of `client`.
 
         `release` is `NAMESPACE/NAME` of the agents' StatefulSet.
         """
@@ -45,13 +45,14 @@ class LeftoverRoutes:
         self._pace = pace
         self._loop = ControlLoop(log)
         self._unlabelled: dict[str, float] = {}
-        """The time at which each Service was first seen without the label `raftq.io/leader-of`, by Service name.
+        """For each former leader Service, the time at which the agent noticed that its `raftq.io/leader-of` label was
+        gone.
 
         Only former leader Services that still have an endpoint are included.
         """
 
     def check(self) -> None:
-        """Trigger a check for leftover endpoints of Services that were deleted or are no longer leader Services.
+        """Trigger a check for endpoints that remain from former leader Services.
 
         Call this when a leader Service is deleted or loses its label. Also call it when this agent's role changes,
         because a Service may have changed while there was no Raft leader.
@@ -59,7 +60,7 @@ class LeftoverRoutes:
         self._loop.wake()
 
     async def run(self) -> None:
-        """Remove leftover endpoints of Services that were deleted or are no longer leader Services, until cancelled."""
+        """Remove the endpoints that remain from former leader Services. Run until cancelled."""
         while True:
             await self._pace.turn()
             self._loop.start_round()

@@ -1,4 +1,4 @@
-"""A cache of one namespace: its Services, their EndpointSlices, and the Leases that leader Services follow.
+"""Caches the Services, EndpointSlices and Leases of one namespace for the controllers of leader Services.
 
 A watch keeps the cache up to date. Because a watch can miss events without failing, the objects are also listed every
 `RELIST_S`. Only the EndpointSlices that leader Services need are kept, because a namespace may have thousands.
@@ -51,7 +51,9 @@ class NamespaceView:
         self._slices: dict[str, EndpointSlice] = {}
         self._leases: dict[str, Lease] = {}
         self._lists: dict[int, set[tuple[type[Watched], str]]] = {}
-        """The objects that have changed while a list request is in flight, as `(kind, name)` pairs by request number.
+        """For each list request in flight, the objects that have changed since the request was sent.
+
+        The keys are request numbers. Each object is given as `(kind, name)`.
         """
         self._list_count = 0
 
@@ -60,7 +62,7 @@ class NamespaceView:
         self._latest: dict[str, LatestRoute | None] = {}
         """The cached results of `latest_route`, by name of the source Service."""
         self._route_sources: dict[str, str] = {}
-        """For each leader Service, the name of the Service that its active pod was chosen from.
+        """Maps each leader Service to the source Service from which its active pod was chosen.
 
         This differs from the label `raftq.io/leader-of` if the label has changed since then.
         """
@@ -82,7 +84,9 @@ class NamespaceView:
         return tuple(self._index.get(service, ()))
 
     def latest_route(self, source: str, release: str) -> LatestRoute | None:
-        """Return the pod that all leader Services of the Service `source` should route to, or `None`.
+        """Return the pod that a workload's leader Services should all route to, or `None` if they have no endpoint.
+
+        `source` is the name of the Service that selects the workload's pods.
 
         Only EndpointSlices that the raftq installation `release` wrote are considered.
         """
@@ -103,17 +107,17 @@ class NamespaceView:
         self._latest.clear()
 
     def route_source(self, service: str) -> str | None:
-        """Return the name of the Service that the active pod of a leader Service was chosen from."""
+        """Return the name of the source Service from which a leader Service's active pod was chosen."""
         return self._route_sources.get(service) or _source(self._services.get(service))
 
     def _led_elsewhere(self, route: EndpointSlice) -> list[str]:
-        """Return the other leader Services of the same workload that route to a different pod than `route` does."""
+        """Return the workload's leader Services whose active pod differs from the pod in the EndpointSlice `route`."""
         source = _source(self._services.get(route.service or ""))
         names = [each.metadata.name for each in self.leader_services if _source(each) == source]
         return [name for name in names if routed_pod(self.slices(name)) != routed_pod([route])]
 
     def is_left_out(self, service: str) -> bool:
-        """Return whether a leader Service is ignored because it is not among the oldest `MAX_SERVICES`."""
+        """Return whether a leader Service is ignored. Only the `MAX_SERVICES` oldest in a namespace are managed."""
         if len(self._services) <= MAX_SERVICES:
             return False
         found = self.leader_services
@@ -218,7 +222,7 @@ class NamespaceView:
             self._notify(before | {each.metadata.name for each in self.leader_services})
 
     async def read_slices(self, *services: str) -> tuple[EndpointSlice, ...]:
-        """List the EndpointSlices of these Services now, and update the cache.
+        """Fetch the EndpointSlices of `services` from the Kubernetes API, and update the cache.
 
         Without the update, a change that the watch missed would lead to the same outdated decision again.
         """
@@ -265,8 +269,8 @@ def describe(error: KubeError, namespace: str) -> str:
     if isinstance(error, KubeForbidden):
         return (
             f"the agents lack the RBAC permission to read the namespace: add {namespace} to the chart value "
-            "leaderServices.namespaces. If it is already listed, create the namespace if it was deleted, and apply "
-            "the chart again to restore the permission"
+            "leaderServices.namespaces. If it is already listed, check that the namespace exists. Then apply the "
+            "chart again to restore the permission"
         )
     if isinstance(error, KubeRejected):
         return f"the Kubernetes API rejected a request of the agents: {error}"

@@ -10,12 +10,12 @@ from collections.abc import Callable
 from typing import Final
 
 _ROUNDS_PER_S: Final = 1000
-"""Maximum average number of periodic probes per second, across all leader Services.
+"""Maximum average number of periodic reconciliations per second, summed over all leader Services.
 
 At this rate, probing uses 25% of a CPU core.
 """
 _PAUSE_S: Final = 0.002
-"""Minimum seconds between two reconciliations that are triggered by a change, across all leader Services.
+"""Minimum seconds between two reconciliations that are triggered by changes. All leader Services share this limit.
 
 These take several times as long as a periodic probe.
 """

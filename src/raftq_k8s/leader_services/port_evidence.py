@@ -1,4 +1,4 @@
-"""Infers from TCP probes whether a pod's process has exited, its node is lost, or neither.
+"""Infers the state of a pod from TCP probes, for example that its process has exited or its node is lost.
 
 Kubernetes notices a dead process after 1 to 2 seconds, and a lost node after 40 seconds. A probe detects both
 immediately, but timeouts and refused connections have other causes too. A probe of a second port distinguishes them:
@@ -92,7 +92,7 @@ class PortEvidence:
     def __init__(self) -> None:
         self._pods: dict[Uid, _Pod] = {}
         self._silent_since: float | None = None
-        """The time since which no pod has responded to a probe."""
+        """The time at which all pods stopped responding to probes. `None` if the last probe got a response."""
         self._was_heard = False
 
     def keep(self, listed: Iterable[Uid]) -> None:
@@ -147,7 +147,7 @@ class PortEvidence:
         return 0.0 if self._silent_since is None else now - self._silent_since
 
     def deciding_attempt_at(self, uid: Uid) -> float | None:
-        """Return when to probe an unresponsive pod again, so that the loss of its node is detected without delay.
+        """Return the time at which an unresponsive pod should be probed again to confirm that its node is lost.
 
         That probe times out just as the pod has been unresponsive for `LOST_AFTER_S`. Return `None` if the pod responds
         or that probe has already been made.

@@ -13,7 +13,10 @@ _SECOND_REFUSAL_S: Final = 0.02
 
 
 async def ask(candidate: Candidate, evidence: PortEvidence) -> None:
-    """Probe a pod's first TCP port, and record the result in `evidence`. Do nothing if the pod has no TCP port."""
+    """Probe the pod's port `candidate.tcp_port`, and record the result in `evidence`.
+
+    Do nothing if the Service has no TCP port. If necessary, also probe `CLOSED_PORT`.
+    """
     port, uid = candidate.tcp_port, candidate.pod.uid
     if port is None:
         return

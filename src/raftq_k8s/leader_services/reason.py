@@ -6,7 +6,9 @@ from typing import Final
 
 
 class Reason(StrEnum):
-    """Why a leader Service's active pod was chosen, as stored in `raftq.io/reason` and returned by `GET /v1/services`.
+    """The reason why a leader Service's active pod was chosen.
+
+    It is stored in the annotation `raftq.io/reason`, and `GET /v1/services` returns it.
 
     The values look like sentences, but they must never change. During an upgrade, agents of different versions read
     each other's annotations to limit how often the active pod changes. To reword a reason, edit `_DESCRIPTIONS`.

@@ -37,7 +37,7 @@ RELEASE_ANNOTATION: Final = "raftq.io/release"
 REASON_ANNOTATION: Final = "raftq.io/reason"
 SINCE_ANNOTATION: Final = "raftq.io/since"
 SOURCE_ANNOTATION: Final = "raftq.io/source"
-"""The EndpointSlice annotation that records which Service the active pod was chosen from.
+"""The EndpointSlice annotation that holds the name of the source Service, from which the active pod was chosen.
 
 It lets the agents notice that the pod is gone, even if the definition of the leader Service has become invalid.
 """
@@ -124,7 +124,7 @@ def is_written_by(found: EndpointSlice, release: str) -> bool:
 
 
 def write_order(slices: Iterable[EndpointSlice]) -> int:
-    """Return the highest resourceVersion of the slices that have endpoints, or 0 if none has any.
+    """Return the highest resourceVersion among the EndpointSlices that route to a pod. Return 0 if there are none.
 
     The result shows which of several leader Services was updated last.
     """
@@ -159,6 +159,6 @@ def check_term(found: EndpointSlice, leader: LeaderAnnotations) -> None:
     if shown.cluster == leader.cluster and shown.win_over(leader):
         raise InvalidService(
             f"cannot update the EndpointSlice {found.metadata.name}, because its Raft term ({shown.term}) is higher "
-            f"than the agents' term ({leader.term}). It was edited manually, or the agents have lost their data. "
-            "Delete the EndpointSlice, and the agents will recreate it"
+            f"than the agents' term ({leader.term}). The EndpointSlice was edited manually, or the agents have lost "
+            "their data. Delete the EndpointSlice, and the agents will recreate it"
         )

@@ -1,4 +1,4 @@
-"""Keeps one leader Service routed to one healthy pod, called the active pod.
+"""Keeps a leader Service routed to a single healthy pod (the *active pod*).
 
 The controller reads the state from the Kubernetes API, probes the pods' ports, lets `decision.py` choose the active
 pod, and writes the route. The Raft leader does this four times a second. The other agents probe the active pod only
@@ -76,7 +76,7 @@ from raftq_k8s.node.serving_role import Leading, serving_role
 from raftq_k8s.timestamp import rfc3339, seconds_since
 
 UNCLEAR_AFTER_S: Final = 15.0
-"""Seconds to wait before reporting that a workload's own election has no leader, or more than one.
+"""Seconds that the agent waits before it reports that it cannot determine a workload's own elected leader.
 
 A normal election can take this long, because a Kubernetes Lease usually lasts 15 seconds.
 """
@@ -98,7 +98,7 @@ def _age_s(since: str | None) -> float:
 
 
 class _Outdated(Exception):
-    """The state in the Kubernetes API has changed, so a routing decision is no longer valid."""
+    """A routing decision is no longer valid, because the EndpointSlices have changed since it was made."""
 
 
 class ServiceController:
@@ -132,7 +132,10 @@ class ServiceController:
         self._problem: str | None = None
         self._advice: str | None = None
         self._is_told = False
-        """Whether the current problem has been reported, or is left to another agent that is the Raft leader."""
+        """Whether `_problem` needs no further report.
+
+        Either this agent has reported it, or another agent is the Raft leader and will do so.
+        """
         self._is_changed = True
         """Whether the Kubernetes objects or this agent's role may have changed since the last reconciliation."""
         self._decider = Decider()
@@ -140,7 +143,7 @@ class ServiceController:
         self._routes: dict[str, EndpointSlice] = {}
         """The EndpointSlices of this Service that the agents manage, by name."""
         self._leader_changed = asyncio.Event()
-        """An event that is set when the active pod changes, and is then replaced with a new event."""
+        """Set when the active pod changes. A new `asyncio.Event` then replaces this one."""
         self._unclear: str | None = None
         """Why the workload's own elected leader cannot be determined, or `None` if there is no such problem."""
         self._unclear_since = math.inf
@@ -254,7 +257,7 @@ class ServiceController:
         return definition
 
     def _look(self, definition: LeaderService, slices: Iterable[EndpointSlice]) -> None:
-        """Update the `Decider` with the available pods and the active pod, as the EndpointSlices `slices` show them.
+        """Read the available pods and the active pod from the EndpointSlices `slices`, and pass them to the `Decider`.
 
         May raise `InvalidService`.
         """
@@ -323,7 +326,7 @@ class ServiceController:
         await all_completed([ask(listed[uid], evidence) for uid in pods])
 
     async def _has_quorum(self) -> bool:
-        """Return whether a Raft quorum confirms now that this agent is not partitioned."""
+        """Return whether this agent can reach a Raft quorum now. If it can, it is not cut off from the network."""
         try:
             await self._node.read(_QUORUM_S)
         except (NoLeader, NotStarted, Overloaded):
@@ -377,7 +380,7 @@ class ServiceController:
     # ------------------------------------------------------------------------------------------------------------ write
 
     async def _carry_out(self, definition: LeaderService, decision: Decision, elected: Collection[Uid] | None) -> None:
-        """Update the EndpointSlices to match a decision, unless they already do.
+        """Write a routing decision to the leader Service's EndpointSlices. Do nothing if they are already correct.
 
         The pods are listed again first, because the watch may have missed a change and the address may belong to
         another pod by now. Raise `_Outdated` if the fresh list results in a different decision.
@@ -484,7 +487,7 @@ class ServiceController:
         self._events.create(self._client, subject, "LeaderChanged", message, is_warning=leader is None)
 
     def _report(self, problem: str) -> None:
-        """Record a problem. The Raft leader reports it once, with a Kubernetes Event and a log message.
+        """Record a problem with the leader Service. The Raft leader also logs it and creates a Kubernetes Event, once.
 
         If there is no Raft leader at the moment, the next one reports it.
         """

@@ -1,1 +1,1 @@
-"""Speeds up the failover of programs that use a Kubernetes Lease, by releasing the Lease when its holder has exited."""
+"""Speeds up failover for programs that use a Kubernetes Lease. The agents release the Lease when its holder exits."""

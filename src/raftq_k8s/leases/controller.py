@@ -42,7 +42,9 @@ class ReleasedLeases:
         return {each.wanted.full_name: each.released for each in self._controllers}
 
     def ran_out(self) -> dict[tuple[str, str], int]:
-        """Return how many times each Lease expired instead of being released, by `(NAMESPACE/NAME, reason)`.
+        """Return how many times each Kubernetes Lease expired because this agent did not release it.
+
+        The keys are `(NAMESPACE/NAME, reason)`.
 
         Counts of 0 are included, because Prometheus misses the first increase of a counter that first appears with the
         value 1.

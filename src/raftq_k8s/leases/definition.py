@@ -30,7 +30,7 @@ class ReleasedLease(NamedTuple):
     pods: str
     """The namespace of the pods that can hold the Lease."""
     container: str | None = None
-    """The only container that can hold the Lease, or `None` if any container in those pods can."""
+    """The name of the container that competes for the Lease. `None` means that any container in the pod may hold it."""
 
     @property
     def full_name(self) -> str:

@@ -38,7 +38,7 @@ from raftq_k8s.timestamp import rfc3339
 RELIST_S: Final = 30.0
 """Seconds between checks of the Lease if there are no watch events."""
 _QUORUM_S: Final = 1.0
-"""Seconds to wait before retrying the release of the Lease if the Raft leader currently has no quorum."""
+"""Seconds that a Raft leader without a quorum waits before it tries again to release the Kubernetes Lease."""
 _FREE: Final = {"holderIdentity": "", "leaseDurationSeconds": 1}
 """The `spec` fields to write when releasing a Lease. The values are those that client-go uses.
 
@@ -56,7 +56,7 @@ class LeaseController:
         self.wanted = wanted
         self.released = 0
         self.ran_out: Counter[str] = Counter()
-        """How many times the Lease expired instead of being released, by the reason that prevented the release."""
+        """How many times the Lease expired because this agent did not release it. The keys are the reasons."""
         self._events = events
         self._node = node
         self._leases = client.in_namespace(wanted.namespace)
@@ -68,12 +68,12 @@ class LeaseController:
         self._doubt = _UNREAD
         """The reason why the last check could not prove that the holder has exited."""
         self._release: Proof | None = None
-        """The evidence on which this agent released the Lease, or `None` if it has not released it.
+        """The proof of the holder's exit that made this agent release the Lease. `None` if no release is pending.
 
         It is also set if the write got no response, because the write may still have taken effect.
         """
         self._shown_pod: PodRecord | None = None
-        """The holder's pod from the latest watch event. It is used if the pod is deleted before it can be read."""
+        """The holder's pod, as the latest watch event showed it. This copy is used after the pod has been deleted."""
         self._pod_watch: tuple[str, asyncio.Task[None]] | None = None
         """The name of the watched pod, and the task that watches it."""
         self._last: HolderEnd | None = None
@@ -190,7 +190,10 @@ class LeaseController:
         return RELIST_S
 
     async def _read_pod(self, name: str | None) -> PodRecord | None:
-        """Read a pod. If it has been deleted, return the last state that the watch reported, or `None`."""
+        """Read a pod from the Kubernetes API.
+
+        If the pod is gone, return its last state from the watch, if there is one.
+        """
         if name is None:
             return None
         try:

@@ -1,4 +1,4 @@
-"""Decides whether the holder of a Kubernetes Lease has exited, so that the Lease can be released before it expires.
+"""Decides whether the holder of a Kubernetes Lease has exited. If so, the Lease can be released before it expires.
 
 Releasing a Lease wrongly would result in two leaders for as long as the old one trusts its Lease, which is 10 seconds
 with the defaults of client-go. A Lease is therefore released only with a proof. In case of doubt, it expires as it
@@ -89,7 +89,7 @@ class HeldLease(msgspec.Struct, frozen=True):
 
 
 class Refusal(StrEnum):
-    """The reason why raftq cannot be sure that the holder of a Lease has exited, even if a container has exited."""
+    """A reason not to release a Kubernetes Lease, even though a container may have exited."""
 
     NO_POD = "no-pod"
     UNSUPPORTED = "unsupported"
@@ -103,7 +103,7 @@ REASONS: Final = (*Doubt, *Refusal)
 
 
 class Holder:
-    """The holder of a Kubernetes Lease, and the containers that were seen running while it held the Lease."""
+    """Tracks the holder of a Kubernetes Lease, and which containers of its pod have been seen running."""
 
     def __init__(self, identity: str, now_s: float) -> None:
         """Start tracking a holder. `now_s` is the time at which its identity was first seen on the Lease."""
@@ -116,7 +116,7 @@ class Holder:
         """
 
     def look(self, pod: PodRecord, asked_at_s: float) -> None:
-        """Record which of the pod's containers are running, in `witnessed`.
+        """Add the IDs of the pod's running containers to `witnessed`.
 
         `asked_at_s` is when `pod` was requested from the Kubernetes API. Do nothing if that was before `settled_at_s`,
         because the pod's status may still show a container that had already exited.
@@ -126,7 +126,7 @@ class Holder:
 
 
 class Proof(NamedTuple):
-    """Evidence that a Lease's holder has exited: the kubelet's record of the container that exited last."""
+    """Evidence that a Lease's holder has exited. It consists of a container's `terminated` status from the kubelet."""
 
     pod: str
     container: str
@@ -157,7 +157,8 @@ def prove_end(lease: HeldLease, pod: PodRecord | None, container: str | None, wi
             if not _is_drawn_anew(lease, pod):
                 raise Unproven(
                     Refusal.KEPT_IDENTITY,
-                    f"{each}, but it may have restarted with the same holder identity and may hold the Lease again",
+                    f"{each}, but the container may have restarted with the same holder identity and may hold the "
+                    "Lease again",
                 )
             _check_instance(each, acquired, witnessed)
     last = max(proofs, key=lambda each: _finished(each.end))
@@ -167,7 +168,7 @@ def prove_end(lease: HeldLease, pod: PodRecord | None, container: str | None, wi
 
 
 def advise(lease: HeldLease, pod: PodRecord, container: str | None) -> str | None:
-    """Return a warning if the Lease would not be released after some kinds of crash, or `None` otherwise."""
+    """Return a warning if the agents could not release the Lease after some kinds of crash. Otherwise return `None`."""
     if container is None and len(pod.programs) > 1:
         return (
             f"the holder's pod has several containers ({', '.join(pod.programs)}), so the Lease is released only when "
@@ -190,8 +191,8 @@ def _pod_of_holder(lease: HeldLease, pod: PodRecord | None, container: str | Non
     if any(each.manager == _JAVA_CLIENT and _wrote_holder(each) for each in lease.metadata.managed_fields):
         raise Unproven(
             Refusal.UNSUPPORTED,
-            "raftq does not release this Lease, because its holder uses kubernetes-client/java, which takes longer to "
-            "acquire a released Lease than an expired one",
+            "raftq does not release this Lease, because its holder uses kubernetes-client/java. That library "
+            "acquires an expired Lease faster than a released one",
         )
     if pod is None:
         raise Unproven(
@@ -204,14 +205,14 @@ def _pod_of_holder(lease: HeldLease, pod: PodRecord | None, container: str | Non
     if spec.host_network or spec.hostname or spec.hostname_override:
         raise Unproven(
             Refusal.UNSUPPORTED,
-            f"cannot identify the Lease holder: pod {name} sets hostNetwork, hostname or hostnameOverride, so its host "
-            "name may not be unique",
+            f"cannot confirm that pod {name} holds the Lease. Holders are identified by host name. This pod sets "
+            "hostNetwork, hostname or hostnameOverride, so another pod may have the same host name",
         )
     if not pod.metadata.generate_name:
         raise Unproven(
             Refusal.UNSUPPORTED,
-            f"the Lease holder cannot be identified, because a replacement pod can reuse the name {name}: only pods "
-            "with generated names, such as those of a Deployment, a DaemonSet or a Job, are supported",
+            f"cannot confirm that pod {name} holds the Lease, because a replacement pod can have the same name. Only "
+            "pods with generated names are supported, such as those of a Deployment, a DaemonSet or a Job",
         )
     if container is not None and container not in pod.programs:
         raise Unproven(
@@ -234,7 +235,10 @@ def _finished(end: Terminated) -> datetime:
 
 
 def _is_drawn_anew(lease: HeldLease, pod: PodRecord) -> bool:
-    """Return whether the holder's identity ends in a random UUID, so that each process has a different identity."""
+    """Return whether the holder's identity ends in a UUID other than the pod's UID.
+
+    Such a UUID is assumed to be random, so that each process has a different identity.
+    """
     ending = lease.spec.holder_identity.partition("_")[2]
     return _UUID.fullmatch(ending) is not None and ending != pod.metadata.uid
 
@@ -244,11 +248,11 @@ def _check_instance(proof: Proof, acquired: datetime, witnessed: Collection[str]
     if started is None or not started <= acquired <= _finished(proof.end):
         raise Unproven(
             Refusal.DOUBTFUL_TIMES,
-            f"{proof}, but the timestamps do not show that it was running when the Lease was acquired",
+            f"{proof}, but the timestamps do not show that this container was running when the Lease was acquired",
         )
     if proof.end.container_id not in witnessed:
         raise Unproven(
             Refusal.HELD_BRIEFLY,
-            f"{proof}, but a restarted container may hold the Lease. To rule that out, the agent must have seen the "
-            f"old container running at least {SETTLED_S:g} s after the holder appeared",
+            f"{proof}, but the Lease may belong to a restarted container. The agent can rule that out only if it saw "
+            f"the old container still running {SETTLED_S:g} s or more after it first noticed this holder",
         )

@@ -27,7 +27,10 @@ class LeaseStatus(msgspec.Struct, frozen=True):
     released: int
     """The number of times that this agent has released the Lease."""
     ran_out: int
-    """The number of times that the next holder had to wait for the Lease to expire while this agent was the leader."""
+    """The number of times that the Lease expired instead of being released.
+
+    An agent counts only while it is the Raft leader.
+    """
     last: HolderEnd | None
     problem: str | None
     """Why the agents cannot release the Lease and, where possible, how to fix it. `None` if there is no problem."""
