@@ -53,7 +53,7 @@ RECEIVED_AS = {
     RaftEvent.SYNC_DATA: RaftEvent.DATA_RECEIVED,
     RaftEvent.DATA_RESPONSE: RaftEvent.DATA_RESPONSE_RECEIVED,
 }
-"""Maps each event that a node emits to the event that the application dispatches on the receiving node."""
+"""Maps the event name under which a peer message is sent to the event name under which it is received."""
 
 SENT_AS = {received: sent for sent, received in RECEIVED_AS.items()}
 
@@ -104,7 +104,7 @@ awaited, so it may wait for I/O."""
 Unsubscribe: TypeAlias = Callable[[], None]
 
 _DELIVERY_TIMEOUTS = 5
-"""Multiplier for a message's timeout. A listener call that takes longer than the product is cancelled."""
+"""A call to a listener is cancelled after this many times the message's timeout."""
 
 _QUEUE_LIMITS = {RaftEvent.ROLE_CHANGED: 1, RaftEvent.LOG: 1000}
 _MESSAGE_QUEUE_LIMIT = 64

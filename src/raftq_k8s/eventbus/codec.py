@@ -35,7 +35,7 @@ _MAX_INTEGER: Final = 1 << 62
 
 
 class HandshakeRequest(msgspec.Struct, frozen=True, array_like=True, tag="hello?"):
-    """Starts a handshake over the event bus. It takes the place of opening a connection on other transports."""
+    """Starts a handshake with a peer. The event bus has no connections, so the handshake is an ordinary message."""
 
     hello: Hello
 
@@ -44,7 +44,7 @@ class HandshakeResponse(msgspec.Struct, frozen=True, array_like=True, tag="hello
     hello: Hello
     """The responding node's own handshake data, including its identity."""
     process: Identity
-    """Identity of the process that sent the handshake which this response accepts or rejects.
+    """Identity of the process that sent the handshake request.
 
     A restarted node uses it to ignore responses that were meant for its previous process.
     """
@@ -73,7 +73,7 @@ def encode(
     *,
     earlier: bool = False,
 ) -> tuple[RaftEvent, dict[str, Any]]:
-    """Encode a peer message for the event bus, and return the event to emit and its JSON-compatible dict.
+    """Encode a peer message for the event bus. Return the event name, and the message as a JSON-compatible dict.
 
     `term` is the sender's current term, and is used if the message has no term of its own. With `earlier`, the dict has
     the format of the first 0.1.0 release.
@@ -117,7 +117,7 @@ def decode(event: RaftEvent, payload: object) -> tuple[Identity, MemberId, Event
 
 
 def _event_of(sender: MemberId, message: EventBusMessage) -> tuple[RaftEvent, dict[str, object]]:
-    """Return the event that carries this peer message, and the extra fields of that event, such as `voter`."""
+    """Return the event name under which a peer message is sent. Also return the event's own fields, such as `voter`."""
     match message:
         case messages.VoteRequest() | HandshakeRequest():
             return RaftEvent.VOTE_REQUEST, {"candidate": sender}

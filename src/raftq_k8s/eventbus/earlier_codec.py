@@ -1,4 +1,4 @@
-"""Messages in the format of the first 0.1.0 release, so that a cluster can be upgraded one member at a time.
+"""Converts event bus messages to and from the format of the first 0.1.0 release. This allows rolling upgrades.
 
 In the current format (`codec`), a dict has a field `message`, which is the list of values that msgspec writes. In the
 earlier format, a field named after the kind of message holds a dict of named values instead, and `sender` is a dict
@@ -174,7 +174,7 @@ def is_earlier(payload: object) -> TypeGuard[dict[str, Any]]:
 
 
 def reads_only_earlier(payload: object) -> bool:
-    """Return whether the sender of this message can read only the format of the first 0.1.0 release."""
+    """Return whether this message comes from a node that understands only the first 0.1.0 release's format."""
     return is_earlier(payload) and payload.get(_READS_MESSAGE) is not True
 
 
@@ -212,7 +212,8 @@ def _handshake(event: RaftEvent, payload: Mapping[str, Any], envelope: _Envelope
         return ["hello?", hello]
     if envelope.judged is None:
         raise ValueError(
-            "the handshake response lacks the field 'judged', which identifies the process that it answers"
+            "the handshake response lacks the field 'judged', which identifies the process that sent the handshake "
+            "request"
         )
     rejection = None if envelope.refusal is None else _retagged(envelope.refusal, TODAYS_REJECTIONS)
     return ["hello!", hello, envelope.judged.identity(envelope.destination.id), rejection]

@@ -41,8 +41,9 @@ class _EventBusPeer(msgspec.Struct, eq=False):
     present: bool = True
     last_heard_at: Instant = 0.0
     accepted: Identity | None = None
-    """Identity from the last handshake that this node accepted from the peer. `None` before that, and after the peer is
-    lost.
+    """Identity of the peer's process whose handshake this node last accepted.
+
+    It is `None` until a handshake is accepted, and is reset to `None` when the connection is lost.
     """
     accepts_us: bool = False
     rejection: Rejection | None = None
@@ -177,7 +178,10 @@ class EventBusTransport:
             self._receiver.failed(error)
 
     def _add_members(self) -> None:
-        """Add the cluster's initial members to the known peers, even if the application has not reported them."""
+        """Add the other members from the cluster's bootstrap record to the known peers.
+
+        They are added even if the application has not reported them.
+        """
         if self._receiver is None or (record := self._receiver.hello().bootstrap_record) is None:
             return
         own_name = self._receiver.hello().identity.member
@@ -222,7 +226,10 @@ class EventBusTransport:
     def _handshake_finished(
         self, sender: Identity, earlier: bool, respond: bool, result: "asyncio.Future[Rejection | None]"
     ) -> None:
-        """Record the result of a peer's handshake. If `respond` is true, also send that result to the peer."""
+        """Process this node's decision to accept or reject a peer's handshake.
+
+        An accepted peer is recorded. If `respond` is true, the decision is also sent to the peer.
+        """
         if self._receiver is None or result.cancelled():
             return
         peer = self._peers[sender.member]
@@ -255,7 +262,7 @@ class EventBusTransport:
 
 
 def _half(message: EventBusMessage) -> EventBusMessage | None:
-    """Return a copy of a Raft message with only the first half of its log entries or snapshot data.
+    """Return a smaller copy of a Raft message. The copy has the first half of the log entries or snapshot data.
 
     Return `None` if the message cannot be divided. This is used when an encoded message exceeds the size limit.
     """

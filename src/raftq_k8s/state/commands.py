@@ -24,7 +24,10 @@ MAX_TRANSACTION_SIZE: Final = 64
 in one condition."""
 
 MAX_REASON_LENGTH: Final = 1024
-"""Maximum number of characters in a pause reason, or in the name of a holder, election, container or pod."""
+"""Maximum number of characters in the reason for a pause.
+
+The same limit applies to the names of members, elections, containers and pods in commands.
+"""
 
 MAX_ADVANCE_MS: Final = 1 << 32
 """Maximum number of milliseconds by which one `AdvanceTime` command may advance the clock. The limit keeps the clock
@@ -68,12 +71,18 @@ Operation: TypeAlias = ReplaceDocument | PutKey | DeleteKey | PatchDocument
 
 
 class RevisionCondition(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Condition on the revision of a key or of the whole document, in a transaction or at the end of an upload."""
+    """Requires a key, or the whole document, to have one of the given revisions.
+
+    `Transaction` and `FinishUpload` use these conditions.
+    """
 
     key: str | None
     """Key whose revision is checked, or `None` to check the revision of the whole document."""
     revisions: Annotated[tuple[Count, ...], msgspec.Meta(max_length=MAX_TRANSACTION_SIZE)] | None
-    """Accepted revisions, where 0 means that the key does not exist. `None` accepts any revision of an existing key."""
+    """Accepted revisions, where 0 means that the key does not exist.
+
+    `None` accepts any revision of an existing key or of the whole document.
+    """
 
     def holds(self, revision: int) -> bool:
         """Return whether the condition accepts `revision` as the current revision."""
@@ -112,7 +121,7 @@ class FinishUpload(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="
 
     keys: Count
     conditions: Annotated[tuple[RevisionCondition, ...], msgspec.Meta(max_length=MAX_TRANSACTION_SIZE)]
-    """Conditions that the current document's revision must meet. Their `key` field is ignored."""
+    """Conditions on the revision of the document that the upload replaces. Their `key` field is ignored."""
 
 
 class OpenSession(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="open-session"):
@@ -120,9 +129,10 @@ class OpenSession(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="o
 
 
 class SessionCommand(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="in-session"):
-    """Wraps a `DocumentCommand` or `UploadCommand` so that retries with the same `sequence` take effect only once.
+    """Wraps a write so that it takes effect only once, even if the client retries it with the same `sequence`.
 
-    A client must use increasing sequence numbers. It may have at most 32 unanswered commands (`KEPT_REPLIES`).
+    The write is a `DocumentCommand` or an `UploadCommand`. A client must use increasing sequence numbers. A command is
+    rejected if its number is 32 (`KEPT_REPLIES`) or more below the highest number that the session has applied.
     """
 
     session: Count
@@ -171,7 +181,7 @@ class ApplicationStopped(msgspec.Struct, frozen=True, array_like=True, gc=False,
 
 
 class ElectionStarting(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="election-starting"):
-    """Records in the Raft log that a candidate is about to be allowed to start a singleton.
+    """Records that the leader has chosen a candidate to run a singleton. The program has not started yet.
 
     `term` is the term of the leader that allows the start.
 
@@ -191,8 +201,10 @@ class ElectionStarting(msgspec.Struct, frozen=True, array_like=True, gc=False, t
     pod: Annotated[str, msgspec.Meta(max_length=MAX_REASON_LENGTH)]
     """Name of the singleton's pod, for display."""
     stops_within_ms: Count
-    """Milliseconds within which the singleton stops if its lease is not renewed. A value above `LONGEST_LEASE` means
-    that it keeps running (`--on-outage keep`)."""
+    """Milliseconds within which the singleton stops if its lease is not renewed.
+
+    A value above `LONGEST_LEASE` means that the singleton keeps running (`--on-outage keep`).
+    """
     key_digest: Annotated[bytes, msgspec.Meta(max_length=64)]
     """SHA-256 of the candidate's random key. The candidate later presents the key to prove that it is the holder."""
     started_at: Count
@@ -200,7 +212,10 @@ class ElectionStarting(msgspec.Struct, frozen=True, array_like=True, gc=False, t
 
 
 class ElectionStopped(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="election-stopped"):
-    """Records that the singleton with this fencing token has exited, and will never start with this token again."""
+    """Records that a singleton has exited. `token` is the fencing token of the run that has finished.
+
+    The singleton will never start with this fencing token again.
+    """
 
     election: Annotated[str, msgspec.Meta(max_length=MAX_REASON_LENGTH)]
     token: Count
@@ -315,7 +330,7 @@ class DocumentTooLarge(msgspec.Struct, frozen=True, array_like=True, gc=False, t
 
 
 class PatchTooExpensive(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="patch-too-expensive"):
-    """The merge patch was rejected, because applying it would process more than `limit_bytes` bytes.
+    """The JSON merge patch was rejected, because it would take too much work (more than `limit_bytes` bytes parsed).
 
     Nothing changed.
     """
@@ -327,7 +342,8 @@ class PatchTooExpensive(msgspec.Struct, frozen=True, array_like=True, gc=False, 
 class RevisionMismatch(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="revision-mismatch"):
     """A conditional write was rejected, because the current revision is not the expected one. Nothing changed.
 
-    `found` is the current revision, or 0 if the key does not exist.
+    `found` is the current revision, or 0 if the key does not exist. `FinishUpload` also returns this result if the
+    number of uploaded keys is wrong. In that case, `found` is the actual number of keys.
     """
 
     revision: int
@@ -337,9 +353,9 @@ class RevisionMismatch(msgspec.Struct, frozen=True, array_like=True, gc=False, t
 
 
 class Recorded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="recorded"):
-    """Result of a command that pauses or resumes the cluster, or records the start or exit of a program.
+    """Result of a `FlagCommand` or an `ElectionCommand`.
 
-    These are the types `FlagCommand` and `ElectionCommand`.
+    These commands pause or resume the cluster, or record that a program starts or has exited.
 
     An outdated command is ignored but gets the same result, so read the state to see whether it had an effect.
     """
@@ -375,8 +391,7 @@ class UnknownSession(msgspec.Struct, frozen=True, array_like=True, gc=False, tag
 
 
 class ReplyExpired(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="reply-expired"):
-    """A session command was rejected, because it is too old: the session no longer stores a reply for its sequence
-    number.
+    """A command was rejected, because its sequence number is too old. The session keeps only recent replies.
 
     `oldest` is the lowest sequence number that is still accepted. An earlier attempt of the same command may have taken
     effect.
@@ -386,7 +401,7 @@ class ReplyExpired(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="
 
 
 class SequenceConflict(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="sequence-conflict"):
-    """The command was rejected, because the session has already used its sequence number for a different command."""
+    """The command was rejected, because a different command in the session had the same sequence number."""
 
     sequence: int
 

@@ -12,7 +12,7 @@ VersionedValue: TypeAlias = tuple[bytes, int]
 """An encoded value and the revision of its last change."""
 
 SEGMENT_KEYS: Final = 512
-"""Maximum number of keys in each of the small dicts (segments) in which a `CowMap` stores its data."""
+"""Maximum number of keys in one segment. A `CowMap` stores its data in many small dicts, called segments."""
 
 INDEX_BUCKETS: Final = 256
 """Number of dicts into which a `CowMap` splits its key index.
@@ -39,7 +39,7 @@ class CowMap:
         self._segments: dict[int, dict[str, VersionedValue]] = {}
         """The small dicts (segments) that hold the keys, by ascending segment number. Empty ones are removed."""
         self._shared: set[int] = set()
-        """Numbers of the dicts in `_segments` that are shared with a snapshot, and must be copied before a write."""
+        """Identifies the dicts in `_segments` that are shared with a snapshot. Each is copied before it is modified."""
         self._last = 0
         for key, value in items:
             self.put(key, value)
@@ -90,7 +90,9 @@ class CowMap:
         return dicts
 
     def freeze(self) -> tuple[dict[str, VersionedValue], ...]:
-        """Return a snapshot of the map as a tuple of dicts in key insertion order. Later writes do not change them.
+        """Return a snapshot of the map as a tuple of dicts. Later writes to the map do not change these dicts.
+
+        The keys are in insertion order.
 
         The caller must treat any revision below `minimum_revision` in them as `minimum_revision`.
         """

@@ -67,7 +67,7 @@ class KeyChange(msgspec.Struct, frozen=True, gc=False):
 
 
 class HistoryCompacted(Exception):
-    """The requested changes are no longer in the change history. It only holds changes after the revision `oldest`."""
+    """The requested changes are too old. The change history starts after the revision `oldest`."""
 
     def __init__(self, oldest: Index) -> None:
         super().__init__(
@@ -143,9 +143,10 @@ class Document:
         They are added when an upload replaces the document, and `free_some` frees them gradually.
         """
         self.merged_bytes = 0
-        """Total number of bytes that JSON merge patches have parsed so far.
+        """Total work that JSON merge patches have done so far, measured in bytes.
 
-        The node uses it to limit how much work it does when it applies a batch of log entries.
+        This is the size of the parsed JSON, plus an estimated cost for each key. The node uses the total to limit how
+        much work it does when it applies a batch of log entries.
         """
 
     def apply(self, index: Index, command: commands.DocumentCommand) -> DocumentResult:
@@ -187,11 +188,11 @@ class Document:
 
     @property
     def revision(self) -> int:
-        """Revision of the last change. 0 before the first one."""
+        """Revision of the document's last change, or 0 if the document has never changed."""
         return self._changed
 
     def free_some(self) -> None:
-        """Free part of the memory that former documents still occupy after an upload has replaced them.
+        """Free some of the memory of documents that uploads have replaced.
 
         Freeing a large document in one step would stall the process, so each call frees at most 8 of its dicts.
         """
@@ -230,8 +231,9 @@ class Document:
             self._keys, self._text, self.size_bytes = None, text, len(text)
 
     def restore_key(self, key: str, value: VersionedValue) -> bool:
-        """Add a key that was read from a snapshot. Return `False` if it is a duplicate or the document is not an
-        object.
+        """Add a key that was read from a snapshot, and return whether it was added.
+
+        The key is refused if it already exists, or if the document is not a JSON object.
         """
         if self._keys is None or self._keys.get(key) is not None:
             return False
@@ -300,7 +302,7 @@ class Document:
         return NO_INDEX if value is None else value[1]
 
     def _added_size(self, key: str, value: bytes) -> int:
-        """Return the number of bytes that a new key adds to the JSON, including a comma if there are other keys."""
+        """Return how many bytes a new key and its value add to the document's JSON, including any separating comma."""
         return member_size(key, value) + bool(self._keys)
 
     def _apply_transaction(self, index: Index, transaction: commands.Transaction) -> DocumentResult:

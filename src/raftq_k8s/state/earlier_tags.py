@@ -1,4 +1,4 @@
-"""Converts command results that the first 0.1.0 release encoded. They differ only in the tags that name their types.
+"""Converts command results from the format of the first 0.1.0 release. The formats differ only in their type tags.
 
 Such results occur in that release's backups, in the snapshots on its volumes, and in messages from its members. The
 current structs can decode them once the tags are replaced. A reader replaces tags only after decoding has failed, so
@@ -34,7 +34,7 @@ TODAYS_REJECTIONS: Final[Mapping[str, str]] = {
 
 
 def retagged(result: list[Any], tags: Mapping[str, str]) -> list[Any]:
-    """Return a copy of a command result in which the type tag is replaced by its entry in `tags`.
+    """Return a copy of a command result with a different type tag. `tags` maps each old tag to its replacement.
 
     `result` is a decoded list, and the tag is its first element.
 

@@ -49,7 +49,7 @@ class ElectionTable:
         return Recorded(index)
 
     def forget_holders(self) -> None:
-        """Forget which singletons are running. After a recovery or a restore, that information may be out of date."""
+        """Forget which singletons are running. A recovery or a restore may have made that information stale."""
         self._holders.clear()
 
     def snapshot(self) -> ElectionsSnapshot:

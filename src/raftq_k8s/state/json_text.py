@@ -113,7 +113,7 @@ def members_of(text: bytes) -> dict[str, bytes]:
 
 
 MEMBER_BYTES: Final = 128
-"""Cost in bytes that is charged for each object key when the work of a JSON merge patch is estimated.
+"""Extra bytes that each object key counts towards the work limit of a JSON merge patch.
 
 The number of keys is estimated by counting colons.
 """
@@ -138,9 +138,10 @@ class MergePatcher:
         return self._max - self._remaining
 
     def merge(self, target: bytes | None, patch: bytes) -> bytes | None:
-        """Return the patched `target`, or `None` if the patch changes nothing.
+        """Apply a JSON merge patch to `target`, and return the result. `None` means that `target` stays as it is.
 
-        Raises `MergeTooExpensive`, and `ValueError` or `RecursionError` for invalid JSON.
+        A patch that sets a key to its current value counts as a change. Raises `MergeTooExpensive`, and `ValueError` or
+        `RecursionError` for invalid JSON.
         """
         if not is_object(patch):
             return patch

@@ -41,7 +41,7 @@ from raftq_k8s.state.upload import Upload, is_finished
 
 
 class ApplicationHolder(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The member that started the application and has not reported that it stopped."""
+    """The member that may still be running the application, because no stop has been recorded since the start."""
 
     term: int
     holder: str
@@ -132,7 +132,7 @@ class StateMachine:
         return self._flags.application
 
     def begin_new_cluster(self) -> None:
-        """Adapt the state for a new cluster, after a recovery or the restore of a backup.
+        """Prepare the state for use in a new cluster. This is called after a recovery, and after a backup is restored.
 
         This lifts any pause, drops an unfinished upload, and forgets which singletons are running. It also marks the
         member that runs the application as unknown, because the application may have moved since this state was
@@ -152,7 +152,7 @@ class StateMachine:
 
     @property
     def changes(self) -> ChangeHistory:
-        """The latest changes of the document. The history is cleared when a snapshot is installed."""
+        """The latest changes of the document. Installing a snapshot or finishing an upload clears them."""
         return self.document.changes
 
     def apply(self, index: Index, command: bytes) -> commands.CommandResult:
@@ -229,7 +229,7 @@ class StateMachine:
     def start_restore(self) -> "SnapshotRestore":
         """Return a `SnapshotRestore` that decodes a snapshot as its bytes are fed to it.
 
-        The state changes only when the reader is passed to `install`.
+        The state changes only when that object is passed to `install`.
         """
         document, sessions = self.document, self.sessions
         return SnapshotRestore(
@@ -320,7 +320,7 @@ class StateSnapshot:
         elections: ElectionsSnapshot,
         upload: tuple[int, DocumentSnapshot] | None,
     ) -> None:
-        """Create the snapshot. If an upload is in progress, `upload` is its session ID and the keys received so far."""
+        """Create the snapshot. `upload` holds the session ID and the keys of an unfinished upload, or is `None`."""
         self._document, self._sessions, self._flags = document, sessions, flags
         self._elections, self._upload = elections, upload
 

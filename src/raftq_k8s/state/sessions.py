@@ -24,8 +24,10 @@ from raftq_k8s.raft.types import Index
 from raftq_k8s.state import commands
 
 KEPT_REPLIES: Final = 32
-"""Number of recent commands whose replies a session keeps for retries. Like the other session limits, it is not
-configurable, because all members must produce the same results."""
+"""Number of recent commands whose replies a session keeps for retries.
+
+Like the other session limits, it is not configurable, because all members must produce the same results.
+"""
 
 MAX_SESSIONS: Final = 4096
 
@@ -112,7 +114,7 @@ class SessionTable:
     def apply_once(
         self, command: commands.SessionCommand, apply: Callable[[], commands.DocumentResult]
     ) -> commands.DocumentResult | commands.SessionRejection:
-        """Call `apply` and store its result, or return the stored result if the command is a retry.
+        """Execute a session's command by calling `apply`, and store the result. For a retry, return the stored result.
 
         Return a rejection if the session is unknown, or if the sequence number is too old or was used for another
         command.
@@ -141,8 +143,9 @@ class SessionTable:
         return SessionsSnapshot(self.log_time, tuple(self._sessions.values()))
 
     def restore(self, session: ClientSession) -> bool:
-        """Add a session that was read from a snapshot. Return `False` if it is a duplicate or has too many stored
-        replies.
+        """Add a session that was read from a snapshot, and return whether it was added.
+
+        The session is refused if it already exists, or if it has too many stored replies.
         """
         if session.session in self._sessions or len(session.replies) > KEPT_REPLIES:
             return False

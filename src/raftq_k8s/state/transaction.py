@@ -18,7 +18,7 @@ configurable, because all members must reject the same commands.
 
 
 class KeyOnNonObject(Exception):
-    """An operation in a transaction refers to a key, but the document is not a JSON object at that point."""
+    """An operation in a transaction refers to a key while the document is not a JSON object."""
 
 
 class DocumentDraft:
@@ -34,8 +34,10 @@ class DocumentDraft:
         self.text: bytes | None = None
         """JSON of the replacement document if it is not an object, otherwise `None`."""
         self.steps: list[tuple[str, bytes | None]] = []
-        """The changes to make, in order, as pairs of a key and its new value. A value of `None` deletes the key. If
-        `replaced` is true, the changes apply to an empty object."""
+        """The changes to make, in order, as pairs of a key and its new value. A value of `None` deletes the key.
+
+        If `replaced` is true, the changes apply to an empty object.
+        """
         self.patched = False
         """Whether a merge patch was applied. If so, the document gets a new revision even if no value changed."""
         self._keys = keys
@@ -48,10 +50,10 @@ class DocumentDraft:
         return self._merger.merged_bytes
 
     def apply(self, operation: Operation) -> bool:
-        """Apply an operation to the draft, and return whether its key existed (always true for the whole document).
+        """Apply an operation to the draft, and return whether the operation's key existed before.
 
-        Raises `KeyOnNonObject` or `MergeTooExpensive`, and `ValueError` or `RecursionError` for invalid JSON. After an
-        exception, the draft is unusable.
+        An operation on the whole document always returns `True`. Raises `KeyOnNonObject` or `MergeTooExpensive`, and
+        `ValueError` or `RecursionError` for invalid JSON. After an exception, the draft is unusable.
         """
         match operation:
             case PutKey(key, value):

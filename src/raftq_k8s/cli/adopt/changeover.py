@@ -46,7 +46,10 @@ class ChangedMeanwhile(Exception):
 
 
 class PodsRemain(Exception):
-    """An old pod is still running or could still be created, so it is not safe to start new pods."""
+    """The Deployment's old pods did not stop in time, so it is not safe to start the new pods.
+
+    Also raised if the Kubernetes controllers have not processed the scale-down, and could still create an old pod.
+    """
 
 
 class StepFailed(Exception):
@@ -65,7 +68,7 @@ class Changeover:
         self.current = deployment
         """The Deployment as it was last read or written."""
         self.has_begun = False
-        """Whether an update of the Deployment has succeeded, or may have succeeded because its outcome is unknown."""
+        """Whether this object may already have modified the Deployment. An update with an unknown outcome counts."""
         self._api = api
         self._report = report
         self._sleep = sleep
@@ -78,9 +81,10 @@ class Changeover:
         self._query = {"labelSelector": ",".join(f"{name}={value}" for name, value in labels.items())}
 
     async def check(self, target: Manifest) -> None:
-        """Check that the user may delete ReplicaSets, and try the update to `target` as a dry run.
+        """Check that the user may delete ReplicaSets. Then submit the new Deployment manifest `target` as a dry run.
 
-        Nothing is changed. Raises `KubernetesError` if the permission is missing or the update is refused.
+        Nothing is changed. Raises `KubernetesError` if the permission is missing or the dry run fails. The HTTP
+        statuses 400 and 409 are ignored.
         """
         namespace = target["metadata"]["namespace"]
         if not await self._api.allows(namespace, "delete", resource="replicasets", group="apps"):
@@ -114,7 +118,7 @@ class Changeover:
         await self._write(target, target["spec"].get("replicas", 1), read_record(target), is_last=True)
 
     async def strangers(self, target: Manifest) -> list[Manifest]:
-        """Return the Deployment's ReplicaSets that are unsafe to keep once the Deployment is changed to `target`.
+        """Return the Deployment's ReplicaSets that do not use the same singleton election as the manifest `target`.
 
         A rollback to one of them could start a second instance of the program.
 
@@ -125,9 +129,10 @@ class Changeover:
         return [each for each in (await self._replica_sets())[0] if guard_of(each["spec"]["template"]) != guard]
 
     async def delete_strangers(self) -> None:
-        """Delete the Deployment's old ReplicaSets if a rollback to them could start a second instance of the program.
+        """Delete each of the Deployment's ReplicaSets that does not use its current singleton election.
 
-        Waits until the ReplicaSets are gone. Raises `StepFailed` or `KubernetesError`.
+        A rollback to such a ReplicaSet could start a second instance of the program. Waits until the ReplicaSets are
+        gone. Raises `StepFailed` or `KubernetesError`.
         """
 
         async def none_is_left() -> bool:
@@ -162,7 +167,7 @@ class Changeover:
         ]
 
     async def find_refusal(self) -> str | None:
-        """Return why Kubernetes refuses to create the Deployment's pods, such as a quota or an admission policy.
+        """Return the error that a ReplicaSet of the Deployment reports, for example that a quota forbids new pods.
 
         Returns `None` if no ReplicaSet reports a failure. Raises `KubernetesError`.
         """
@@ -267,7 +272,7 @@ class Changeover:
         return pods if pods or is_settled else None
 
     async def _is_observed(self) -> bool:
-        """Return whether the Deployment controller has processed the last write."""
+        """Return whether the Deployment controller has processed the latest change to the Deployment's spec."""
         found = await self._read()
         self._check_unchanged(found)
         return _is_observed(found)
@@ -287,7 +292,7 @@ class Changeover:
     async def _replica_sets(self) -> tuple[list[Manifest], list[Manifest]]:
         """List the ReplicaSets that have the Deployment's labels.
 
-        Return those that it owns and the others separately.
+        Return two lists: the ReplicaSets that the Deployment owns, and all others.
         """
         path, uid = f"{self._folder}/replicasets", self.current["metadata"]["uid"]
         found = (await self._asked(lambda: self._api.read(path, self._query))).get("items") or []
@@ -311,9 +316,10 @@ class Changeover:
         return await request()
 
     def _check_unchanged(self, found: Manifest) -> None:
-        """Raise `ChangedMeanwhile` if the freshly read Deployment `found` shows a change by another client.
+        """Raise `ChangedMeanwhile` if another client has modified the Deployment. `found` is the newly read Deployment.
 
-        Otherwise, store `found` as the current Deployment.
+        Only the parts that `_essence` returns are compared. If they are unchanged, `found` becomes the current
+        Deployment.
         """
         if _essence(found) != _essence(self.current):
             raise ChangedMeanwhile(f"{find_last_writer(found)} changed the Deployment while this command was running")

@@ -42,8 +42,8 @@ from raftq_k8s.client import Client
 _SHORT = 80
 """Maximum number of characters of a value in the table of planned changes."""
 _NO_WAY_BACK = (
-    "The Deployment's earlier revisions will be deleted, because kubectl rollout undo would otherwise start the "
-    "program without raftq run."
+    "The Deployment's earlier revisions will be deleted. Otherwise, kubectl rollout undo could start the program "
+    "without raftq run."
 )
 
 
@@ -156,8 +156,8 @@ class Conversation:
         if replicas := plan.original["spec"].get("replicas", 1):
             fact = f"{self._title} will stop now, and restart after all of its current pods have terminated."
             consequence = (
-                f"The program will then run in {replicas} pod{'s' if replicas != 1 else ''} without raftq run, so "
-                "nothing will prevent several instances from running at the same time."
+                f"The program will then run in {replicas} pod{'s' if replicas != 1 else ''} without raftq run. "
+                "Nothing will then prevent several instances from running at the same time."
             )
             text = f"{self._title} is no longer adopted, and runs without raftq run" + (
                 f" in {replicas} pods at the same time" if replicas > 1 else ""
@@ -177,7 +177,7 @@ class Conversation:
 
     @asynccontextmanager
     async def _hinted(self, changeover: Changeover) -> AsyncIterator[None]:
-        """Catch `CommandMissing`, and extend its message with the command that the container currently runs.
+        """Add the container's current command line to a `CommandMissing` error, as a hint for the user.
 
         The message stays unchanged if that command cannot be read or may contain secrets.
         """
@@ -195,16 +195,16 @@ class Conversation:
             ) from None
 
     def _advise(self, advice: Advice) -> int:
-        """Print the steps for adopting a Deployment that another tool manages, and return a failure exit code."""
+        """Print the manual steps for adopting a Deployment that a tool such as Helm manages. Return the exit code 1."""
         steps = [step._asdict() for step in advice.steps]
         print_result(self._as_json, advice._asdict() | {"steps": steps}, self._draw_advice(advice))
         return Exit.FAILURE
 
     async def _clean(self, changeover: Changeover) -> int:
-        """Delete the old ReplicaSets of an already adopted Deployment. A rollback to them could run the program twice.
+        """Delete an adopted Deployment's ReplicaSets that do not use its singleton election.
 
-        Only ReplicaSets that do not use the Deployment's election are deleted. Asks for confirmation first, and returns
-        the exit code.
+        A rollback to such a ReplicaSet could start a second instance of the program. Asks for confirmation first, and
+        returns the exit code.
         """
         strangers = [each["metadata"]["name"] for each in await changeover.strangers(changeover.current)]
         text = f"{self._title} is already adopted"
@@ -223,7 +223,7 @@ class Conversation:
 
     @contextmanager
     def _continued(self, changeover: Changeover) -> Iterator[None]:
-        """Tell the user how to resume or undo the change if it fails or is interrupted partway."""
+        """Wrap a change of the Deployment. If the change stops partway, tell the user how to recover."""
         advice = (
             f"{self._title} may be stopped. Run the same command again to resume, or restore the original Deployment "
             f"with: raftq adopt {self._title} --remove"

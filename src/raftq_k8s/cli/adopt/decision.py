@@ -51,14 +51,14 @@ class CannotAdopt(Exception):
 
 
 class CommandMissing(CannotAdopt):
-    """The container has no `command` in the manifest, so the user must supply the command that its image runs."""
+    """The container has no `command` in the manifest. The user must pass the command to `raftq adopt` after `--`."""
 
     def __init__(self, container: str, arguments: Sequence[str]) -> None:
         """Build the message for `container`, whose `args` in the manifest are `arguments`."""
         missing = "ENTRYPOINT" if arguments else "ENTRYPOINT and CMD"
         rest = f", followed by the args from the manifest ({shlex.join(arguments)})" if arguments else ""
         super().__init__(
-            f"the container {container} has no command in the manifest, so raftq cannot tell which program it runs: "
+            f"the container {container} has no command in the manifest, so raftq cannot tell which program to run: "
             f"after `--`, pass the image's {missing}{rest}"
         )
         self.container = container
@@ -88,7 +88,7 @@ class Step(NamedTuple):
 
 
 class Advice(NamedTuple):
-    """Instructions for adopting a Deployment by hand, because a tool such as Helm or Argo CD manages it.
+    """Manual steps for adopting a Deployment that is managed by a tool such as Helm or Argo CD.
 
     The user must deploy each step separately. Otherwise the new pods would start while the old ones still run.
     """
@@ -118,7 +118,7 @@ def decide(
 def decide_again(
     found: Surroundings, agents: Agents, container: str | None = None, command: Sequence[str] = ()
 ) -> Adoption | Advice:
-    """Plan the adoption of a Deployment. If it is already adopted, plan from its state before that adoption.
+    """Plan the adoption of a Deployment. If the Deployment is already adopted, plan as if it were not.
 
     Returns `Advice` if another tool manages the Deployment. Raises `CannotAdopt` or `InvalidRecord`.
     """
@@ -146,13 +146,15 @@ def decide_removal(found: Surroundings) -> Removal:
     if record is None:
         raise CannotAdopt(
             "there is no adoption to undo, because raftq adopt has no record of adopting this Deployment. If you "
-            "added raftq run to its manifest yourself, scale it to 0, wait until all of its pods have terminated, "
-            "and then apply the manifest with replicas: 1 and without raftq run"
+            "added raftq run by hand, remove it in four steps: (1) Scale the Deployment to 0. (2) Wait until all of "
+            "its pods have terminated. (3) In the manifest, remove raftq run and set replicas: 1. (4) Apply the "
+            "manifest"
         )
     if (writer := _find_writer(found, record.program.container)) is not None:
         raise CannotAdopt(
-            f"cannot undo the adoption, because the Deployment is now managed by {writer}: in the Deployment's "
-            "source files, first stop the program, and then remove raftq run in a separate step"
+            f"cannot undo the adoption, because the Deployment is now managed by {writer}. Change the Deployment's "
+            "source files instead, and deploy each step separately: (1) Scale the Deployment to 0, and wait until "
+            "its pods have terminated. (2) Remove raftq run, and scale up to one pod"
         )
     original, autoscalers = _without_guard(found.deployment, record), _autoscalers_of(found)
     _check_not_paused(original)
@@ -161,8 +163,8 @@ def decide_removal(found: Surroundings) -> Removal:
         if 0 < replicas < (least := each["spec"].get("minReplicas") or 1):
             raise CannotAdopt(
                 f"cannot undo the adoption: without raftq run, the autoscaler {each['metadata']['name']} would run "
-                f"the program in {least} pods at the same time; first set its minReplicas and maxReplicas to "
-                f"{replicas}, or delete the autoscaler"
+                f"the program in {least} pods at the same time. First set the autoscaler's minReplicas and "
+                f"maxReplicas to {replicas}, or delete the autoscaler"
             )
     notes = [*describe_removal(original, found.services, autoscalers)]
     if _is_file_guarded(found.deployment):
@@ -185,7 +187,7 @@ def has_unguarded_file(deployment: Manifest) -> bool:
 
 
 def guarded_source(plan: Adoption) -> Manifest:
-    """Return the user's manifest file with the `raftq run` wrapper added, as `raftq adopt --print` shows it.
+    """Return the manifest that `raftq adopt --print` shows: the user's Deployment with `raftq run` added.
 
     The wrapped container has the same command and arguments as in the adopted Deployment.
     """
@@ -264,7 +266,10 @@ def _choose_program(
 
 
 def _check_pods(deployment: Manifest, found: Surroundings) -> None:
-    """Raise `CannotAdopt` if the Deployment has a property that makes an adoption unsafe or impossible."""
+    """Raise `CannotAdopt` if the Deployment cannot safely run as a singleton with a standby pod.
+
+    For example, its two pods may be unable to share a volume.
+    """
     pod = deployment["spec"]["template"]["spec"]
     for field in ("shareProcessNamespace", "hostPID"):
         if pod.get(field):
@@ -279,15 +284,15 @@ def _check_pods(deployment: Manifest, found: Surroundings) -> None:
     taken += [each["name"] for each in pod.get("initContainers") or () if each["name"] == "raftq"]
     if taken:
         raise CannotAdopt(
-            f"the Deployment already has a volume or init container named {taken[0]}, and raftq adopt needs that "
-            "name: rename yours first"
+            f"the Deployment already has a volume or init container named {taken[0]}. Rename it first, because raftq "
+            "adopt needs that name"
         )
     _check_volumes(pod, found)
     _check_services(deployment, found.services)
 
 
 def _check_not_paused(deployment: Manifest) -> None:
-    """Raise `CannotAdopt` if the Deployment is paused, because it would not start pods from a new template."""
+    """Raise `CannotAdopt` if the Deployment is paused. A paused Deployment does not roll out a new pod template."""
     if deployment["spec"].get("paused"):
         namespace, name = deployment["metadata"]["namespace"], deployment["metadata"]["name"]
         raise CannotAdopt(
@@ -305,8 +310,8 @@ def _check_volumes(pod: Manifest, found: Surroundings) -> None:
         if claim in modes and not shared & set(modes[claim]):
             raise CannotAdopt(
                 f"an adopted Deployment has two pods, but they may be unable to share the volume {volume['name']} "
-                f"(the PVC {claim} is {', '.join(modes[claim])}): use a ReadWriteMany volume, or skip the adoption "
-                f"and run the Deployment with replicas: 1 and strategy: {{type: Recreate}}"
+                f"(the PVC {claim} is {', '.join(modes[claim])}). Use a ReadWriteMany volume. Alternatively, do not "
+                f"adopt the Deployment, and run it with replicas: 1 and strategy: {{type: Recreate}}"
             )
 
 
@@ -318,8 +323,9 @@ def _check_services(deployment: Manifest, services: Sequence[Manifest]) -> None:
         if selector and selects({"matchLabels": selector}, labels or {}) and name not in led:
             raise CannotAdopt(
                 f"the Service {name} selects the Deployment's pods, so it would also route to the standby pod, where "
-                f"the program does not run: create a leader Service (raftq services create {name} --namespace "
-                f"{namespace} --apply), point your clients at it, and run this command again"
+                f"the program does not run. To fix this: (1) Create a leader Service (raftq services create {name} "
+                f"--namespace {namespace} --apply). (2) Point your clients at the leader Service. (3) Run raftq adopt "
+                "again"
             )
 
 
@@ -346,7 +352,7 @@ def _steps(patch: Manifest, scaler: str | None) -> Iterator[Step]:
         resume = {"metadata": {"annotations": {_PAUSED_REPLICAS: None}}, "spec": {"minReplicaCount": 2}}
         yield Step(f"Resume the ScaledObject {scaler} to start the pods again:", resume)
     yield Step(
-        "Run this command again, but without any program arguments after `--`. It deletes the old ReplicaSets, which "
-        "kubectl rollout undo could start without raftq run. Never roll back to a version from before these steps "
-        "(helm rollback, git revert), because two instances of the program would run."
+        "Run raftq adopt again, and leave out `--` and everything after it. This deletes the old ReplicaSets, so "
+        "that kubectl rollout undo cannot start the program without raftq run. Do not revert these steps with helm "
+        "rollback or git revert, because two instances of the program would run."
     )

@@ -23,11 +23,14 @@ import msgspec
 from raftq_k8s.cli.adopt.patches import Manifest, inverse, merge
 
 RECORD: Final = "raftq.io/adopted"
-"""Name of the Deployment annotation in which `raftq adopt` stores how to undo the adoption (a `Record` as JSON)."""
+"""Name of the annotation that `raftq adopt` adds to a Deployment. It stores how to undo the adoption.
+
+The value is a `Record` as JSON.
+"""
 PROBES: Final = ("livenessProbe", "readinessProbe", "startupProbe")
 _WRAPPER: Final = ("/raftq/raftq", "run")
 _STOP_TIMEOUT_S: Final = 30
-"""Default number of seconds that a program has to stop. Kubernetes and `raftq run --stop-timeout` share it."""
+"""Default value in seconds of both `terminationGracePeriodSeconds` and `raftq run --stop-timeout`."""
 _MIN_READY_S: Final = 5
 """Lowest `minReadySeconds` that `raftq adopt` gives a Deployment.
 
@@ -55,8 +58,7 @@ class Agents(msgspec.Struct, frozen=True):
 class Program(msgspec.Struct, frozen=True):
     container: str
     command: tuple[str, ...] = ()
-    """The command that the user passed after `--`. If it is empty, the container's command from the manifest is
-    used."""
+    """The command that the user passed to `raftq adopt` after `--`. If empty, the manifest's command is used."""
 
 
 class Record(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -67,7 +69,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     It includes the container's original `command` only if the user passed a different command to `raftq adopt`.
     """
     change: str = ""
-    """Marks an adoption, or its removal, as unfinished: the ID of the last step taken. Empty once it has finished."""
+    """ID of the last step that `raftq adopt` took in an unfinished change of the Deployment. Otherwise empty."""
 
 
 class InvalidRecord(ValueError):
@@ -97,7 +99,10 @@ def with_record(deployment: Manifest, record: Record | None) -> Manifest:
 
 
 def guard_patch(deployment: Manifest, program: Program, agents: Agents) -> Manifest:
-    """Return the patch that runs `program` under `raftq run --election`. The Deployment must not be adopted yet."""
+    """Return the Deployment patch that makes `program` run under `raftq run --election`.
+
+    The Deployment must not be adopted yet.
+    """
     spec, pod = deployment["spec"], deployment["spec"]["template"]["spec"]
     container = find_container(deployment, program.container)
     options = ["--election", deployment["metadata"]["name"], "--server", agents.server]
@@ -145,7 +150,9 @@ def add_guard(deployment: Manifest, program: Program, patch: Manifest) -> Manife
 
 
 def remove_guard(deployment: Manifest, record: Record) -> Manifest:
-    """Return a copy of the Deployment without the `raftq run` wrapper and the annotation `raftq.io/adopted`.
+    """Return a copy of the Deployment with the adoption undone.
+
+    Both the `raftq run` wrapper and the annotation `raftq.io/adopted` are removed.
 
     Raises `KeyError` if the adopted container no longer exists.
     """

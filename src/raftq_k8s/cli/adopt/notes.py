@@ -1,4 +1,4 @@
-"""Builds the notes on side effects that `raftq adopt` shows before it adopts a Deployment or undoes an adoption."""
+"""Builds the notes that warn the user about the side effects of `raftq adopt` and `raftq adopt --remove`."""
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
@@ -62,15 +62,15 @@ def describe_removal(
     for each in autoscalers:
         if (most := each["spec"]["maxReplicas"]) > 1:
             yield (
-                f"The autoscaler {each['metadata']['name']} may start up to {most} pods, and without raftq run "
-                "each of them will run the program."
+                f"The autoscaler {each['metadata']['name']} may start up to {most} pods. Without raftq run, each pod "
+                "will run the program."
             )
     for service in services:
         name = service["metadata"]["name"]
         if (service["metadata"].get("annotations") or {}).get(FOLLOW_ANNOTATION, "").strip() == election:
             yield (
-                f"The leader Service {name} follows this singleton's election, so it will have no endpoint once "
-                f"the adoption is undone. To stop following the election, run: kubectl --namespace {namespace} "
+                f"The leader Service {name} follows this singleton's election. After the adoption is undone, that "
+                f"Service will have no endpoint. To stop following the election, run: kubectl --namespace {namespace} "
                 f"annotate service {name} {FOLLOW_ANNOTATION}-"
             )
 
@@ -104,15 +104,16 @@ def _describe_probe(container: Manifest) -> Iterator[str]:
     if health_check(container) is None:
         yield (
             "The liveness probe will be removed without a replacement, so the program will not be restarted if it "
-            "hangs. raftq run can only check a local HTTP URL or TCP port of the program (--health-check)."
+            "hangs. This probe cannot be converted to raftq run --health-check, which needs a local HTTP URL or TCP "
+            "port."
         )
         return
     for variable in container.get("env") or ():
         if ((variable.get("valueFrom") or {}).get("fieldRef") or {}).get("fieldPath") == "status.podIP":
             yield (
                 "raftq run sends its health checks to localhost. If the program listens only on the pod's IP address "
-                f"({variable['name']}), make it listen on all addresses first. Otherwise, it will be restarted "
-                "repeatedly."
+                f"({variable['name']}), the checks will fail and the program will be restarted repeatedly. In that "
+                "case, first make the program listen on all addresses."
             )
     allowed_s, tolerated_s = INTERVAL_S * TRIES, _tolerance_s(probe)
     if tolerated_s > allowed_s:
@@ -141,7 +142,9 @@ def _describe_limits(
     for each in autoscalers:
         name, spec = each["metadata"]["name"], each["spec"]
         # Raising the minimum before the adoption would start a second instance of the program.
-        advice = "which leaves no standby. After the adoption, and not before, set its minReplicas"
+        advice = (
+            "which leaves no standby. Wait until the adoption is complete, and then set the autoscaler's minReplicas"
+        )
         if spec["maxReplicas"] < 2:
             yield f"The autoscaler {name} allows only one pod, {advice} and maxReplicas to 2."
         elif (spec.get("minReplicas") or 1) < 2:
@@ -156,7 +159,7 @@ def _describe_limits(
 
 
 def _evictable(budget: Mapping[str, Any], pods: int = 2) -> int:
-    """Return how many pods a PodDisruptionBudget allows to be evicted at the same time, out of a total of `pods`."""
+    """Return how many simultaneous evictions a PodDisruptionBudget allows. `pods` is the total number of pods."""
 
     def count(value: int | str) -> int:
         return ceil(int(value.rstrip("%")) * pods / 100) if isinstance(value, str) else value

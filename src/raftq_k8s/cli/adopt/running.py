@@ -1,4 +1,4 @@
-"""Applies an adoption, waits for the program to start, and restores the original Deployment if it does not.
+"""Adopts a Deployment and waits for its program to start. If the start fails, restores the original Deployment.
 
 The agents report whether the program is running. The status of the pods shows why a start has failed.
 """
@@ -24,12 +24,15 @@ _POLLS: Final = 600
 The limit is a count and not a deadline, because the user's machine may be suspended during the wait.
 """
 _IDLE_POLLS: Final = 180
-"""Maximum number of polls, 0.5 s apart, to wait for the program to start once its container is running.
+"""Number of polls, 0.5 s apart, after which `raftq adopt` gives up if a container runs but the program does not.
 
 The limit exceeds a minute, because agents may wait that long before they start their first singleton.
 """
 _STEADY_POLLS: Final = 6
-"""Number of consecutive polls, 0.5 s apart, that must find the program running before the adoption is complete."""
+"""Number of consecutive polls that must confirm that the program is still running. The polls are 0.5 s apart.
+
+Only then does `raftq adopt` report success.
+"""
 _HOPELESS: Final = {
     "CrashLoopBackOff",
     "CreateContainerConfigError",
@@ -52,7 +55,7 @@ async def guard_program(
     elections: Callable[[], Awaitable[ElectionList]],
     sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
 ) -> ElectionStatus:
-    """Add the `raftq run` wrapper to the Deployment, wait until the program runs, and return its election's status.
+    """Add the `raftq run` wrapper to the Deployment, and wait until the program runs. Return the election's status.
 
     If a step fails or the program does not start, the original Deployment is restored and `GuardRemoved` is raised.
     `StepFailed` is raised instead if nothing was changed yet, or if restoring fails. May also raise `PodsRemain`,
@@ -106,7 +109,7 @@ async def _until_it_runs(
 async def _find(
     elections: Callable[[], Awaitable[ElectionList]], namespace: str, name: str
 ) -> tuple[ElectionStatus | None, str]:
-    """Fetch the status of a singleton's election. Also return the error to report if its program never starts.
+    """Return the status of a singleton's election, and an error message to use if the program never starts.
 
     The status is `None` if the request fails or the agents do not know the election.
     """

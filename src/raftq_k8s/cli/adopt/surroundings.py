@@ -24,7 +24,7 @@ class Release(NamedTuple):
 
 
 async def find_release(api: KubernetesApi, namespace: str | None, name: str | None) -> Release:
-    """Find the Helm release of the agents, optionally restricted to a namespace and a release name.
+    """Find the Helm release of the agents. If `namespace` or `name` is given, the Helm release must match it.
 
     Raises `KubernetesError` unless exactly one Helm release matches.
     """
@@ -101,7 +101,7 @@ async def read_surroundings(api: KubernetesApi, namespace: str, name: str) -> Su
 
 
 async def read_command(api: KubernetesApi, pods: list[Manifest], container: str) -> tuple[str, ...]:
-    """Return the command line of a container's PID 1, from the first of `pods` in which it can be read.
+    """Return the command line of a container's PID 1. The `pods` are tried in order until a read succeeds.
 
     Returns `()` if it cannot be read, for example because the user may not run commands in pods.
     """

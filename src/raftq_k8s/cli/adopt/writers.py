@@ -32,15 +32,18 @@ _BY_HAND: Final = re.compile(
     r"kubectl.*|oc|k9s|raftq|before-first-apply|Mozilla|node-fetch|curl|dashboard.*|GoogleCloudConsole|unknown",
     re.IGNORECASE,
 )
-"""Matches the field managers of interactive tools, which make one-off changes and do not reconcile a Deployment."""
+"""Matches the `managedFields` manager names of interactive tools such as kubectl.
+
+These tools make one-off changes, and do not reconcile a Deployment.
+"""
 _SCALED_OBJECT: Final = "scaledobject.keda.sh/name"
 """Label that KEDA puts on the HorizontalPodAutoscalers that it creates."""
 
 
 def find_writer(deployment: Mapping[str, Any], container: str) -> str | None:
-    """Return the name of the tool that manages the Deployment, such as Helm, or `None` if it is managed by hand.
+    """Return the name of the tool that manages the Deployment, such as Helm. Return `None` if none is detected.
 
-    Such a tool would revert any change that `raftq adopt` makes to `container`.
+    Such a tool could revert any change that `raftq adopt` makes to `container`.
     """
     metadata = deployment["metadata"]
     for owner in metadata.get("ownerReferences") or ():
@@ -84,7 +87,9 @@ def _managers_of(entries: Iterable[Mapping[str, Any]], container: str) -> Iterab
 
 
 def find_scaler(autoscalers: Iterable[Mapping[str, Any]]) -> str | None:
-    """Return the name of the KEDA ScaledObject that created one of these autoscalers, or `None` if there is none.
+    """Return the name of the KEDA ScaledObject that created one of the `autoscalers`.
+
+    Returns `None` if KEDA created none of them.
 
     KEDA needs special handling because it restarts a Deployment that was scaled to 0.
     """

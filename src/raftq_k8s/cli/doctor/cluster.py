@@ -50,7 +50,7 @@ async def fetch_view(client: Client) -> ClusterView | Finding:
         return Finding.error("cluster", str(error), "pass a valid API token with --token-file FILE")
     except ClientError as error:
         advice = (
-            "check that an agent is running at that address (set with --server URL), and read its log; on "
+            "check the agent's address (--server URL), check that the agent is running, and read its log; on "
             "Kubernetes, run: raftq --namespace NAMESPACE doctor"
         )
         return Finding.error("cluster", str(error), advice)
@@ -68,7 +68,10 @@ async def check_cluster(cluster: ClusterView, token_file: Path | None, place: Pl
 
 
 async def _fetch_report(http: HttpTransport, member: MemberView) -> MemberReport | None:
-    """Measure a member's clock offset and read its stall count. Return `None` if the member cannot be reached."""
+    """Measure a member's clock offset, and read its number of event loop stalls.
+
+    Returns `None` if no valid response comes from that member.
+    """
     if member.http_address is None:
         return None
     server = f"http://{member.http_address}"
@@ -88,7 +91,7 @@ async def _fetch_report(http: HttpTransport, member: MemberView) -> MemberReport
 
 
 def clock_difference_s(date_s: float, began_s: float, ended_s: float) -> float:
-    """Estimate from an HTTP Date header how many seconds a server's clock is ahead of the local clock.
+    """Return how many seconds a server's clock is ahead of the local clock, based on its HTTP Date header.
 
     The result is negative if the server's clock is behind. Of all offsets that fit the header, the one closest to 0 is
     returned. `date_s` is the header's time, in whole seconds. `began_s` and `ended_s` are the local times at which the
@@ -127,8 +130,8 @@ def check_members(
         yield _check_clocks(reports)
     if full := [member.name for member in members if member.volume_full]:
         advice = (
-            "enlarge these volumes; a member with a full disk cannot store new writes, and gives up leadership if "
-            "another member can take over"
+            "enlarge these volumes; a member with a full disk cannot store new writes. If that member is the leader, "
+            "it hands over when another member can take over"
         )
         yield Finding.error("volumes", f"the disk is full on {', '.join(full)}", advice)
     if slow_disks := {member.name: member.slow_sync_ms for member in members if member.slow_sync_ms}:
@@ -139,8 +142,8 @@ def check_members(
         yield Finding.warning("disks", f"slow disks: {describe_slow_disks(slow_disks)}", advice)
     if stalled := [f"{name} ({each.stalls})" for name, each in reports.items() if each.stalls]:
         found = (
-            "the event loop has stalled for more than 25% of the minimum election timeout; stalls per member: "
-            f"{', '.join(stalled)}"
+            "the event loop has stalled, each time for more than 25% of the minimum election timeout; stalls per "
+            f"member: {', '.join(stalled)}"
         )
         advice = (
             "check whether the node is overloaded or swapping, and whether a CPU limit throttles the agent; or "
@@ -227,8 +230,8 @@ def _check_clocks(reports: Mapping[MemberId, MemberReport]) -> Finding:
     if not wrong:
         return Finding.ok("clocks", "the members' clocks agree with this machine's clock")
     advice = (
-        "run NTP on the nodes and on this machine; Raft does not need synchronized clocks, but certificates and the "
-        "timestamps in the history and the logs do"
+        "run NTP on the nodes and on this machine; Raft does not need synchronized clocks, but certificate checks "
+        "and timestamps do"
     )
     return Finding.warning("clocks", f"these clocks differ from this machine's clock: {', '.join(wrong)}", advice)
 

@@ -150,9 +150,10 @@ async def _check_routing(
 
 
 async def _read_endpoints(planned: ResolvedConfig | None) -> list[endpoints.ServiceEndpoints] | None:
-    """Read the EndpointSlices of the Services that select the leader label.
+    """Read the EndpointSlices of the Services that should route to the leader.
 
-    Returns `None` without access to Kubernetes. Raises `EndpointsUnreadable`.
+    With a kubeconfig, this covers all Services that select the leader label. In an agent's pod, it covers only the
+    Service `NAME-leader`. Returns `None` without access to Kubernetes. Raises `EndpointsUnreadable`.
     """
     if (remote := chosen_cluster()) is not None:
         return await remote.read_endpoints()

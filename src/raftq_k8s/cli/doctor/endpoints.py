@@ -29,7 +29,7 @@ class EndpointsUnreadable(Exception):
 
 
 class Mismatch(NamedTuple):
-    """A probable typo in a Service's selector, which requires `key=selected` while the leader has `key=actual`."""
+    """A probable typo in a Service's selector. The selector has `key=selected`, but the leader has `key=actual`."""
 
     key: str
     selected: str
@@ -44,7 +44,7 @@ class ServiceEndpoints(NamedTuple):
     ports: Mapping[str, int | str] = {}
     """The Service's target ports, keyed by port name. Empty if only the EndpointSlices were read."""
     mismatch: Mismatch | None = None
-    """A probable typo in the Service's selector that prevents it from matching the leader's pod, or `None`."""
+    """A probable typo in the Service's selector, or `None`. The typo keeps the Service from selecting the leader."""
 
     @property
     def targets(self) -> set[str]:
@@ -161,8 +161,8 @@ def check_endpoints(
     """
     if not services:
         advice = (
-            "create a Service as described in docs/route-to-leader.md, or restore the chart's Service by upgrading "
-            "the Helm release"
+            "create a Service as described in docs/route-to-leader.md; if the chart's Service was deleted, upgrade "
+            "the Helm release to restore it"
         )
         yield Finding.warning(CHECK, "no Service that selects the leader label was found", advice)
     working = []

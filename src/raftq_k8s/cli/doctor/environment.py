@@ -80,8 +80,7 @@ def check_volume(folder: Path) -> list[Finding]:
         speed = Finding.warning(
             "disk",
             found,
-            "use a faster StorageClass, because each write to the cluster waits until a majority of the voters "
-            "has synced it to disk",
+            "use a faster StorageClass; a write is committed only after a majority of the voters has synced it to disk",
         )
     return [space, speed]
 
@@ -90,7 +89,7 @@ _sync = getattr(os, "fdatasync", os.fsync)  # macOS has no fdatasync
 
 
 def _measure_write_ms(folder: Path) -> float:
-    """Return the median time in milliseconds to write and sync 4 KiB in `folder`, using an unnamed temporary file."""
+    """Return the median time in milliseconds to write and sync 4 KiB to a temporary file in `folder`."""
     durations = []
     with tempfile.TemporaryFile(dir=folder) as file:
         for _ in range(_TEST_WRITES):
@@ -253,9 +252,10 @@ async def check_kubernetes(planned: ResolvedConfig) -> list[Finding]:
 
 
 async def check_rights(api: KubeClient, planned: ResolvedConfig) -> Finding:
-    """Check that the agent's service account has the RBAC permissions that it needs.
+    """Check that the agent's service account has the RBAC permissions for its own pods and objects.
 
-    The check uses SelfSubjectAccessReview, so it does not matter which Role grants a permission.
+    The permissions for the direct route, leader Services and Kubernetes Leases are not checked here. The check uses
+    SelfSubjectAccessReview, so it does not matter which Role grants a permission.
     """
     needed = [
         *((verb, "pods", "") for verb in ("list", "watch")),
@@ -275,17 +275,17 @@ async def check_rights(api: KubeClient, planned: ResolvedConfig) -> Finding:
         return Finding.error("kubernetes", str(error), advice)
     if missing := [" ".join(right).strip() for right, may in zip(needed, granted, strict=True) if not may]:
         advice = (
-            "bind the chart's Role to the service account (Helm value rbac.create); a missing permission can keep the "
-            "leader label from moving, or a new cluster from being bootstrapped"
+            "bind the chart's Role to the service account (Helm value rbac.create); without these permissions, the "
+            "agents may be unable to move the leader label or to bootstrap a new cluster"
         )
         return Finding.error(
             "kubernetes", f"the service account lacks these RBAC permissions: {', '.join(missing)}", advice
         )
-    return Finding.ok("kubernetes", "the service account has all required RBAC permissions")
+    return Finding.ok("kubernetes", "the service account has the basic RBAC permissions that every agent needs")
 
 
 async def check_direct_route(api: KubeClient, route: OwnRoute) -> Finding:
-    """Check that this agent may write the EndpointSlices of the Service `NAME-leader-direct` (the direct route)."""
+    """Check that this agent may create and patch its EndpointSlices for the Service `NAME-leader-direct`."""
     names = [each.slice_name for each in route.endpoints]
     advice = (
         f"bind the chart's Role {route.service} to the service account, or set directRoute.enabled=false; routing by "
@@ -306,7 +306,7 @@ async def check_direct_route(api: KubeClient, route: OwnRoute) -> Finding:
 
 
 async def check_bootstrap_record(api: KubeClient, planned: ResolvedConfig) -> Finding:
-    """Check that the bootstrap ConfigMap, which records the ID of the cluster, exists and is valid."""
+    """Check that the bootstrap ConfigMap exists and is valid. This ConfigMap records the ID of the cluster."""
     name = object_names.bootstrap_record(planned.name_prefix)
     try:
         found = parse_config_map(await api.get_config_map(name))

@@ -17,7 +17,10 @@ _GUIDE = "docs/route-to-leader.md"
 
 
 def is_superseded(known: PodFinding, cluster: ClusterView) -> bool:
-    """Return whether the finding `known` about unready pods duplicates a problem that `check_routing` reports."""
+    """Return whether `check_routing` reports the same unready pods as the earlier finding `known`.
+
+    If so, `known` is not printed.
+    """
     unready = {each.name for each in cluster.members if each.pod_ready is False and each.role != "away"}
     if cluster.leader is not None and not _has_problem(cluster, routing_health.POD_NOT_READY):
         unready.discard(cluster.leader)
@@ -56,7 +59,7 @@ def _has_problem(cluster: ClusterView, code: str) -> bool:
 
 
 def _advise(cluster: ClusterView, known: Sequence[PodFinding], place: Place, *, is_diagnosed: bool) -> str:
-    """Return advice for the first routing problem that the agents report. They list root causes first."""
+    """Return advice for the first routing problem that the agents report. The agents list root causes first."""
     leader = cluster.leader or "POD"
     problem = cluster.routing_problems[0]
     handover = _advise_handover(cluster, problem.handover_blocked, place)
@@ -103,9 +106,10 @@ def _inspect(pod: str, known: Sequence[PodFinding], place: Place) -> Iterator[st
 def _check_standbys(
     cluster: ClusterView, known: Sequence[PodFinding], diagnosed: set[str], place: Place
 ) -> Iterator[Finding]:
-    """Warn about followers that could not serve traffic after a failover, because they are not ready or unhealthy.
+    """Warn about followers that are not ready or fail their health check.
 
-    Unreachable followers are skipped.
+    Such a follower could not serve traffic after a failover. Unreachable followers and the pods in `diagnosed` are
+    skipped.
     """
     followers = [each for each in cluster.members if each.name != cluster.leader and each.role != "away"]
     broken = [each for each in followers if each.is_unhealthy]

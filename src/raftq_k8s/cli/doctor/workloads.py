@@ -62,8 +62,8 @@ def check_services(found: ServiceList) -> Iterator[Finding]:
 
 def check_leases(found: LeaseList) -> Iterator[Finding]:
     advice = (
-        "the command raftq leases shows details; until this is fixed, a standby may have to wait for the Lease to "
-        "expire after a crash"
+        "the command raftq leases shows details; if the Lease holder crashes before this is fixed, a standby may "
+        "have to wait until the Lease expires"
     )
     working = 0
     for each in found.leases:

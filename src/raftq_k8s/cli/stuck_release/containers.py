@@ -16,18 +16,21 @@ from raftq_k8s.cli.stuck_release.objects import AGENT, ContainerStatus, Event, T
 from raftq_k8s.cli.stuck_release.trouble import WAITS, Trouble, quote
 
 _EXIT_UNUSABLE = 2
-"""Exit code of an agent that cannot start because of a setting, a port or its volume (see `agent/main.py`)."""
+"""Exit code of an agent that cannot start because a setting, a port or its volume is unusable.
+
+See `agent/main.py`.
+"""
 
 _STARTING = {"", "ContainerCreating", "PodInitializing"}
 _MISSING = (
-    "if a Secret, ConfigMap or key is missing, create it or correct the Helm value that refers to it (upgrading the "
-    "Helm release restores the chart's own objects); for other errors, see: kubectl describe pod POD"
+    "if a Secret, ConfigMap or key is missing, create it, or correct its name in your Helm values; to restore an "
+    "object of the chart, upgrade the Helm release; for other errors, see: kubectl describe pod POD"
 )
 _OBSTACLES = {
     "FailedMount": _MISSING,
     "FailedAttachVolume": (
-        "if the volume is still attached to another node (a Multi-Attach error), wait for it to detach; for other "
-        "errors, read the logs of the storage driver"
+        "if the volume is still attached to another node (a Multi-Attach error), wait until the volume is detached; "
+        "for other errors, read the logs of the storage driver"
     ),
     "FailedCreatePodSandBox": "the cause is usually the node or its network, so contact your cluster administrator",
 }
@@ -126,8 +129,8 @@ _CAUSES = (
     (
         rf"{log_markers.ROLE_MISSING}|\b403\b",
         "rights",
-        "if the Kubernetes API refused an agent's request, let the chart create the agents' Role, or bind an "
-        "equivalent Role to their service account",
+        "if the Kubernetes API refused an agent's request, the agents may lack their Role. Let the chart create the "
+        "Role, or bind an equivalent Role to the agents' service account",
         ("rbac.create=true",),
     ),
     (log_markers.DISCOVERY_FAILED, "DNS", "check the DNS pods in kube-system, and the Helm value clusterDomain", ()),
@@ -163,11 +166,15 @@ class _Line(msgspec.Struct, frozen=True):
 _TEXT_LINE = re.compile(r"[\d:.]{12} (?P<level>[A-Z]+) +.*? · (?P<message>.*)")
 _INFORMATION = {"DEBUG", "INFO"}
 _REQUEST = re.compile(r": (?:GET|PATCH|POST) https?://.*")
-"""Matches the HTTP method and URL at the end of a log message, so that they can be removed to shorten the message."""
+"""Matches the HTTP method and URL at the end of a log message. This part is removed to shorten the message."""
 
 
 def read_message(log: str) -> LogMessage | None:
-    """Return the last warning or error in a log, or else its last message. Return `None` if there is no message."""
+    """Return the last warning or error in a container's log. If there is none, return the last message.
+
+    Lines in an unknown format count as errors, and warnings about event loop stalls are ignored. Returns `None` if no
+    message remains.
+    """
     messages = [message for line in log.splitlines() if line.strip() and (message := _parse(line))]
     return next((each for each in reversed(messages) if each.is_problem), messages[-1] if messages else None)
 

@@ -1,4 +1,4 @@
-"""Finds out from Kubernetes objects why the pods of a Helm release are not ready, and reports only the root causes.
+"""Explains why the pods of a Helm release are not ready. Problems that only follow from another one are omitted.
 
 For example, one stuck pod makes the other agents of a new cluster wait, so only the stuck pod is reported. Likewise, if
 a pod cannot be scheduled because its volume is missing, only the missing volume is reported.
@@ -26,15 +26,15 @@ class Diagnosis(NamedTuple):
     has_agents: bool
     """Whether at least one agent container is running."""
     pod_findings: tuple[PodFinding, ...] = ()
-    """The entries of `findings` that explain why pods are not ready, each with the names of the affected objects."""
+    """The findings that explain why pods are not ready. Each lists the affected objects, and is also in `findings`."""
     place: Place = NO_KUBECONFIG
     """The kubeconfig context, namespace and Helm release to use in the commands that `raftq doctor` suggests."""
 
 
 def diagnose(seen: Seen, place: Place, release: str | None = None) -> Diagnosis:
-    """Explain why the pods of the raftq Helm releases are not ready, given the Kubernetes objects in `seen`.
+    """Explain why the pods of the raftq Helm releases are not ready.
 
-    `release` is the value of `--release`.
+    `seen` holds the objects that were read from Kubernetes. `release` is the value of `--release`.
     """
     of_pods = tuple(found for each in seen.releases if not each.is_ready for found in _check_release(each, place))
     findings = [each.finding for each in of_pods]
@@ -114,7 +114,10 @@ def _check_release(release: ReleaseObjects, place: Place) -> Iterator[PodFinding
 
 
 def _rank(trouble: Trouble) -> tuple[bool, ...]:
-    """Return a key for sorting problems by importance: root causes come first, and then errors come before warnings."""
+    """Return a sort key that puts the most important problems first.
+
+    Root causes come before problems that may only be symptoms. Within each group, errors come before warnings.
+    """
     return trouble.check == WAITS, trouble.severity is Severity.WARNING
 
 
@@ -167,7 +170,7 @@ def _replace_claims(release: ReleaseObjects, place: Place, unbound: Sequence[str
 
 
 def _cure(release: ReleaseObjects, place: Place, names: Sequence[str], values: Sequence[str]) -> Iterator[str]:
-    """Yield the shell commands that set the Helm values `values`, and recreate the stuck pods and PVCs.
+    """Yield the shell commands that fix a stuck Helm release. They set `values`, and delete stuck pods and PVCs.
 
     Yields nothing if `values` is empty, or if raftq was not installed as its own Helm release.
 

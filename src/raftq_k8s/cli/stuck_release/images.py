@@ -59,11 +59,11 @@ wrong image name and missing credentials.
 """
 _OTHERWISE = _Cure("check image.repository and image.tag", _NAME)
 _LOCAL = _Cure(
-    "load the image into every node (with kind, use its load docker-image command), or push it to a registry and set "
-    "image.repository and image.tag (image.pullPolicy must then not be Never)",
+    "load the image into every node (with kind, use its load docker-image command). Alternatively, push the image to "
+    "a registry, and set image.repository and image.tag. With a registry, image.pullPolicy must not be Never",
     _NAME,
 )
-"""Advice for an image that is in no registry, such as the `localhost/…` image that `make image` builds."""
+"""Advice for an image that must be loaded into the nodes: it is named `localhost/…`, or its pull policy is Never."""
 
 
 def check_image(container: ContainerStatus, events: Sequence[Event]) -> Trouble | None:

@@ -1,4 +1,4 @@
-"""The Kubernetes objects of a Helm release, reduced to the fields that explain why its pods do not run.
+"""The Kubernetes objects of a Helm release. Only the fields that are needed to diagnose its pods are declared.
 
 https://kubernetes.io/docs/reference/kubernetes-api/
 """
@@ -128,7 +128,10 @@ class Event(msgspec.Struct, frozen=True, rename="camel"):
 
     @property
     def last_seen_at(self) -> str:
-        """The time at which the Event last occurred, as an RFC 3339 string. Sorting these is accurate to one second."""
+        """The time at which the Event last occurred, as an RFC 3339 string.
+
+        Sorting these strings orders the Events to within one second.
+        """
         return max(self.last_timestamp, self.series.last_observed_time, self.event_time)
 
 
@@ -161,13 +164,13 @@ class ReleaseObjects(msgspec.Struct, frozen=True, kw_only=True):
     claims: tuple[Claim, ...] = ()
     events: Events = Events(())
     storage_classes: tuple[StorageClass, ...] | None = None
-    """The StorageClasses of the Kubernetes cluster, or `None` if they were not read or the user may not list them."""
+    """The StorageClasses of the Kubernetes cluster. `None` if they were not needed, or the user may not list them."""
     logs: Mapping[tuple[str, str], str] = {}
-    """The last log lines of each container that is not ready, keyed by pod name and container name."""
+    """The last log lines of the containers that have started but are not ready, by pod name and container name."""
 
     @property
     def helm_release(self) -> str:
-        """The name of the Helm release that owns the StatefulSet, or an empty string if Helm did not install it."""
+        """The name of the Helm release that owns the StatefulSet, or an empty string if there is none."""
         return "" if self.statefulset is None else self.statefulset.metadata.annotations.get(_HELM_RELEASE, "")
 
     @property

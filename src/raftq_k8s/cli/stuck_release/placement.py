@@ -58,8 +58,8 @@ def check_creation(events: Sequence[Event]) -> Trouble:
         return Trouble(
             "pods",
             found,
-            "the chart's defaults meet this standard, so correct the security settings in your Helm values and your "
-            "own containers",
+            "the chart's defaults meet this standard, so correct the security settings that your Helm values "
+            "override or add",
         )
     if account := re.search(r'service ?account "?(?:\S+/)?([^\s":]+).* not found', answer):
         found = f"the ServiceAccount {account[1]} does not exist"
@@ -82,7 +82,7 @@ def check_creation(events: Sequence[Event]) -> Trouble:
 
 
 def check_claim(claim: Claim, events: Sequence[Event], classes: Sequence[StorageClass] | None) -> Trouble | None:
-    """Return why a PVC has no volume, or `None` if it is bound or no problem is known.
+    """Return why a PVC has no volume. Return `None` if the PVC is bound, or if no problem is known.
 
     `events` are the PVC's Events, newest first. `classes` is `None` if the StorageClasses could not be read.
     """
@@ -90,8 +90,8 @@ def check_claim(claim: Claim, events: Sequence[Event], classes: Sequence[Storage
     if trouble is None or not trouble.values or claim.metadata.labels.get("raftq.io/volume") != "application":
         return trouble
     advice = (
-        "correct storageClassName under extraVolumeClaimTemplates in your values file (FILE below). Then run "
-        "these commands to recreate the StatefulSet and the unbound PVCs without stopping any running pod:"
+        "correct storageClassName under extraVolumeClaimTemplates in your values file (FILE below). Then recreate "
+        "the StatefulSet and the unbound PVCs with these commands, which do not stop any running pod:"
     )
     return Trouble(trouble.check, trouble.found, advice, replaces_claim=True)
 
@@ -162,7 +162,7 @@ _CURES = (
     (r"Too many pods|were unschedulable", "add nodes, or uncordon any cordoned nodes (kubectl uncordon NODE)"),
     (
         r"pod (?:anti-)?affinity",
-        "change the Helm value affinity to allow several pods on one node, add nodes, or lower replicaCount",
+        "add nodes, lower replicaCount, or change the Helm value affinity to allow several pods on one node",
     ),
     (r"topology spread", "set whenUnsatisfiable: ScheduleAnyway in topologySpreadConstraints, or add nodes"),
     (
@@ -171,8 +171,8 @@ _CURES = (
     ),
     (
         r"volume node affinity|PersistentVolume's node affinity|persistent volumes to bind|enough free storage",
-        "no eligible node can use the pod's volume, so add a node in the volume's zone, or provide a volume in a "
-        "zone that has nodes",
+        "no eligible node can use the pod's volume. Add a node in the volume's zone, or provide a volume in a zone "
+        "that has nodes",
     ),
     (r"taint", "add tolerations for these taints, or add nodes that do not have them"),
 )
@@ -205,7 +205,7 @@ def check_scheduling(pod: Pod) -> Trouble | None:
 
 
 def _reasons(message: str) -> str:
-    """Extract the reasons from a scheduler message, such as "Insufficient cpu", without the number of nodes for each.
+    """Extract reasons such as "Insufficient cpu" from a scheduler message. The node counts are removed.
 
     Pods with the same problem then get the same text, and can be reported together.
     """

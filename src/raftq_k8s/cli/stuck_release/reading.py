@@ -31,7 +31,7 @@ def _release_of(metadata: ObjectMeta) -> str:
 
 class ReleaseReader:
     def __init__(self, api: KubernetesApi, release: str | None) -> None:
-        """Prepare to read the Helm release `release`, or all raftq Helm releases in the namespace if it is `None`."""
+        """Prepare to read a Helm release. If `release` is `None`, all raftq Helm releases in the namespace are read."""
         self._api = api
         self._release = release
         self._denied: list[str] = []
@@ -103,7 +103,7 @@ class ReleaseReader:
         return tuple(go_json.convert(each, StorageClass) for each in items)
 
     async def _read_logs(self, pods: tuple[Pod, ...]) -> dict[tuple[str, str], str]:
-        """Read the last log lines of each container that has started at least once and is not ready."""
+        """Read the last log lines of the containers that are not ready. Containers that never started are skipped."""
         places = [
             (pod.metadata.name, container.name)
             for pod in pods

@@ -13,7 +13,7 @@ import msgspec
 from raftq_k8s.cli.findings import Finding, Severity
 
 WAITS = "ready"
-"""Name of the `raftq doctor` check that reports an unready pod when no definite cause is known.
+"""Name of the `raftq doctor` check for symptoms: a pod is not ready, but the root cause may be elsewhere.
 
 Such a problem is reported only if no more specific problem was found.
 """
@@ -24,11 +24,14 @@ _MAX_QUOTE = 400
 class Trouble(NamedTuple):
     check: str
     found: str
-    """Description of the problem. It omits the object's name, so that identical problems can be grouped."""
+    """Description of the problem. It omits the name of the affected pod or PVC, so that identical problems can be
+    grouped.
+    """
     advice: str
     """Text that tells the user how to fix the problem.
 
-    Before it is shown, `POD` is replaced with a pod's name, and each kubectl command gets the namespace and context.
+    Before it is shown, `POD` is replaced with the name of the first affected object, and each kubectl command gets the
+    namespace and context.
     """
     values: tuple[str, ...] = ()
     """Helm values that fix the problem, in the syntax of `helm upgrade --set`."""
@@ -86,7 +89,7 @@ NO_KUBECONFIG = Place()
 
 
 def with_commands(advice: str, commands: Iterable[str]) -> str:
-    """Append commands to a piece of advice, each on its own indented line so that it is easy to copy."""
+    """Append shell commands to the text `advice`. Each command gets its own indented line."""
     return "\n".join([advice, *(f"  {command}" for command in commands)])
 
 
