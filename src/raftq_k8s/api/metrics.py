@@ -185,9 +185,7 @@ METRICS: Mapping[str, MetricInfo] = {
             ("kind",),
         ),
         MetricInfo(
-            "raftq_volume_full",
-            "gauge",
-            "1 if the disk is full and the agent is running on its reserved space, otherwise 0",
+            "raftq_volume_full", "gauge", "1 if the disk is full or has too little space for a snapshot, otherwise 0"
         ),
         MetricInfo("raftq_persist_seconds", "histogram", "Duration of each write to this agent's volume"),
         MetricInfo(
