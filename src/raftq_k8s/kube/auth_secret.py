@@ -206,10 +206,10 @@ class AuthSecret:
             case ValuesKnownElsewhere():
                 problem = (
                     "is incomplete. This agent waits up to 3 minutes for other members to restore it, and then "
-                    "generates new credentials. Missing keys"
+                    "generates new credentials. These keys are missing"
                 )
             case _:
-                problem = "cannot be copied to the volume"
+                problem = "could not be read, updated or copied to the volume (will retry)"
         self._loop.report(f"Secret {self._name} {problem}", error)
 
 

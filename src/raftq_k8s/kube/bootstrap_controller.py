@@ -232,7 +232,7 @@ class BootstrapController:
                 except KubeError as error:
                     self._may_ask_at = loop_time() + error.retry_after_s
                     delay_s = self._loop.retry_delay(self._timings.retry, self._timings.leaderless_check)
-                    self._loop.report(f"cannot update ConfigMap {self._name}", error)
+                    self._loop.report(f"cannot read or update ConfigMap {self._name} (will retry)", error)
                 next_check = loop_time() + delay_s
             await asyncio.sleep(self._timings.upkeep)
 
@@ -268,7 +268,12 @@ class BootstrapController:
     async def _write(self, write: RecordWrite) -> None:
         with contextlib.suppress(KubeConflict):
             await self._client.patch_config_map(self._name, bootstrap_record.record_patch(write))
-            log.info("ConfigMap %s: recorded cluster %s, term %d", self._name, write.record.cluster, write.term)
+            log.info(
+                "ConfigMap %s: recorded the cluster ID %s and the Raft term %d",
+                self._name,
+                write.record.cluster,
+                write.term,
+            )
 
     def _resolved(self) -> None:
         self._loop.resolved(f"ConfigMap {self._name} is readable and up to date")

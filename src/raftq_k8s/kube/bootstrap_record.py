@@ -268,7 +268,8 @@ def _lost_volumes(found: BootstrapConfigMap, record: BootstrapRecord) -> str:
 def _invalid_data(found: BootstrapConfigMap) -> str:
     return (
         f"ConfigMap {found.name} contains invalid data ({found.invalid}). "
-        f"To remove the data, run: kubectl patch configmap {found.name} --type merge --patch '{{\"data\":null}}'"
+        f"To remove the data, run: kubectl --namespace AGENTS_NAMESPACE patch configmap {found.name} "
+        "--type merge --patch '{\"data\":null}'"
     )
 
 
@@ -280,4 +281,7 @@ def _another_cluster(found: BootstrapConfigMap, recorded: ClusterId, mine: Clust
 
 
 def _remove_cluster(found: BootstrapConfigMap) -> str:
-    return f'kubectl patch configmap {found.name} --type merge --patch \'{{"data":{{"cluster":null}}}}\''
+    return (
+        f"kubectl --namespace AGENTS_NAMESPACE patch configmap {found.name} "
+        '--type merge --patch \'{"data":{"cluster":null}}\''
+    )

@@ -36,7 +36,9 @@ LONGEST_LIMIT_S: Final = 15.0
 LONGEST_RETRY_AFTER_S: Final = 10.0
 
 RequestKey: TypeAlias = tuple[str, ...]
-"""Identifies a Kubernetes API request by its method, URL and query values. Requests with the same key share a timeout.
+"""Identifies a Kubernetes API request by its method, URL and query values.
+
+When a request times out, the next request with the same key gets a longer timeout.
 """
 
 

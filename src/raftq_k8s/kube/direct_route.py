@@ -259,7 +259,8 @@ class DirectRouteController:
                 await self._reconcile()
         except (TimeoutError, KubeError) as error:
             log.warning(
-                "could not remove this pod's address from the Service %s, which may still route to this pod: %r",
+                "could not remove this pod's address from the Service %s before shutting down: %r; the Service may "
+                "still route to this pod",
                 self._own.service,
                 error,
             )
@@ -327,9 +328,8 @@ class DirectRouteController:
             decisions = [decide_route_write(slices.get(own.slice_name), own, role) for own in self._own.endpoints]
             if terms := [each.term for each in decisions if isinstance(each, HigherTerm)]:
                 self._loop.report(
-                    f"stepping down as leader, because a newer leader has updated the Service {self._own.service}; "
-                    "this member's new Raft term",
-                    max(terms),
+                    f"stepping down as leader: a leader of the later Raft term {max(terms)} has updated the Service "
+                    f"{self._own.service}"
                 )
                 self._node.observe_term(max(terms))
                 return False
@@ -376,6 +376,6 @@ def _describe(error: KubeError) -> str:
                 "(routing by label is not affected)"
             )
         case KubeRejected():
-            return "the Kubernetes API rejected a request to update the direct route; routing by label is not affected"
+            return "the Kubernetes API rejected a request to update the direct route (routing by label is not affected)"
         case _:
-            return "cannot update the direct route because the Kubernetes API is unavailable; retrying"
+            return "cannot update the direct route because the Kubernetes API is unavailable (will retry)"

@@ -90,7 +90,7 @@ class MemberController:
                 await self._remove_departed_members()
             except KubeError as error:
                 self._loop.report(
-                    "cannot check whether disconnected members should be removed after a scale-down", error
+                    "cannot check whether disconnected members should be removed after a scale-down (will retry)", error
                 )
                 await asyncio.sleep(error.retry_after_s)
             else:
@@ -164,7 +164,7 @@ class MemberController:
             try:
                 return await self._read_statefulset()
             except KubeBusy as error:
-                self._loop.report("cannot check yet whether a scale-down removes this pod; retrying", error)
+                self._loop.report("cannot check yet whether a scale-down removes this pod (will retry)", error)
                 await asyncio.sleep(max(self._timings.retry, error.retry_after_s))
 
     async def _read_statefulset(self) -> StatefulSet | None:

@@ -80,7 +80,7 @@ class ObjectWatch:
                 continue
             reason = "" if error is None else next(iter(error.args), "")
             self._loop.report(
-                f"cannot watch {self._described}, so changes may take about 30 s to be noticed",
+                f"cannot watch {self._described} (will retry), so changes may take about 30 s to be noticed",
                 f"{type(error).__name__} {reason}",
             )
             await asyncio.sleep(self._loop.retry_delay(self._first_restart_s, _MAX_RESTART_S))

@@ -110,7 +110,7 @@ class PodReadiness:
         try:
             await self.refresh()
         except KubeError as error:
-            self._loop.report("cannot read the readiness of the pods", error)
+            self._loop.report("cannot read the readiness of the agents' pods (will retry)", error)
         else:
             self._loop.resolved()
 

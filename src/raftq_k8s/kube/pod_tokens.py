@@ -66,8 +66,8 @@ class PodTokens:
                 keys = await self._client.get_token_keys()
             except KubeError as error:
                 self._loop.report(
-                    "cannot fetch the public keys that verify service account tokens; using the keys fetched earlier, "
-                    "if any",
+                    "cannot fetch the public keys that verify service account tokens (will retry, and use any "
+                    "previously fetched keys until then)",
                     error,
                 )
                 delay_s = max(self._loop.retry_delay(1.0, 60.0), error.retry_after_s)

@@ -78,7 +78,7 @@ def describe_election(name: str, start: ElectionStarting | None, source: str) ->
     if start is None:
         return (
             f"cannot determine the workload's leader, because the singleton {name} is not running in this namespace: "
-            "run raftq elections for details"
+            "for details, run raftq --namespace AGENTS_NAMESPACE elections"
         )
     return (
         f"cannot route to the singleton {name}, because its pod {start.pod} is not an endpoint of the Service {source}"

@@ -76,7 +76,7 @@ class LeftoverRoutes:
                 except (KubeConflict, KubeNotFound):  # the Service's controller was still writing, or the pod is gone
                     delay_s = self._loop.retry_delay(0.01, 1.0)
                 except KubeError as error:
-                    self._loop.report("cannot remove the endpoints of former leader Services", error)
+                    self._loop.report("cannot remove the endpoints of former leader Services (will retry)", error)
                     delay_s = max(self._loop.retry_delay(0.1, 30.0), error.retry_after_s)
                 else:
                     self._loop.succeeded()

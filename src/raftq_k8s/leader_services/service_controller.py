@@ -173,7 +173,9 @@ class ServiceController:
                 delay_s = self._loop.retry_delay(0.1, 30.0)
             except KubeError as error:
                 self._is_changed = True
-                self._loop.report(f"cannot update the EndpointSlices of the leader Service {self.name}", error)
+                self._loop.report(
+                    f"cannot update the EndpointSlices of the leader Service {self.name} (will retry)", error
+                )
                 delay_s = max(self._loop.retry_delay(0.1, 5.0), error.retry_after_s)
             else:
                 self._loop.succeeded()

@@ -137,10 +137,10 @@ class LeaseController:
         except KubeError as error:
             if isinstance(error, KubeForbidden):
                 self._problem = (
-                    f"the agents lack an RBAC permission to release the Lease: add {name} to the chart value "
-                    "releaseLeases, and apply the chart again"
+                    "the agents lack an RBAC permission to check or release the Lease: make sure that the chart "
+                    f"value releaseLeases lists {name}, and apply the chart again"
                 )
-            self._loop.report(f"cannot check or release the Lease {name}", error)
+            self._loop.report(f"cannot check or release the Lease {name} (will retry)", error)
             return max(self._loop.retry_delay(0.1, RELIST_S), error.retry_after_s)
         self._loop.succeeded()
         self._loop.resolved(f"the Lease {name} is accessible again")

@@ -230,7 +230,7 @@ def _wrote_holder(manager: FieldManager) -> bool:
 
 def _finished(end: Terminated) -> datetime:
     if end.finished_at is None:
-        raise Unproven(Refusal.DOUBTFUL_TIMES, "the recorded exit of the container has no timestamp")
+        raise Unproven(Refusal.DOUBTFUL_TIMES, "the pod's status does not say when the container exited")
     return end.finished_at
 
 
