@@ -50,7 +50,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     name: Annotated[
         str,
         _doc(
-            "name of this member. The name must end in an ordinal, as in raftq-0 (default: the pod name or host name)"
+            "name of this member. The name must end in an ordinal, as in raftq-0. The default is the pod name or host "
+            "name"
         ),
     ] = ""
     data: Annotated[
@@ -117,8 +118,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         int | None,
         _doc(
             "number of members that must be present to bootstrap a new cluster. The members with the lowest ordinals "
-            "create the cluster, and any others join it later (default: the number of entries in peers, or 3 if peers "
-            "is not set)"
+            "create the cluster, and any others join it later. The default is the number of entries in peers, or 3 if "
+            "peers is not set"
         ),
     ] = None
     first_ordinal: Annotated[
@@ -307,7 +308,7 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         str,
         _doc(
             "comma-separated ports of the direct_route Service, each in the form NAME=PORT or NAME=PORT/UDP, where "
-            "PORT is the port in the pod (default: one port named http, for the HTTP API)"
+            "PORT is the port in the pod. The default is one port named http, for the HTTP API"
         ),
     ] = ""
 
@@ -334,15 +335,15 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         _Wait | None,
         _doc(
             "maximum time in milliseconds for which an agent delays its shutdown until a missing voter returns. The "
-            "agent waits only if its shutdown would leave the cluster without a quorum (default: 10000 on Kubernetes, "
-            "otherwise 0)"
+            "agent waits only if its shutdown would leave the cluster without a quorum. The default is 10000 on "
+            "Kubernetes, and 0 elsewhere"
         ),
     ] = None
     endpoint_settle_ms: Annotated[
         _Wait | None,
         _doc(
             "time in milliseconds for which the agent keeps forwarding requests during shutdown. This gives Services "
-            "time to stop routing to the pod (default: 3000 on Kubernetes, otherwise 0)"
+            "time to stop routing to the pod. The default is 3000 on Kubernetes, and 0 elsewhere"
         ),
     ] = None
 
@@ -431,8 +432,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         str,
         _doc(
             "file in which the agent records the inputs of its Raft node for debugging. Replay it with python -m "
-            "simulator --replay FILE. The recording is limited to 256 MiB, and includes the replicated data (default: "
-            "no recording)"
+            "simulator --replay FILE. The recording is limited to 256 MiB, and includes the replicated data. By "
+            "default, nothing is recorded"
         ),
     ] = ""
 
@@ -676,7 +677,7 @@ def _own_route(config: AgentConfig, name: MemberId) -> OwnRoute:
     try:
         return own_route(config.direct_route, pod, config.node_name, config.pod_ips.split(","), ports)
     except ValueError as error:
-        raise ConfigError(f"pod_ips: {error}") from None
+        raise ConfigError(f"the pod_ips setting is invalid: {error}") from None
 
 
 def _parse_namespaces(text: str) -> tuple[str, ...]:
@@ -698,7 +699,8 @@ def _parse_port(text: str) -> EndpointPort:
     match = re.fullmatch(r"(?P<name>[a-z0-9-]+)=(?P<port>[0-9]{1,5})(/(?P<protocol>TCP|UDP|SCTP))?", text.strip())
     if match is None or not 1 <= int(match["port"]) <= 65535:
         raise ConfigError(
-            f"invalid entry {text!r} in the direct_route_ports setting: use the form NAME=PORT or NAME=PORT/UDP"
+            f"invalid entry {text!r} in the direct_route_ports setting: use the form NAME=PORT or NAME=PORT/UDP, with "
+            "a lower-case NAME and a PORT from 1 to 65535"
         )
     return EndpointPort(match["name"], int(match["port"]), match["protocol"] or "TCP")
 
@@ -745,7 +747,10 @@ def parse_address(setting: str, text: str) -> HostPort:
     host = _without_brackets(given)
     valid = _is_ipv6(host) if host != given else re.fullmatch(_HOST, host)
     if not valid or not re.fullmatch("[0-9]{1,5}", port) or not 1 <= int(port) <= 65535:
-        raise ConfigError(f"invalid address {text!r} in the {setting} setting: use the form HOST:PORT")
+        raise ConfigError(
+            f"invalid address {text!r} in the {setting} setting: use the form HOST:PORT, with a PORT from 1 to 65535 "
+            "and any IPv6 address in square brackets"
+        )
     return HostPort(host, int(port))
 
 

@@ -63,7 +63,7 @@ def decode(data: bytes) -> Remembered:
     """Decode the failover history file. Raise `ValueError` if it is malformed or its checksum is wrong."""
     file = msgspec.json.decode(data, type=_File)
     if crc32(file.content) != file.checksum:
-        raise ValueError("wrong checksum")
+        raise ValueError("the file's checksum does not match its content")
     return msgspec.json.decode(file.content, type=Remembered)
 
 

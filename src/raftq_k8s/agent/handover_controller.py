@@ -244,5 +244,5 @@ class HandoverController:
             self._loop.resolved()
         elif reason is not StayReason.STARTING:
             self._loop.report(
-                f"not transferring leadership away from this unhealthy pod, because {reason.description}", error
+                f"this pod is unhealthy, but remains the leader for now, because {reason.description}", error
             )

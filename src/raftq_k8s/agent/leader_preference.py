@@ -182,6 +182,11 @@ class PreferenceController:
                 await self._node.transfer_leadership(target, _TRANSFER_TIMEOUT_S, cause=TransferCause.PREFERENCE)
         except (NotLeader, NotStarted, TransferFailed, InvalidTransferTarget) as error:
             self._failed_transfers += 1
-            log.warning("could not transfer leadership to the preferred leader %s: %s", target, error)
+            log.warning(
+                "an attempt to transfer leadership to the preferred leader %s failed: %s; retrying later if this "
+                "member is still the leader",
+                target,
+                error,
+            )
         else:
             log.info("transferred leadership to %s, which is the preferred leader", target)

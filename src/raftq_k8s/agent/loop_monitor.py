@@ -67,7 +67,7 @@ class LoopMonitor:
             if cpu_s > lag_s / 2
             else "the process was probably frozen, throttled or starved of CPU"
         )
-        more = f"; {self._not_logged} more stalls since the previous stall warning" if self._not_logged else ""
+        more = f"; other stalls since the previous warning: {self._not_logged}" if self._not_logged else ""
         log.warning(
             "%s for %.0f ms (%.0f ms CPU time): %s%s", log_markers.LOOP_STALLED, lag_s * 1000, cpu_s * 1000, cause, more
         )

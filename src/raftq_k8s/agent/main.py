@@ -116,7 +116,9 @@ async def _start_and_wait(agent: Agent, log_filter: process.MemberLogFilter) -> 
     try:
         await agent.wait_failed()
     except DiskFull as error:  # a restart would free no space, so keep running and report the problem
-        logger.error("the disk is full; waiting for disk space: %s", error)
+        logger.error(
+            "the disk is full; the agent restarts automatically once space is available. The error was: %s", error
+        )
         await agent.wait_for_disk_space()
         agent.restart.request(process.no_work)
         await agent.restart.wait_requested()

@@ -215,7 +215,9 @@ def run_work(work: RestartWork) -> None:
     try:
         work()
     except Exception:  # the restart must happen even if the work fails
-        log.exception("the recovery failed or was cancelled; restarting with the previous data")
+        log.exception(
+            "the recovery failed or was cancelled; restarting the agent with the data that is now on its volume"
+        )
 
 
 def exec_again() -> NoReturn:

@@ -109,7 +109,8 @@ class LocalAgentOperations:
             created = offline_recovery.recover(SqliteVolume(self._data, self._member), old, new)
             allow_any_join(self._data)
             log.warning(
-                "recovered as the only member of the new cluster %s, term %d; a copy of the old volume is in %s",
+                "recovery complete: this agent is the only member of the new cluster %s, in Raft term %d; a copy of "
+                "the old volume is in %s",
                 *(created.cluster, created.term, copy),
             )
 

@@ -106,13 +106,16 @@ class Shutdown:
             try:
                 await self._application.shut_down()
             except Exception:  # leadership must be transferred even if a hook fails
-                log.exception("could not stop the application")
+                log.exception("unexpected error while stopping the application; continuing to shut down")
         successor = await self._transfer_leadership()
         if self._pods is not None:
             try:
                 await self._pods.release_routes()
             except Exception:  # the next leader will remove the label, and this member must still forward requests
-                log.exception("could not remove this pod's leader label or its address in the direct route")
+                log.exception(
+                    "unexpected error while removing this pod's leader label or its address in the direct route; "
+                    "continuing to shut down"
+                )
             if successor is not None:
                 await self._wait_for_routes(self._pods, successor)
         await self._sleep(self._timeouts.settle)
@@ -146,7 +149,11 @@ class Shutdown:
                             target, self._timeouts.transfer, cause=TransferCause.SHUTDOWN
                         )
                     except (InvalidTransferTarget, TransferFailed) as error:
-                        log.info("could not transfer leadership before shutting down: %s", error)
+                        log.info(
+                            "an attempt to transfer leadership before shutting down failed: %s; retrying if another "
+                            "member is connected",
+                            error,
+                        )
                         target = None
                         if not _connected_others(self._node.status()):
                             return None
@@ -158,7 +165,8 @@ class Shutdown:
             pass
         except TimeoutError:
             log.warning(
-                "the leadership transfer timed out; the other members must elect a leader after this agent exits"
+                "the leadership transfer timed out; continuing to shut down, after which the other members must elect "
+                "a leader"
             )
         return None
 

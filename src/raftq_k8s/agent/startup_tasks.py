@@ -93,8 +93,8 @@ async def run_startup_tasks(data: Path, has_leader: HasLeader) -> None:
         return
     if not await may_be_archived(fenced, has_leader):
         log.warning(
-            "this member cannot rejoin yet, because its volume is an outdated copy; once cluster %s has a leader "
-            "with a quorum, the member can archive the volume and rejoin",
+            "this member cannot rejoin yet, because its volume is an outdated copy; once cluster %s has a leader with "
+            "a quorum, the agent automatically archives the volume and rejoins",
             fenced.cluster,
         )
         return
@@ -103,8 +103,8 @@ async def run_startup_tasks(data: Path, has_leader: HasLeader) -> None:
     if fenced.kind == "removed":
         _delete_earlier_archives(folder)
     log.warning(
-        "the cluster no longer accepts this member's volume (reason: %s); archived it in %s, and rejoining with an "
-        "empty volume",
+        "the cluster no longer accepts this member's volume (reason: %s); the agent has archived it in %s, and will "
+        "rejoin with an empty volume",
         fenced.kind,
         folder,
     )
@@ -136,7 +136,8 @@ async def watch_fencing(
         await asyncio.to_thread(write_fenced_volume, data, fenced)
     except OSError as error:  # the next process learns it again from its peers
         log.warning(
-            "cannot record on disk that the cluster no longer accepts this member's volume (reason: %s): %s",
+            "the cluster no longer accepts this member's volume (reason: %s), and the agent cannot save this fact to "
+            "disk: %s",
             fenced.kind,
             error,
         )

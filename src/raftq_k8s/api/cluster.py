@@ -148,7 +148,7 @@ class ClusterApi:
     async def get_leader(self, request: web.BaseRequest) -> web.StreamResponse:
         status = self._raftq.status()
         if status.leader is None:
-            raise no_leader("no leader is known; nothing was done")
+            raise no_leader("this member does not currently know of a leader: retry later; nothing was done")
         return web.Response(body=encode_leader(status), headers={hdrs.CONTENT_TYPE: JSON})
 
     async def get_cluster(self, request: web.BaseRequest) -> web.StreamResponse:
@@ -187,7 +187,7 @@ class ClusterApi:
         for member in self._raftq.members.statuses():
             if member.name == name and incarnation in (None, member.incarnation):
                 return Member(name, Incarnation(member.incarnation))
-        described = name if incarnation is None else f"{name} ({incarnation})"
+        described = name if incarnation is None else f"{name} with incarnation (volume ID) {incarnation}"
         raise Problem(404, "no-such-member", "No such member", f"{described[:300]} is not a member of this cluster")
 
     async def _change(self, change: RemoveMember | PromoteLearner) -> web.StreamResponse:

@@ -64,7 +64,7 @@ class Readiness:
                 "restart the agent"
             )
         if self._raftq.failure.done():
-            return "this member has failed, and its process is about to exit"
+            return "this member has stopped working after an error: see the agent's log for the cause"
         ready_leaders = next((each for each in self._lists if each), ()) if self._lists else None
         return unready_reason(self._raftq.status(), ready_leaders)
 
@@ -85,7 +85,7 @@ class Readiness:
         status = self._raftq.status()
         self._report_other_clusters(status)
         if status.cluster is None or status.leaderless_ms < _REPORT_AFTER_MS:
-            self._loop.resolved("leader found")
+            self._loop.resolved("this member has found a leader")
             return
         self._loop.report(f"no leader: {_describe_connections(status)}")
         is_early = status.leaderless_ms < READY_WITHOUT_LEADER_MS - _LISTS * _CHECK_INTERVAL_S * 1000
@@ -94,7 +94,11 @@ class Readiness:
         try:
             self._lists.appendleft(await self._list_ready_leaders())
         except KubeError as error:
-            self._loop.report("cannot check whether another pod is the leader", error, source="API")
+            self._loop.report(
+                "an attempt to ask the Kubernetes API whether another pod is the leader failed, and will be repeated",
+                error,
+                source="API",
+            )
         else:
             self._loop.resolved(source="API")
 
@@ -128,7 +132,10 @@ def unready_reason(status: NodeStatus, ready_leaders: tuple[str, ...] | None) ->
     if status.caught_up:
         return None
     if status.leader is not None:
-        return f"catching up with {status.leader}: applied {status.applied_index} of {status.commit_index} entries"
+        return (
+            f"catching up with the leader {status.leader}: this member has applied {status.applied_index} of "
+            f"{status.commit_index} Raft log entries"
+        )
     if status.other_clusters:
         return f"{describe_other_clusters(status)}: {OTHER_CLUSTERS_ADVICE}"
     problem = f"no leader for {status.leaderless_ms / 1000:.0f} s: {_describe_connections(status)}"

@@ -213,7 +213,7 @@ class HttpApi:
         except Exception as error:
             problem = from_error(error)
             if problem.status == HTTPStatus.INTERNAL_SERVER_ERROR:
-                log.exception("%s %s failed", request.method, request.rel_url.raw_path)
+                log.exception("%s %s failed with an unexpected error", request.method, request.rel_url.raw_path)
             response = self._respond(problem)
         response.headers[hdrs.SERVER] = SERVER
         if request.method in _READS:

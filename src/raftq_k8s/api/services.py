@@ -49,8 +49,8 @@ class ServiceApi:
             raise Problem(409, "move-refused", "Move refused", f"{error}; nothing was done") from None
         except TimeoutError:
             detail = (
-                f"the leader Service {controller.name} did not switch to the new pod within {self._timeout_s:g} s, "
-                "but may still do so: run raftq services to see its active pod"
+                f"the leader Service {controller.name} did not switch to the new pod within {self._timeout_s:g} s, but "
+                "may still do so: to see its active pod, run raftq --namespace AGENTS_NAMESPACE services"
             )
             raise Problem(504, "outcome-unknown", "Outcome unknown", detail, members={"outcome": "unknown"}) from None
         return json_response({"leader": pod})
