@@ -108,7 +108,7 @@ def bench(
     if beside not in ("all", "none"):
         print(
             "raftq: --beside is ignored with --server; to compare raftq with other systems, run python -m "
-            f"benchmarks --peers {beside}",
+            f"benchmarks --peers {beside} in a clone of the raftq repository",
             file=sys.stderr,
         )
     wanted = workloads or list(get_args(Workload))

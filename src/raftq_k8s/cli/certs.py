@@ -72,7 +72,9 @@ def certs(
     except CertificateError as error:
         raise typer.Exit(fail(str(error), Exit.FAILURE)) from None
     except OSError as error:
-        raise typer.Exit(fail(f"{error.filename}: {error.strerror}", Exit.FAILURE)) from None
+        raise typer.Exit(
+            fail(f"cannot create the certificates: {error.filename}: {error.strerror}", Exit.FAILURE)
+        ) from None
     lines = [f" CA         {folder / 'ca.crt'}; keep {folder / 'ca.key'} secret, because it signs member certificates"]
     lines += [f" member     {each}/{{tls.crt,tls.key,ca.crt}}, valid for {days} days" for each in created]
     first = created[0]

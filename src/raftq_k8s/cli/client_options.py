@@ -224,7 +224,10 @@ def _fail_with(error: ClientError) -> int:
     """Print a client error, and return the matching exit code. For common errors, add advice on how to fix them."""
     match error:
         case errors.Unreachable(response_timed_out=True):
-            return fail(f"{error}; the cluster may have no leader, so run raftq doctor", Exit.UNAVAILABLE)
+            return fail(
+                f"{error}; the cluster may have no leader, so run raftq doctor with the same connection options",
+                Exit.UNAVAILABLE,
+            )
         case errors.Unreachable():
             advice = " (set the address with --server URL or RAFTQ_SERVER, or on Kubernetes use raftq --namespace NAME)"
             return fail(f"{error}{advice if _remote is None else ''}", Exit.UNAVAILABLE)

@@ -141,7 +141,8 @@ async def pause(
     print_result(
         as_json,
         {"paused": reason},
-        "paused automatic leadership transfers, promotions and removals until you run raftq resume",
+        "paused automatic leadership transfers, promotions and removals until you run raftq resume with the same "
+        "connection options",
     )
 
 
@@ -150,7 +151,7 @@ async def pause(
 async def resume(client: Client, as_json: bool) -> None:
     """Resume automatic leadership transfers, promotions and member removals after a pause."""
     await client.resume()
-    print_result(as_json, {"paused": None}, "resumed")
+    print_result(as_json, {"paused": None}, "resumed automatic leadership transfers, promotions and removals")
 
 
 _RECOVER_CONSEQUENCE = """This agent will become the only member of a new cluster, with the data it has now.
@@ -197,7 +198,9 @@ async def recover(
     before = await client.status()
     if cluster is not None and before.cluster != cluster:
         return fail(
-            f"cannot recover: {before.member} belongs to cluster {before.cluster}, not to {cluster}", Exit.FAILURE
+            f"cannot recover cluster {cluster}: {before.member} is not one of its members (the agent's cluster ID: "
+            f"{before.cluster or 'none'}); check the ID and --server",
+            Exit.FAILURE,
         )
     consequence = _JOIN_CONSEQUENCE if join else _RECOVER_CONSEQUENCE
     if (refused := confirm(_facts(before), consequence, is_confirmed=yes)) is not None:
@@ -206,14 +209,18 @@ async def recover(
         new = await client.recover(cluster)
         after = await _wait_for(client, lambda status: status.cluster == new and status.established)
         unfinished = (
-            f"{before.member} is starting the new cluster {new}, but is not its leader yet; check the agent's log"
+            f"{before.member} accepted the request, but has not confirmed within {_RESTART_TIMEOUT_S:g} s that it is "
+            f"the leader of the new cluster {new}; check the agent's log"
         )
         done = f"{before.member} is now the leader and only member of the new cluster {new}"
     else:
         new = str(join)
         await client.join(new)
         after = await _wait_for(client, lambda status: status.cluster == new)
-        unfinished = f"{before.member} is not a member of cluster {new} yet; run raftq status to see why"
+        unfinished = (
+            f"{before.member} accepted the request, but has not confirmed within {_RESTART_TIMEOUT_S:g} s that it has "
+            f"joined cluster {new}; to see why, run raftq status with the same connection options"
+        )
         done = f"{before.member} has joined cluster {new}"
     if after is None:
         return fail(unfinished, Exit.OUTCOME_UNKNOWN)
@@ -226,7 +233,8 @@ def _facts(status: AgentStatus) -> tuple[str, str]:
     no_leader = f"no leader for {format_seconds(status.leaderless_ms / 1000)}"
     leader = no_leader if status.leader is None else f"leader {status.leader}"
     return (
-        f"{status.member} of cluster {status.cluster}, term {status.term}, last index {status.last_index}; {leader}",
+        f"agent: {status.member}; cluster: {status.cluster or 'none'}; Raft term: {status.term}; "
+        f"last log index: {status.last_index}; {leader}",
         f"voters: {', '.join(status.voters) or 'none'}; connected: {', '.join(status.connected) or 'none'}",
     )
 

@@ -213,7 +213,7 @@ async def _play(state: DemoState, settle_s: float, *, print_events: bool = False
             await asyncio.sleep(settle_s)
             kill = await _kill_leader(state)
             if print_events:
-                event = f"{kill.victim} killed in term {kill.term}: {kill.successor} became the leader"
+                event = f"{kill.victim} was killed in term {kill.term}: {kill.successor} became the leader"
                 print(f"{number:3d}  {event}, next put acknowledged after {kill.failover_s:.3f} s", flush=True)
         state.activity = "writing"
         await asyncio.sleep(settle_s)
@@ -257,7 +257,7 @@ async def _fail_over_endlessly(cluster: LocalCluster) -> NoReturn:
                 print(f"{leader.name} transferred leadership to {(await cluster.leader()).name}", flush=True)
                 continue
             await leader.kill()
-            print(f"{leader.name} killed: {(await cluster.leader()).name} became the leader", flush=True)
+            print(f"{leader.name} was killed: {(await cluster.leader()).name} became the leader", flush=True)
             await asyncio.sleep(_PAGE_AWAY_S)
             leader.start()
             await cluster.all_ready()

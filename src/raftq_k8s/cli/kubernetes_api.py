@@ -65,7 +65,7 @@ class KubernetesApi:
             if self._tls_server_name:
                 raise KubernetesError(
                     "the kubeconfig's tls-server-name is not supported with a SOCKS proxy; instead, run kubectl "
-                    "port-forward and use --server"
+                    "port-forward to an agent pod, and pass the local address to --server"
                 )
             import aiohttp_socks  # installed by the pip extra `kubectl`
 
@@ -217,7 +217,10 @@ class KubernetesApi:
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise KubernetesError(f"{self._server} did not return a Kubernetes API response") from error
         if expected is not None and response.status != expected:
-            raise _error(response.status, answer.get("message") or f"{path}: status {response.status}")
+            raise _error(
+                response.status,
+                answer.get("message") or f"the Kubernetes API returned status {response.status} for {path}",
+            )
         return answer
 
     def _url(self, path: str, query: Mapping[str, str | Sequence[str]] | None) -> URL:

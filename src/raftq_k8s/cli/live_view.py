@@ -65,7 +65,7 @@ class LiveView(NamedTuple, Generic[_View]):
                 previous = current
                 now = time.strftime("%Y-%m-%d %H:%M:%S")
                 if isinstance(seen, ClientError):
-                    print(f"{now} {seen}", flush=True)
+                    print(f"{now} {seen}; retrying", flush=True)
                 else:
                     print(now, end="", flush=True)  # the view starts with an empty line, which ends this one
                     show(self.draw(seen))
@@ -78,7 +78,9 @@ class LiveView(NamedTuple, Generic[_View]):
             async for seen in self._refreshed():
                 if isinstance(seen, ClientError):
                     silence = format_seconds(time.monotonic() - seen_at)
-                    live.update(Group(*last, Text(f" no response for {silence}: {seen}\n", style="red")), refresh=True)
+                    live.update(
+                        Group(*last, Text(f" not updated for {silence}: {seen}; retrying\n", style="red")), refresh=True
+                    )
                 else:
                     last, seen_at = [self.draw(seen)], time.monotonic()
                     live.update(last[0], refresh=True)

@@ -129,11 +129,14 @@ def log_event(event: ProxyEvent) -> None:
         case Listening(host, port, to_port):
             log.info("forwarding %s:%d to port %d of the leader", host, port, to_port)
         case LeaderChanged(host, port, 0):
-            log.info("leader: %s:%d", host, port)
+            log.info("the leader is now %s:%d", host, port)
         case LeaderChanged(host, port, ended):
-            log.info("leader: %s:%d; closed %d connection(s) to the previous leader", host, port, ended)
+            log.info("the leader is now %s:%d; closed %d connection(s) to the previous leader", host, port, ended)
         case LeaderUnknown(reason):
-            log.warning("leader unknown: %s", reason)
+            log.warning(
+                "cannot get the current leader from the agents: %s; retrying, and using the last known leader, if any",
+                reason,
+            )
         case ClientConnected() | ClientDisconnected():
             pass
 

@@ -100,7 +100,7 @@ def report(
     try:
         collected = asyncio.run(collect(server, token_file))
     except KeyboardInterrupt:
-        raise typer.Exit(fail("interrupted", Exit.INTERRUPTED)) from None
+        raise typer.Exit(fail("interrupted; no report was written", Exit.INTERRUPTED)) from None
     except TokenUnreadable as error:
         raise typer.Exit(fail(str(error), Exit.USAGE)) from None
     archive = pack(name, collected, find_secrets(token_file))
@@ -115,7 +115,8 @@ def report(
         print(f"{target}: {format_bytes(len(archive))}. It contains names and addresses, so review it before sharing")
     if not any(path.startswith(_MEMBERS) for path in collected):
         message = (
-            "no member responded, so the report is incomplete (see its README.txt); set --server or run raftq doctor"
+            "no member responded, so the report is incomplete (see its README.txt and doctor.txt); set the address "
+            "with --server URL, or on Kubernetes run raftq --namespace AGENTS_NAMESPACE report"
         )
         raise typer.Exit(fail(message, Exit.UNAVAILABLE))
 
@@ -182,7 +183,8 @@ Collected by raftq {release()} ({system})
 No response from:
 {"".join(f"  {each}{chr(10)}" for each in missing) or "  (all members responded)" + chr(10)}
 Omitted: the replicated document, tokens, keys, passwords, commands, and the path and query of URLs.
-Logs of exited processes are not included. If an agent crashed, add the output of: kubectl logs --previous POD
+Logs of exited processes are not included. If an agent crashed, add the output of:
+  kubectl --namespace NAMESPACE logs --previous POD --container agent
 """
 
 

@@ -133,7 +133,10 @@ def create(
     except (KubernetesError, InvalidService) as error:
         raise typer.Exit(fail(str(error), Exit.FAILURE)) from None
     if apply:
-        text = f"created {created['metadata']['name']}; run raftq services to see its active pod"
+        text = (
+            f"created the Service {created['metadata']['name']}; to see its active pod, "
+            "run raftq --namespace AGENTS_NAMESPACE services"
+        )
     else:
         import yaml
 

@@ -80,7 +80,9 @@ def _draw_parts(view: ClusterView) -> Iterable[RenderableType]:
     yield _title(view)
     if view.paused is not None:
         reason = f": {view.paused}" if view.paused else ""
-        yield Text(f"paused{reason} (run raftq resume to end the pause)", style="yellow")
+        yield Text(
+            f"paused{reason} (to end the pause, run raftq resume with the same connection options)", style="yellow"
+        )
     if view.waiting_for is not None:
         yield Text(f"{view.asked}: {view.waiting_for}", style="yellow")
     slow = {member.name: member.slow_sync_ms for member in view.members if member.slow_sync_ms}

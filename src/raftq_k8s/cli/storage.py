@@ -118,7 +118,9 @@ def show(
 def _read_volume(directory: Path) -> _Contents:
     report = inspect_volume(directory)
     if not report.sound:
-        raise VolumeUnusable(f"the volume is damaged: {report.problems[0]}; run raftq storage check for details")
+        raise VolumeUnusable(
+            f"the volume is damaged: {report.problems[0]}; for details, run raftq storage check {directory}"
+        )
     if report.member is None or report.cluster is None or report.term is None:
         raise VolumeUnusable("the volume has no data to show, because its member has not joined a cluster yet")
     with copied_volume(directory) as copy, closing(SqliteVolume(copy, report.member, reserve_bytes=0)) as volume:
