@@ -65,7 +65,7 @@ class LiveView(NamedTuple, Generic[_View]):
                 previous = current
                 now = time.strftime("%Y-%m-%d %H:%M:%S")
                 if isinstance(seen, ClientError):
-                    print(f"{now} {seen}; retrying", flush=True)
+                    print(f"{now} {seen}", flush=True)
                 else:
                     print(now, end="", flush=True)  # the view starts with an empty line, which ends this one
                     show(self.draw(seen))
