@@ -219,7 +219,7 @@ class EventBusTransport:
         if rejection is not None and self._receiver is not None:
             self._receiver.rejected_by(sender, rejection)
         if rejection is not None and rejection != peer.rejection:
-            self._log(f"{sender.member} rejected this node: {rejection.reason}")
+            self._log(f"{sender.member} rejected the handshake of this member: {rejection.reason}")
         peer.rejection = rejection
         peer.accepts_us = rejection is None
 

@@ -134,12 +134,12 @@ class Bootstrap:
                 self._decide_without_external_record()
             return None
         if not record.is_valid or record.cluster != identity.cluster:
-            return Rejection("malformed", f"the bootstrap record of {name} is invalid")
+            return Rejection("malformed", f"{name} sent an invalid initial cluster configuration (bootstrap record)")
         if self._rule.only_cluster not in (None, record.cluster):
             return Rejection(
                 "other-cluster",
                 f"{name} is in cluster {record.cluster}, but {self._identity.member} may only join "
-                f"{self._rule.only_cluster}",
+                f"cluster {self._rule.only_cluster}",
             )
         self._blank.pop(name, None)
         if record.includes(self._identity.member, self._identity.incarnation):
@@ -228,11 +228,12 @@ class Bootstrap:
     @property
     def _waiting_for_bootstrap(self) -> str:
         if self.proposal is not None:
-            return "waiting for the new cluster's bootstrap record to be saved in its ConfigMap"
+            return "waiting for the new cluster's ID and initial members to be saved in the bootstrap ConfigMap"
         if self._rule.proposer == self._identity.member:
             return f"waiting for {', '.join(self._missing)} to connect before bootstrapping a cluster"
         return (
-            f"waiting to receive the bootstrap record from {self._rule.proposer or 'a member of an existing cluster'}"
+            "waiting to receive the bootstrap record (the cluster's ID and initial members) from "
+            f"{self._rule.proposer or 'a member of an existing cluster'}"
         )
 
 

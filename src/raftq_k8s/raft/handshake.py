@@ -131,7 +131,8 @@ def _rejection_reason(state: RaftState, hello: Hello) -> Rejection | None:
         )
     if identity.cluster not in (None, me.cluster):
         return Rejection(
-            "other-cluster", f"{name} belongs to cluster {identity.cluster}, but {me.member} belongs to {me.cluster}"
+            "other-cluster",
+            f"{name} belongs to cluster {identity.cluster}, but {me.member} belongs to cluster {me.cluster}",
         )
     versions = VersionRange(hello.protocol_min, hello.protocol_max)
     if versions.newest < committed.cluster_version or not state.config.supported_versions.overlaps(versions):
@@ -154,14 +155,16 @@ def _no_common_version(state: RaftState, hello: Hello, version: int) -> Rejectio
     own = state.config.supported_versions
     return Rejection(
         "version",
-        f"upgrade one version at a time: {hello.identity.member} supports protocol {hello.protocol_min} to "
-        f"{hello.protocol_max}, {state.me} supports {own.oldest} to {own.newest} (the cluster uses {version})",
+        f"{hello.identity.member} runs an incompatible raftq version; upgrade the older members, one version at a time "
+        f"({hello.identity.member} supports protocol versions {hello.protocol_min} to {hello.protocol_max}, "
+        f"{state.me} supports {own.oldest} to {own.newest}, and the cluster uses {version})",
     )
 
 
 def _name_conflict(name: MemberId) -> Rejection:
     return Rejection(
-        "name-conflict", f"another {name} is connected with a different volume; check for duplicate member names"
+        "name-conflict",
+        f"another agent named {name} is connected with a different volume; give each member a unique name",
     )
 
 
@@ -173,8 +176,9 @@ def _stale_process(state: RaftState, identity: Identity) -> Rejection | None:
         return None
     return Rejection(
         "stale-process",
-        "a newer process has opened the same volume; stop one of the two, or empty the volume if it is an old copy "
-        f"({identity.member} has generation {identity.generation}, the other process {latest.generation})",
+        "another process has used the same volume; stop one of the two, or empty the volume if it is an old copy "
+        f"(the volume's start counter is {identity.generation} for {identity.member}, and was {latest.generation} "
+        "for the other process)",
     )
 
 

@@ -124,7 +124,7 @@ class JoinClient:
             )
         me = self._identity
         return (
-            f"waiting to be added to cluster {clusters[0]} as {me.member} (incarnation {me.incarnation}); "
+            f"waiting to be added to cluster {clusters[0]} as {me.member} (volume ID {me.incarnation}); "
             f"{self._answer or 'no response from the leader yet'}"
         )
 
@@ -151,14 +151,14 @@ def _add_or_replace(state: RaftState, leader: Leader, member: Member, now: Insta
         previous = state.configuration.incarnations.get(member.name)
         if previous is not None and state.paused:
             return (
-                f"{member.name} cannot rejoin with a new volume while the cluster is paused; run raftq resume to let "
-                f"it replace its previous incarnation ({previous})"
+                f"{member.name} cannot rejoin with a new volume while the cluster is paused (its previous volume had "
+                f"the ID {previous}); to end the pause, run raftq --namespace AGENTS_NAMESPACE resume"
             )
         silence = state.config.replace_incarnation_after
         if previous is not None and now < leader.catch_up_rounds[member.name].last_heard_at + silence:
             return (
-                f"{member.name} cannot rejoin with a new volume yet: its previous incarnation ({previous}) must first "
-                f"be silent for {silence:g} ms"
+                f"{member.name} cannot rejoin with a new volume yet: the leader first waits until it has not heard "
+                f"from the member with the previous volume (ID {previous}) for {silence:g} ms"
             )
         change = membership.AddLearner(member) if previous is None else membership.ReplaceIncarnation(member)
         if (rejection := _try_change(state, leader, change, now)) is not None:

@@ -177,14 +177,14 @@ def apply_change(membership: Membership, change: ConfigurationChange) -> Members
         case AddLearner(member):
             _check_new_member(membership, member)
             if (other := membership.incarnation_of(member.name)) is not None:
-                raise ChangeRejected(f"cannot add {member.name}: it is already a member (incarnation {other})")
+                raise ChangeRejected(f"cannot add {member.name}: it is already a member (volume ID {other})")
             return _check_member_limit(
                 msgspec.structs.replace(membership, learners=_added(membership.learners, member))
             )
         case PromoteLearner(member):
             if member not in membership.learners:
                 raise ChangeRejected(
-                    f"cannot promote {member.name} (incarnation {member.incarnation}): it is not a learner of this "
+                    f"cannot promote {member.name} (volume ID {member.incarnation}): it is not a learner of this "
                     "cluster"
                 )
             return msgspec.structs.replace(
@@ -195,8 +195,7 @@ def apply_change(membership: Membership, change: ConfigurationChange) -> Members
         case RemoveMember(member):
             if member not in membership.members:
                 raise ChangeRejected(
-                    f"cannot remove {member.name} (incarnation {member.incarnation}): it is not a member of this "
-                    "cluster"
+                    f"cannot remove {member.name} (volume ID {member.incarnation}): it is not a member of this cluster"
                 )
             return _without_member(membership, member)
         case ReplaceIncarnation(member):
@@ -237,11 +236,11 @@ def add_tombstones(tombstones: tuple[Member, ...], removed: tuple[Member, ...]) 
 def _check_new_member(membership: Membership, member: Member) -> None:
     if not (0 < len(member.name) <= MAX_NAME_LENGTH and 0 < len(member.incarnation) <= MAX_NAME_LENGTH):
         raise ChangeRejected(
-            f"cannot add the member: its name and its incarnation must each have 1 to {MAX_NAME_LENGTH} characters"
+            f"cannot add the member: its name and its volume ID must each have 1 to {MAX_NAME_LENGTH} characters"
         )
     if member in membership.tombstones:
         raise ChangeRejected(
-            f"{member.name} (incarnation {member.incarnation}) was removed and cannot rejoin with the same volume"
+            f"{member.name} (volume ID {member.incarnation}) was removed and cannot rejoin with the same volume"
         )
 
 
@@ -264,10 +263,10 @@ def _joint_configuration(membership: Membership, voters: tuple[Member, ...]) -> 
         if membership.incarnation_of(voter.name) not in (None, voter.incarnation):
             raise ChangeRejected(
                 f"cannot make {voter.name} a voter: the cluster has a member with that name and a different "
-                "incarnation; replace that member first"
+                "volume; replace that member first"
             )
     if len({voter.name for voter in incoming}) != len(incoming) or not incoming:
-        raise ChangeRejected("the list of voters must not be empty, and each name in it must have only one incarnation")
+        raise ChangeRejected("the list of voters must not be empty, or contain the same name with different volumes")
     if incoming == membership.voters:
         raise ChangeRejected("cannot replace the voters: the new list is the same as the current one")
     learners = _sorted_members(set(membership.learners) - set(incoming))

@@ -88,7 +88,7 @@ def open_question(state: RaftState) -> str | None:
             return (
                 f"{name} has replaced this cluster ({mine}) with cluster {theirs}, by a recovery or from a backup. To "
                 "join the new cluster, restart this member with an empty volume, or run: raftq recover --join "
-                f"{theirs}"
+                f"{theirs} --server URL_OF_THIS_MEMBER"
             )
     return (
         f"the new cluster {mine} is looking for peers before it elects a leader"

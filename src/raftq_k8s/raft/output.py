@@ -230,7 +230,8 @@ class Outbox:
         """Record that all writes up to `receipt` are synced. Raises `ValueError` if the receipt was never issued."""
         if receipt > self._last_receipt:
             raise ValueError(
-                f"cannot mark write {receipt} as synced: the last write that was issued is {self._last_receipt}"
+                f"internal error: cannot mark write {receipt} as synced, because the last write that was issued is "
+                f"{self._last_receipt}"
             )
         self.persisted = max(self.persisted, receipt)
         if self._under_way and self._under_way[0][0] <= receipt:

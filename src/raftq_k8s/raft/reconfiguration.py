@@ -38,7 +38,9 @@ def propose_change(state: RaftState, leader: Leader, change: membership.Configur
         if not (state.configuration.includes(member) or _supports_cluster_version(state, member)):
             version = after.membership.cluster_version
             raise ChangeRejected(
-                f"cannot add {member.name}: it has not confirmed that it supports cluster version {version}"
+                f"cannot add {member.name}: it has not connected to the leader, or its raftq version is too old for "
+                f"this cluster, which uses protocol version {version}; check that it is running, and upgrade it if "
+                "necessary"
             )
     if isinstance(change, membership.PromoteLearner) and not has_caught_up(state, leader, change.member.name, now):
         raise ChangeRejected(f"cannot promote {change.member.name}: it has not caught up with the leader's log yet")
@@ -176,8 +178,8 @@ def _on_configuration_committed(state: RaftState, configuration: Configuration, 
 def unsupported_version(state: RaftState, member: MemberId, version: int) -> Rejection:
     return Rejection(
         "version",
-        f"upgrade raftq on {member}: it does not support cluster version {version} (required by cluster "
-        f"{state.identity.cluster})",
+        f"the raftq version of {member} is too old for this cluster; upgrade it (cluster {state.identity.cluster} "
+        f"requires protocol version {version})",
     )
 
 

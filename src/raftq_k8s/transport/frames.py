@@ -71,8 +71,9 @@ def check_protocol_version(theirs: Hello, mine: Hello) -> Rejection | None:
         return None
     return Rejection(
         "version",
-        f"upgrade one version at a time: {theirs.identity.member} supports protocol {theirs.protocol_min} to "
-        f"{theirs.protocol_max}, and {mine.identity.member} {mine.protocol_min} to {mine.protocol_max}",
+        "the two members run incompatible raftq versions; upgrade the older member, one version at a time "
+        f"({theirs.identity.member} supports protocol versions {theirs.protocol_min} to {theirs.protocol_max}, and "
+        f"{mine.identity.member} supports {mine.protocol_min} to {mine.protocol_max})",
     )
 
 

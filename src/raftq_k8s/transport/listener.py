@@ -236,7 +236,7 @@ class PeerListener:
         """
         self._handshakes.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
-            logger.error("the TLS handshake of an incoming peer connection failed unexpectedly", exc_info=error)
+            logger.error("unexpected error during the TLS handshake of an incoming peer connection", exc_info=error)
 
     async def close(self) -> None:
         """Stop listening and close all connections."""

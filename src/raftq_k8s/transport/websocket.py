@@ -295,7 +295,9 @@ class WebsocketTransport:
             async with asyncio.timeout(DIAL_TIMEOUT_S):
                 response = await self._open_websocket(session, member, address, challenge)
         except aiohttp.ClientSSLError as error:
-            self._authentication_failed("tls-dialed", f"{member} at {address.host}: {error}")
+            self._authentication_failed(
+                "tls-dialed", f"the TLS handshake with {member} at {address.host} failed: {error}"
+            )
             return None
         except aiohttp.WSServerHandshakeError as error:
             if error.status == web.HTTPUnauthorized.status_code:
@@ -309,7 +311,7 @@ class WebsocketTransport:
             logger.debug("cannot connect to %s at %s: %r", member, address, error)
             return None
         except Exception as error:  # a peer can trigger errors in aiohttp or the loop; they must not stop the node
-            self._unexpected_error(f"dialing {member} at {address.host}", error)
+            self._unexpected_error(f"connecting to {member} at {address.host}", error)
             return None
         websocket, peer = PeerWebSocket(response, self._task_done), self._peers[member]
         reason = "no hello message was received"
@@ -340,7 +342,7 @@ class WebsocketTransport:
         except (ConnectionError, TimeoutError):
             pass
         except Exception as error:  # the peer may have caused it, so it must not stop the node
-            self._unexpected_error(f"the handshake with {member} at {address.host}", error)
+            self._unexpected_error(f"performing the handshake with {member} at {address.host}", error)
         except asyncio.CancelledError:
             self._close_soon(websocket, CloseCode.GOING_AWAY, "closing this connection, because it is no longer needed")
             raise
@@ -402,7 +404,7 @@ class WebsocketTransport:
         except ConnectionError:
             return False
         except Exception as error:  # any client can cause this, so it must not stop the node
-            self._unexpected_error(f"the authentication of {request.remote}", error)
+            self._unexpected_error(f"authenticating the client at {request.remote}", error)
             return False
         return True
 
@@ -546,12 +548,12 @@ class WebsocketTransport:
 
     @property
     def _node(self) -> Receiver:
-        assert self._receiver is not None, "start() must be called first"
+        assert self._receiver is not None, "internal error: the transport was used before start() was called"
         return self._receiver
 
     def _count_invalid(self, kind: str) -> None:
         self.invalid_frames[kind] += 1
-        logger.debug("closed an invalid peer connection: %s", kind)
+        logger.debug("a peer connection failed and was closed (cause: %s)", kind)
 
     def _authentication_failed(self, kind: str, reason: str) -> None:
         """Count and log a failed authentication. Each `kind` of failure is logged at most once a minute."""
@@ -567,7 +569,7 @@ class WebsocketTransport:
         The error is not raised, because any client could otherwise stop the node.
         """
         self._count_invalid("failed")
-        logger.error("%s failed", action, exc_info=error)
+        logger.error("unexpected error while %s; giving up this connection", action, exc_info=error)
 
     def _rejected_by(self, by: Identity, rejection: Rejection) -> None:
         """Tell the Raft node that the peer `by` has rejected this member.
