@@ -207,7 +207,10 @@ class SidecarController:
             async with asyncio.timeout(self._timeouts.stop):
                 await self._application_stopped.wait()
         except TimeoutError:
-            log.warning("the application did not stop within application_stop_timeout_ms")
+            log.warning(
+                "the application did not stop within application_stop_timeout_ms; the agent continues without waiting "
+                "for it"
+            )
             return
         try:
             async with asyncio.timeout(_COMMIT_TIMEOUT_S):
@@ -233,7 +236,11 @@ class SidecarController:
 
     def application_exited(self, term: Term) -> None:
         """Record that the application has unexpectedly exited or lost its lease. It was started in `term`."""
-        log.warning("the application has exited or lost its lease unexpectedly (it was started in term %d)", term)
+        log.warning(
+            "the application that was started in Raft term %d has exited unexpectedly, or its application lease has "
+            "expired; if this member is still the leader, it will try to transfer leadership",
+            term,
+        )
         self._lease.start_failed(term)
         self._loop.wake()
 
@@ -340,7 +347,11 @@ class SidecarController:
             )
             log.info("transferred leadership to %s, because this member cannot run the application", successor)
         except (NotLeader, NotStarted, TransferFailed, InvalidTransferTarget) as error:
-            log.warning("this member cannot run the application, and could not transfer the leadership: %s", error)
+            log.warning(
+                "this member cannot run the application, and its attempt to transfer leadership failed: %s; if it "
+                "remains the leader, it will try to start the application again after a delay",
+                error,
+            )
             if self._lease.needs_new_term(term):
                 self._node.observe_term(Term(term + 1))
         self._lease.transfer_ended(self._clock())
@@ -368,7 +379,7 @@ class SidecarController:
         self._start_task = asyncio.create_task(self._start_hooks(self._notice("leader", raft.term), lease))
 
     async def _start_hooks(self, notice: RoleNotice, lease: Lease) -> None:
-        log.info("starting the application in term %d", notice.term)
+        log.info("starting the application, because this member is the leader in Raft term %d", notice.term)
         try:
             async with asyncio.timeout(self._timeouts.start):
                 await self._hooks.call(lambda hook: hook.start(notice, lease))
@@ -376,7 +387,7 @@ class SidecarController:
             self._lease.start_failed(notice.term)
         else:
             self._lease.promoted(notice.term)
-            log.info("the application serves as the leader in term %d", notice.term)
+            log.info("the application has started, and is serving as the leader in Raft term %d", notice.term)
         self._loop.wake()
 
     async def _stop(self, by: Instant) -> None:

@@ -336,8 +336,8 @@ class Elections:
             end = self._desk.end(raft, self._table, name, token, key_digest=key_digest, container=container)
         except ProofMissing:
             raise Refused(
-                "cannot record the program's exit, because the report does not come from the process or container "
-                "that holds this fencing token"
+                "rejected the request to record the singleton's exit: neither its `key` nor its `container` matches "
+                "the process that runs the singleton; send the values that were used in the `join` request"
             ) from None
         if end is not None:
             await self._commit(end)

@@ -98,7 +98,8 @@ def _describe_problem(
         return (
             f"{holder.pod} has not contacted the agents for {lost_ms / 1000:.0f} s, but its program may still be "
             "running because it uses --on-outage keep. When you are sure that it has stopped, let a standby start "
-            f"with: raftq elections release {name}"
+            f"by running raftq elections release {name} (with a kubeconfig, run raftq --namespace AGENTS_NAMESPACE "
+            f"elections release {name})"
         )
     return find_conflict(holder, waiting)
 

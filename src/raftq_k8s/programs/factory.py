@@ -103,7 +103,7 @@ def _check(options: SidecarOptions, minimum_election_timeout: Milliseconds) -> N
         raise InvalidSidecarOptions(
             f"application_stop_timeout_ms is {options.stop_timeout_ms:g}, but must be at least {minimum:g} (four "
             "times minimum_election_timeout_ms), because a leader may need one election timeout to notice that it "
-            "was replaced"
+            "was replaced, and the application must still have time to stop after that"
         )
     url = urlsplit(options.webhook)
     if options.webhook and (url.scheme not in ("http", "https") or not url.hostname):

@@ -35,7 +35,7 @@ class HookRunner:
             outcome = "done"
             self._loop.resolved(source=hook.name)
         except HookFailed as error:
-            self._loop.report(f"hook {hook.name} failed: {error}", source=hook.name)
+            self._loop.report(f'the application hook "{hook.name}" failed: {error}', source=hook.name)
             raise
         except asyncio.CancelledError:
             outcome = "killed"

@@ -230,7 +230,7 @@ class HttpHook(Hook):
         self._lease_until = lease.kill_at
         if self.claim is not None and self.claim.is_silent(boottime()):
             log.warning(
-                "the application has stopped polling /v1/application: the leadership will move to another member "
+                "the application has stopped polling /v1/application; this member will try to transfer leadership "
                 "once the application lease expires"
             )
             self._on_exit(lease.term)

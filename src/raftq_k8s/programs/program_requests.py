@@ -128,7 +128,10 @@ class ProgramRequests:
 
     async def _handle_state(self, state: Literal["promoted", "stopped"], term: Term | None, program: Program) -> None:
         if self._hook is None:
-            raise ReportRejected("this agent does not accept state reports: set application_status_source to put")
+            raise ReportRejected(
+                "this agent is not configured to accept `state` in PUT /v1/application: set application_status_source "
+                "to put"
+            )
         claim = self._claim
         is_other = claim is not None and not claim.belongs_to(program)
         if state == "stopped" and is_other and await self._record.release(program, has_stopped=True):
@@ -139,8 +142,9 @@ class ProgramRequests:
         has_ended = state == "stopped" and claim is not None and program.key != "" and claim.belongs_to(program)
         if term != now.term and not has_ended:
             raise ReportRejected(
-                f"cannot accept the application's status report for term {term}, because the application is not "
-                f"running in that term (application's current term: {now.term or 'none'})"
+                f"rejected the application's status report, because its `term` ({'missing' if term is None else term}) "
+                f"does not match the Raft term in which this agent started the application "
+                f"({now.term or 'not started'}); send the `term` that GET /v1/application returns"
             )
         if state == "promoted":
             if now.wanted != "running":
@@ -149,8 +153,8 @@ class ProgramRequests:
             self._hook.promoted(Term(now.term or NO_TERM))
         elif claim is not None and not claim.belongs_to(program):
             raise ReportRejected(
-                "cannot accept the exit report: no program is running, or the sender is not the program that this "
-                "agent allowed to run"
+                "rejected the request to record that the application has stopped: no program is running, or the "
+                "request does not come from the program that this agent allowed to run"
             )
         else:
             self._program_ended()

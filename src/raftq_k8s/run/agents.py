@@ -75,8 +75,8 @@ class Names:
                     raise
         elif self.is_urgent:
             raise OSError(
-                "the agent's IP address is not cached. raftq run does not wait for DNS lookups while the program is "
-                "running or during shutdown"
+                "the agent's IP address is not known yet, and raftq run does not wait for DNS lookups while the "
+                "program is running or during shutdown"
             )
         connected = socket.create_connection((host, port), _CONNECT_S)
         self._known[host] = connected.getpeername()[0]

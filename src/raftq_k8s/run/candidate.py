@@ -52,8 +52,9 @@ kubelet usually kills the process much earlier.
 """
 _KEEP_IS_UNKNOWN = "the agents' version does not support --on-outage keep: upgrade the agents, or remove the option"
 _REPORTS_ON = (
-    "cannot report the program's exit, because the Raft leader cannot be reached; retrying. If the report never "
-    "succeeds, run raftq elections release so that a standby can start"
+    "an attempt to tell the agents that the program has exited failed, because their leader cannot be reached; "
+    "retrying. If no attempt succeeds, let a standby start by running raftq elections release NAME (with a kubeconfig, "
+    "run raftq --namespace AGENTS_NAMESPACE elections release NAME)"
 )
 _SHORT_MS = 10_000.0
 """Run time in milliseconds below which a program's exit is logged with a troubleshooting hint."""
@@ -192,7 +193,7 @@ class RunCandidate:
             self._retry_at = boottime() + _RETRY_MS[min(self._failed_rounds, len(_RETRY_MS) - 1)]
             self._failed_rounds += 1
             if self._failed_rounds > _QUIET_ROUNDS:
-                self._log_problem(str(error))
+                self._log_problem(f"{error}; retrying")
             if self._is_urgent and (self._wrapper.keeps or not self._program_runs):
                 self._agents.search()  # without `keep`, the program stops soon, and a blocking lookup is safe then
             if self._wrapper.keeps and self._is_ending and not self._program_runs:
@@ -204,7 +205,7 @@ class RunCandidate:
             self._retry_at = boottime() + _RETRY_MS[-1]
             return
         is_unknown = self._wrapper.keeps and "stops_within_ms" in str(error)
-        self._log_problem(_KEEP_IS_UNKNOWN if is_unknown else str(error))
+        self._log_problem(_KEEP_IS_UNKNOWN if is_unknown else f"{error}; retrying")
         if self._agents.begins_round:
             self._retry_at = boottime() + _RETRY_MS[-1]
 
@@ -287,7 +288,7 @@ class RunCandidate:
         if has_exited or "error" in report:
             self._log_exit(report)
         if self._wrapper.is_wanted and not has_exited:
-            self._log("stopped the program because no agent renewed its lease in time")
+            self._log("stopped the program because no agent renewed its lease in time; rejoining the election")
         self._is_ending = self._is_ending or has_exited
         if self._is_ending:
             self._exit_code = report.get("exit", 0) or self._exit_code  # an unhealthy program's exit code 0 becomes 1

@@ -102,7 +102,7 @@ class ApplicationClient:
         except (OSError, http.client.HTTPException, ValueError) as error:
             reason = (error.strerror if isinstance(error, OSError) else None) or error
             kind = AgentEnded if isinstance(error, ConnectionRefusedError) else AgentUnavailable
-            raise kind(f"no response from the agent at {self._host}:{self._port}: {reason}") from error
+            raise kind(f"no response from the agent at {self._host}:{self._port}: {reason}; retrying") from error
         finally:
             connection.close()
 

@@ -77,7 +77,8 @@ _WENT_TO_BACKGROUND = (
 _WAS_KILLED = (
     "did not stop in time, and was killed together with all of its child processes. On SIGTERM it must stop its "
     "children and start no new ones. If it needs more time to shut down, increase --stop-timeout (with --election) "
-    "or application_stop_timeout_ms (without --election)"
+    "or application_stop_timeout_ms (without --election). If the agents were unreachable, --lease also limits the "
+    "time that a singleton has to stop"
 )
 
 

@@ -344,7 +344,7 @@ def test_refusal_is_logged_once_and_repeated_every_second(scene, capsys):
     made.agents.answers["join"] = RequestRefused("use another name")
     made.run(until=9500.0)
     assert made.sent("join") == [1000.0 * second for second in range(10)]
-    assert capsys.readouterr().err == "raftq run: use another name\n"
+    assert capsys.readouterr().err == "raftq run: use another name; retrying\n"
 
 
 def test_next_agent_is_asked_at_once_after_a_refusal(scene):
