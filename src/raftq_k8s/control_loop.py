@@ -118,5 +118,5 @@ async def run_with_restarts(name: str, run: Callable[[], Coroutine[Any, Any, Non
         try:
             await run()
         except Exception:
-            _log.exception("the %s controller failed; restarting it", name)
+            _log.exception("unexpected error in the controller '%s'; restarting that controller", name)
         await asyncio.sleep(_RESTART_DELAY_S)

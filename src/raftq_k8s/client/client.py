@@ -177,8 +177,8 @@ class Client(WriteMethods):
                 return leader
             if now() > deadline:
                 message = (
-                    f"cannot determine the current leader: {response.server} reports {leader.id}, but this client has "
-                    "already seen a newer Raft term"
+                    f"cannot determine the current leader: {response.server} reports {leader.id} as the leader, but "
+                    "that is out of date, because this client has already seen a newer Raft term; try again"
                 )
                 raise Unavailable(message, ProblemDetails(status=response.status))
             self._endpoints.report_failure(response.server)

@@ -75,21 +75,23 @@ class BearerToken:
         self._token = trim(source) if isinstance(source, str) else None
         if self._token is not None and not _is_token(self._token):
             raise ValueError("invalid API token: it must consist of visible ASCII characters, without spaces")
-        self._file = ReloadingFile("token", [source], lambda: _read_token(source)) if isinstance(source, Path) else None
+        self._file = (
+            ReloadingFile("API token", [source], lambda: _read_token(source)) if isinstance(source, Path) else None
+        )
 
     def headers(self) -> dict[str, str]:
         """Return the `Authorization` header, or no header if there is no token. Raises `TokenUnreadable`."""
         try:
             token = self._token if self._file is None else self._file.get()
         except UnusableFile as error:
-            raise TokenUnreadable(f"token file {error}") from None
+            raise TokenUnreadable(f"cannot load the API token: {error}") from None
         return {} if token is None else {"Authorization": f"Bearer {token}"}
 
 
 def _read_token(file: Path) -> str:
     words = read_text(file).split()
     if not words or not _is_token(words[0]):
-        raise ValueError("contains no token")
+        raise ValueError("the file contains no valid token")
     return words[0]
 
 

@@ -259,7 +259,9 @@ class RetryingTransport:
                 if only_leader and outcome.path == request.path and redirects < _MAX_REDIRECTS:
                     self.endpoints.leader = outcome.server
                     continue
-                outcome = NotExecuted(Unreachable(f"unexpected redirect from {server} to {outcome.server}"))
+                outcome = NotExecuted(
+                    Unreachable(f"cannot complete the request: unexpected redirect from {server} to {outcome.server}")
+                )
             match outcome:
                 case Succeeded(response):
                     return response

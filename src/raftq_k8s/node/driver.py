@@ -579,7 +579,7 @@ class Driver:
             case Bootstrap(record=None) as bootstrap:
                 return bootstrap.waiting_for
             case Bootstrap():
-                return "writing the cluster's initial configuration to the volume"
+                return "this member is still writing the cluster's initial configuration to its volume"
             case Consensus() as consensus:
                 if (fenced := consensus.state.fenced) is not None:
                     return f"this process no longer takes part in the cluster: {fenced.reason}"

@@ -469,7 +469,7 @@ class Raftq:
         self._running = running
 
     async def _open_volume(self, node: RaftNode, volume: Volume) -> Restored:
-        self._unstarted_status = NodeStatus(node.id, waiting_for="opening the volume")
+        self._unstarted_status = NodeStatus(node.id, waiting_for="this member is still opening its volume")
         opening = asyncio.create_task(asyncio.to_thread(volume.open))
         try:
             return await asyncio.shield(opening)
@@ -494,7 +494,9 @@ class Raftq:
 
     def _create_driver(self, node: RaftNode, restored: Restored, volume: Volume) -> Driver:
         if restored.member != node.id:
-            raise errors.BadMessage(f"cannot start node {node.id}: the volume belongs to {restored.member}")
+            raise errors.BadMessage(
+                f"cannot start node {node.id}: the volume belongs to {restored.member}; give each node its own volume"
+            )
         rule = self._bootstrap_rule
         if rule is None:
             present = (*(peer.id for peer in self.get_followers()), node.id) if self.options.bootstrap else ()
@@ -527,9 +529,9 @@ class Raftq:
 
     def _failed(self, error: BaseException) -> None:
         if not self.failure.done():
-            _log.error("this member cannot continue because of an error", exc_info=error)
+            _log.error("this member is stopping because of the following error", exc_info=error)
             self.failure.set_exception(error)
-            self._log(f"this member has stopped: {error}")
+            self._log(f"this member has stopped because of an error: {error}")
 
     def _log(self, message: str) -> None:
         self._event_bus.emit(RaftEvent.LOG, {"message": message})

@@ -109,7 +109,7 @@ class RunningNode:
             for token, outcome in self.driver.stop(self.clock()):
                 self._resolve(token, outcome)
         except Exception:  # after a failure of the driver; its callers get an outcome below
-            _log.exception("an unexpected error occurred while this node was stopping")
+            _log.exception("unexpected error while stopping this node; the shutdown continues")
         for proposal in self._submitted:
             self._resolve(proposal.token, ProposalRejected("no-leader"))
         for token, call in list(self._calls.items()):

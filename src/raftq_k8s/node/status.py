@@ -284,7 +284,7 @@ def describe_disk_full(is_full: bool, space: DiskSpace) -> str:
     if not is_full:
         return "disk has free space again: this member can store new writes"
     left = (
-        "only the emergency reserve is left"
+        "only the space that raftq reserves for emergencies is left"
         if space.is_full
         else f"the remaining {space.free_bytes:,} bytes leave too little room for the next snapshot"
     )
@@ -333,7 +333,7 @@ class SlowDisk:
         if not self._is_reported:
             return f"disk is fast again: no write to {self._volume} was slow in the last minute"
         return (
-            f"slow disk: a write to {self._volume} takes {self.sync_time:.0f} ms, which delays Raft elections and "
+            f"slow disk: a write to {self._volume} has taken {self.sync_time:.0f} ms, which delays Raft elections and "
             "client writes; check what else uses the disk, or move the volume to a faster disk"
         )
 

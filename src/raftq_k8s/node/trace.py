@@ -158,7 +158,7 @@ class TraceWriter:
                 self._give_up(error)
 
     def _give_up(self, error: OSError) -> None:
-        _log.warning("stopped recording the trace because its file cannot be written: %s", error)
+        _log.warning("stopped recording the debugging trace, because its file cannot be written: %s", error)
         self._file = None
 
 

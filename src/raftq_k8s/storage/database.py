@@ -374,9 +374,9 @@ class Database:
 
     def _raise_data_lost(self, watermark: DurablePosition, found: str) -> NoReturn:
         raise VolumeUnusable(
-            f"{self._path} has lost data: it had been written up to transaction {watermark.batch} (log index "
-            f"{watermark.last_index}), but {found}. The database may have been replaced by an older copy, or its -wal "
-            f"file may have been deleted. Put the missing files back, or {_ADVICE}"
+            f"{self._path} has lost data: raftq had saved {watermark.batch} database transactions (up to Raft log "
+            f"index {watermark.last_index}), but {found}. The database may have been replaced by an older copy, or its "
+            f"-wal file may have been deleted. Put the missing files back, or {_ADVICE}"
         )
 
 

@@ -110,7 +110,7 @@ def describe_loss(found: DurablePosition, watermark: DurablePosition) -> str | N
     watermark file. The description is meant for an error message.
     """
     if found.batch < watermark.batch:
-        return f"the database now ends at transaction {found.batch} (log index {found.last_index})"
+        return f"the database now ends at transaction {found.batch} (Raft log index {found.last_index})"
     if found.batch == watermark.batch and found != watermark:
         return f"the database now contains a different Raft log that ends at index {found.last_index}"
     return None

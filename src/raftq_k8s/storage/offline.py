@@ -218,8 +218,8 @@ def _inspect_tables(connection: sqlite3.Connection, report: VolumeReport, waterm
             end = DurablePosition(max(log.batch, *batches), log_table.last_index, log_table.checksum)
             if (loss := integrity.describe_loss(end, watermark)) is not None:
                 report.problems.append(
-                    f"the volume has lost data: it had been written up to transaction {watermark.batch} (log index "
-                    f"{watermark.last_index}), but {loss}"
+                    f"the volume has lost data: raftq had saved {watermark.batch} database transactions (up to Raft "
+                    f"log index {watermark.last_index}), but {loss}"
                 )
     with _collecting_problems(report):
         for (complaint,) in connection.execute("PRAGMA quick_check(3)"):

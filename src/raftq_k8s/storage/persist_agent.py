@@ -149,7 +149,9 @@ class PersistAgentVolume:
         try:
             found = await self._restore()
         except Exception as error:  # any error of the application
-            raise VolumeUnusable(f"the state of {self._member} could not be restored: {error!r}") from error
+            raise VolumeUnusable(
+                f"the state of {self._member} could not be restored: the persist agent raised {error!r}"
+            ) from error
         if found is None:
             self._state = VolumeState(self._member, Incarnation(secrets.token_hex(8)))
         else:
@@ -164,7 +166,9 @@ class PersistAgentVolume:
         try:
             await self._persist(self._persistent_data())
         except Exception as error:
-            raise VolumeUnusable(f"the state of {self._member} could not be persisted: {error!r}") from error
+            raise VolumeUnusable(
+                f"the state of {self._member} could not be persisted: the persist agent raised {error!r}"
+            ) from error
         self._failure = None
         return restored
 

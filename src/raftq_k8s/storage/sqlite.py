@@ -235,7 +235,9 @@ class SqliteVolume:
         except Exception as error:  # the volume cannot be trusted from now on
             if isinstance(error, VolumeUnusable):
                 return error
-            failure = VolumeUnusable(f"volume {self._directory} cannot be read ({error}): check the disk")
+            failure = VolumeUnusable(
+                f"volume {self._directory} cannot be read ({error}); if this is an I/O error, check the disk"
+            )
             failure.__cause__ = error
             return failure
         asked.future.set_result(found)
@@ -258,7 +260,8 @@ def _failure(directory: Path, error: Exception) -> WriteFailed:
             "No acknowledged write is lost"
         )
     return WriteFailed(
-        f"a write to volume {directory} failed ({error}); check the disk, then restart. No acknowledged write is lost"
+        f"a write to volume {directory} failed ({error}); if this is an I/O error, check the disk before you restart "
+        "this member. No acknowledged write is lost"
     )
 
 

@@ -262,23 +262,24 @@ def check_contiguous(entries: Sequence[Entry], base: Index, last: Index) -> None
     first = entries[0].index
     if not base < first <= last + 1 or any(entry.index != at for at, entry in enumerate(entries, first)):
         raise ValueError(
-            f"cannot write log entries {first} to {entries[-1].index}: they must be consecutive and start between "
-            f"index {base + 1} and index {last + 1}"
+            f"internal error: cannot write log entries {first} to {entries[-1].index}: they must be consecutive and "
+            f"start between index {base + 1} and index {last + 1}"
         )
 
 
 def check_snapshot_complete(metadata: SnapshotMetadata, index: Index, size: int, checksum: int) -> None:
     if (metadata.index, metadata.size, metadata.checksum) != (index, size, checksum):
         raise ValueError(
-            f"cannot finalize the snapshot at index {metadata.index} ({metadata.size} bytes): the stored chunks (index "
-            f"{index}, {size} bytes) differ in index, size or checksum"
+            f"internal error: cannot finalize the snapshot at index {metadata.index} ({metadata.size} bytes): the "
+            f"stored chunks (index {index}, {size} bytes) differ in index, size or checksum"
         )
 
 
 def check_snapshot_newer(metadata: SnapshotMetadata, current: SnapshotMetadata | None) -> None:
     if current is not None and metadata.index < current.index:
         raise ValueError(
-            f"a snapshot at index {metadata.index} cannot replace the newer snapshot at index {current.index}"
+            f"internal error: a snapshot at index {metadata.index} cannot replace the newer snapshot at index "
+            f"{current.index}"
         )
 
 
@@ -286,8 +287,8 @@ def check_compaction(compaction: Compaction, base: Index, snapshot: SnapshotMeta
     covered = snapshot.index if snapshot is not None else NO_INDEX
     if not base <= compaction.index <= covered:
         raise ValueError(
-            f"cannot compact the log up to index {compaction.index}: the index must be between {base} (already "
-            f"compacted) and {covered} (covered by the snapshot)"
+            f"internal error: cannot compact the log up to index {compaction.index}: the index must be between {base} "
+            f"(already compacted) and {covered} (covered by the snapshot)"
         )
 
 
