@@ -104,8 +104,8 @@ class Conversation:
         if has_unguarded_file(plan.original):
             notes.append(
                 "Your manifest file does not use raftq run yet, so the next kubectl apply could run two instances of "
-                "the program. In that file, replace the Deployment with the output of: "
-                f"raftq adopt {self._title} --print"
+                "the program. In that file, replace the Deployment with the output of the following command (add any "
+                f"--namespace, --release or --context that you just used): raftq adopt {self._title} --print"
             )
             text += f"\n{notes[-1]}"
         result = {"deployment": self._title, "pod": started.holder, "waiting": started.waiting, "notes": notes}
@@ -131,7 +131,7 @@ class Conversation:
         present = guard_of(found.deployment["spec"]["template"])
         if present != guard_of(manifest["spec"]["template"]):
             advice = (
-                f"run raftq adopt {self._title} first"
+                f"run raftq adopt {self._title} first, with the same arguments but without --print"
                 if present is None
                 else "the current pods use a different --election or --server"
             )
@@ -225,8 +225,8 @@ class Conversation:
     def _continued(self, changeover: Changeover) -> Iterator[None]:
         """Wrap a change of the Deployment. If the change stops partway, tell the user how to recover."""
         advice = (
-            f"{self._title} may be stopped. Run the same command again to resume, or restore the original Deployment "
-            f"with: raftq adopt {self._title} --remove"
+            f"The Deployment {self._title} may be stopped. Run the same command again to resume. To restore the "
+            f"original Deployment, run this with the same kubeconfig context: raftq adopt {self._title} --remove"
         )
         try:
             yield
@@ -328,7 +328,7 @@ async def converse(
         async with KubernetesApi(msgspec.structs.replace(options, namespace=namespace)) as api:
             return await work(Conversation(api, api.namespace, name, is_confirmed=is_confirmed, as_json=as_json))
     except (CannotAdopt, InvalidRecord, KubernetesError, PodsRemain, ChangedMeanwhile, StepFailed) as error:
-        return fail(f"{name}: {error}; nothing was changed", Exit.FAILURE)
+        return fail(f"adopt failed for {name}, and nothing was changed: {error}", Exit.FAILURE)
     except GuardRemoved as error:
         return fail(f"could not adopt {name}, so the original Deployment was restored: {error}", Exit.FAILURE)
     except Unfinished as error:

@@ -96,7 +96,7 @@ async def _until_it_runs(
             steady = 0
             states = {name: _describe_start(pod, container) for name, pod in pods.items()}
             if not pods and (refusal := await changeover.find_refusal()) is not None:
-                raise StepFailed(refusal)
+                raise StepFailed(f"Kubernetes cannot create the new pods: {refusal}")
             idle += "" in states.values()
             hopeless = next(iter(states.values()), None) if all(states.values()) else None
             if hopeless or idle >= _IDLE_POLLS:
@@ -116,7 +116,7 @@ async def _find(
     try:
         listed = (await elections()).elections
     except ClientError as error:
-        return None, str(error)
+        return None, f"cannot confirm that the program started, because the request to the agents failed: {error}"
     for each in listed:
         if (each.namespace, each.name) == (namespace, name):
             return each, each.problem or "the program did not start"

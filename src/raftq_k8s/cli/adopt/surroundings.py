@@ -41,14 +41,14 @@ async def find_release(api: KubernetesApi, namespace: str | None, name: str | No
         ) from error
     found = {f"{_namespace(each)}/{each['metadata']['labels'][_RELEASE]}": each for each in services}
     if not found:
-        where = f"in the namespace {namespace}" if namespace else "in this cluster"
+        where = f"in the namespace {namespace}" if namespace else "in this Kubernetes cluster"
         raise KubernetesError(
-            f"no raftq agents were found {where}: install raftq first, or select the agents with --namespace and "
-            "--release"
+            f"no raftq agents were found {where}{f' for the Helm release {name}' if name else ''}: install raftq "
+            "first, or select the agents with --namespace and --release"
         )
     if len(found) > 1:
         choice = "--release" if namespace else "--namespace"
-        raise KubernetesError(f"found several Helm releases of raftq, so select one with {choice}: {', '.join(found)}")
+        raise KubernetesError(f"found several Helm releases of raftq ({', '.join(found)}): select one with {choice}")
     (service,) = found.values()
     release = service["metadata"]["labels"][_RELEASE]
     return Release(_namespace(service), release, await _describe_agents(api, service, release))
@@ -60,7 +60,10 @@ async def _describe_agents(api: KubernetesApi, service: Manifest, release: str) 
     pods = (await api.read(f"/api/v1/namespaces/{namespace}/pods", selector)).get("items") or []
     containers = [each for pod in pods for each in pod["spec"]["containers"] if each["name"] == "agent"]
     if not containers:
-        raise KubernetesError(f"no agent pods were found in the namespace {namespace}")
+        raise KubernetesError(
+            f"no agent pods were found for the Helm release {release} in the namespace {namespace}: to find the "
+            f"cause, run raftq --namespace {namespace} doctor"
+        )
     port = next(each["port"] for each in service["spec"]["ports"] if each.get("name") == "http")
     server = f"http://{service['metadata']['name']}.{namespace}:{port}"
     return Agents(server, containers[0]["image"], containers[0].get("imagePullPolicy"))

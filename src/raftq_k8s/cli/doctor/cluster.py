@@ -51,12 +51,12 @@ async def fetch_view(client: Client) -> ClusterView | Finding:
     except ClientError as error:
         advice = (
             "check the agent's address (--server URL), check that the agent is running, and read its log; on "
-            "Kubernetes, run: raftq --namespace NAMESPACE doctor"
+            "Kubernetes, run: raftq --namespace AGENTS_NAMESPACE doctor"
         )
         return Finding.error("cluster", str(error), advice)
     if cluster.cluster is None:
         found = f"{cluster.asked} does not belong to a cluster yet: {cluster.waiting_for}"
-        return Finding.error("cluster", found, "start the missing members, or fix the problem that the agent reports")
+        return Finding.error("cluster", found, "start any missing members, or fix the problem that is described above")
     return cluster
 
 
@@ -117,9 +117,11 @@ def check_members(
                 "clusters", describe_other_clusters(status), member.waiting_for or OTHER_CLUSTERS_ADVICE
             )
     present = [member for member in members if member.role != "away"]
-    if slow := [f"{member.name} by {member.lag:,}" for member in present if (member.lag or 0) > _MAX_LAG_ENTRIES]:
+    if slow := [
+        f"{member.name} by {member.lag:,} log entries" for member in present if (member.lag or 0) > _MAX_LAG_ENTRIES
+    ]:
         advice = "check these members for a slow disk or a throttled CPU; if the lag does not shrink, read their logs"
-        yield Finding.warning("lag", f"some members lag behind the leader (in log entries): {', '.join(slow)}", advice)
+        yield Finding.warning("lag", f"these members lag behind the leader: {', '.join(slow)}", advice)
     if unreachable := [member.name for member in present if member.name not in reports]:
         yield Finding.skipped(
             "http",
@@ -131,7 +133,7 @@ def check_members(
     if full := [member.name for member in members if member.volume_full]:
         advice = (
             "enlarge these volumes; a member with a full disk cannot store new writes. If that member is the leader, "
-            "it hands over when another member can take over"
+            "it transfers leadership as soon as another member can take over"
         )
         yield Finding.error("volumes", f"the disk is full on {', '.join(full)}", advice)
     if slow_disks := {member.name: member.slow_sync_ms for member in members if member.slow_sync_ms}:
@@ -142,8 +144,8 @@ def check_members(
         yield Finding.warning("disks", f"slow disks: {describe_slow_disks(slow_disks)}", advice)
     if stalled := [f"{name} ({each.stalls})" for name, each in reports.items() if each.stalls]:
         found = (
-            "the event loop has stalled, each time for more than 25% of the minimum election timeout; stalls per "
-            f"member: {', '.join(stalled)}"
+            "the agents' event loops have stalled for more than 25% of the minimum election timeout; number of stalls "
+            f"since each agent started: {', '.join(stalled)}"
         )
         advice = (
             "check whether the node is overloaded or swapping, and whether a CPU limit throttles the agent; or "
@@ -223,7 +225,7 @@ def _check_voters(cluster: ClusterView, place: Place) -> Finding:
 
 def _check_clocks(reports: Mapping[MemberId, MemberReport]) -> Finding:
     wrong = [
-        f"{name} {format_seconds(abs(each.clock_ahead_s))} {'ahead' if each.clock_ahead_s > 0 else 'behind'}"
+        f"{name} is {format_seconds(abs(each.clock_ahead_s))} {'ahead' if each.clock_ahead_s > 0 else 'behind'}"
         for name, each in reports.items()
         if abs(each.clock_ahead_s) > _MAX_CLOCK_DIFFERENCE_S
     ]
@@ -238,11 +240,11 @@ def _check_clocks(reports: Mapping[MemberId, MemberReport]) -> Finding:
 
 def _check_labels(cluster: ClusterView, label: LabelReport) -> Finding:
     advice = (
-        "run raftq doctor inside the affected pods, and read their logs; Services that select the leader label may "
-        "not route to the leader"
+        "Services that select the leader label may not route to the leader; read the agents' logs, and check each "
+        "agent with: kubectl --namespace AGENTS_NAMESPACE exec POD -- raftq doctor"
     )
     if pending := [member.name for member in cluster.members if member.label == "pending"]:
-        return Finding.error("label", f"{', '.join(pending)} did not finish updating the leader label", advice)
+        return Finding.error("label", f"an update of the leader label is still pending on {', '.join(pending)}", advice)
     if label.labelled_leaders == 0 and cluster.leader is not None:
         advice = (
             f"if the pod {cluster.leader} contains an application, it may not have started: read the application's "

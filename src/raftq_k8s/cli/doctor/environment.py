@@ -45,7 +45,7 @@ def check_settings(flags: Sequence[str]) -> tuple[ResolvedConfig | None, Finding
         if not (loaded.peers or loaded.service):
             found = (
                 "no agent settings were found, so only the cluster is checked; to check an agent's environment, run: "
-                "kubectl --namespace NAMESPACE exec POD -- raftq doctor"
+                "kubectl --namespace AGENTS_NAMESPACE exec POD -- raftq doctor"
             )
             return None, Finding.skipped("settings", found)
         planned = resolve(loaded)
@@ -67,7 +67,11 @@ def check_volume(folder: Path) -> list[Finding]:
             "check that the volume is mounted at this path, is not full, and is writable by the agent's user (see "
             "fsGroup in the pod's securityContext)"
         )
-        return [Finding.error("volume", f"{folder}: {(error.strerror or str(error)).lower()}", advice)]
+        return [
+            Finding.error(
+                "volume", f"cannot write a test file in {folder}: {(error.strerror or str(error)).lower()}", advice
+            )
+        ]
     found = f"{folder}: {usage.free / (1 << 30):.1f} of {usage.total / (1 << 30):.1f} GiB free"
     space = Finding.ok("volume", found)
     if usage.free < min(_MIN_FREE_BYTES, _MIN_FREE_SHARE * usage.total):
@@ -187,7 +191,10 @@ async def _connection_error(host: str, port: int) -> str | None:
     except TimeoutError:
         return f"could not connect to {host}:{port} within {_CONNECT_TIMEOUT_S:g} s"
     except OSError as error:
-        return f"{host}:{port}: {os.strerror(error.errno).lower() if error.errno and error.errno > 0 else error}"
+        return (
+            f"could not connect to {host}:{port}: "
+            f"{os.strerror(error.errno).lower() if error.errno and error.errno > 0 else error}"
+        )
     writer.close()
     return None
 
@@ -196,7 +203,7 @@ async def check_certificates(planned: ResolvedConfig) -> list[Finding]:
     settings = planned.config
     if not settings.tls_cert:
         if settings.peer_secret_file:
-            return [Finding.skipped("certificates", "members authenticate with a shared secret")]
+            return [Finding.skipped("certificates", "not checked, because members authenticate with a shared secret")]
         advice = (
             "create certificates (see raftq certs --help), or restrict access to the Raft port with a NetworkPolicy"
         )
@@ -272,7 +279,7 @@ async def check_rights(api: KubeClient, planned: ResolvedConfig) -> Finding:
             "check your NetworkPolicies and the service account token; without the Kubernetes API, Raft elections "
             "continue, but the leader label does not move"
         )
-        return Finding.error("kubernetes", str(error), advice)
+        return Finding.error("kubernetes", f"cannot check the RBAC permissions: {error}", advice)
     if missing := [" ".join(right).strip() for right, may in zip(needed, granted, strict=True) if not may]:
         advice = (
             "bind the chart's Role to the service account (Helm value rbac.create); without these permissions, the "
@@ -301,7 +308,11 @@ async def check_direct_route(api: KubeClient, route: OwnRoute) -> Finding:
                         advice,
                     )
     except KubeError as error:
-        return Finding.warning("direct route", str(error), "check your NetworkPolicies and the service account token")
+        return Finding.warning(
+            "direct route",
+            f"cannot check the RBAC permissions: {error}",
+            "check your NetworkPolicies and the service account token",
+        )
     return Finding.ok("direct route", f"this member is allowed to write the EndpointSlices {' and '.join(names)}")
 
 

@@ -46,7 +46,7 @@ def check_routing(
         found = " ".join(each.message for each in problems)
         empty = [each.name for each in services or () if not each.targets and each.mismatch is None]
         if empty and _has_problem(cluster, routing_health.NO_ENDPOINT):
-            found += f" This affects {', '.join(empty)}."
+            found += f" This affects the following Services: {', '.join(empty)}."
         yield Finding.error("routing", found, _advise(cluster, known, place, is_diagnosed=cluster.leader in diagnosed))
     if services is not None:
         is_explained = has_no_label or _has_problem(cluster, routing_health.NO_ENDPOINT) or cluster.leader in diagnosed

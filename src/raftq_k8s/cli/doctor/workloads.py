@@ -17,6 +17,8 @@ from raftq_k8s.leases.status import LeaseList
 SERVICES = "services"
 LEASES = "leases"
 
+_IN_A_POD = "(in an agent's pod, leave out --namespace)"
+
 _T = TypeVar("_T")
 
 
@@ -40,15 +42,15 @@ def check_services(found: ServiceList) -> Iterator[Finding]:
     for namespace, problem in found.problems.items():
         yield Finding.error(
             SERVICES,
-            f"namespace {namespace}: {problem}",
-            "the command raftq services lists the affected leader Services",
+            f"in the namespace {namespace}: {problem}",
+            f"to list the affected leader Services, run raftq --namespace AGENTS_NAMESPACE services {_IN_A_POD}",
         )
     working = 0
     for each in found.services:
         name, described = f"{each.namespace}/{each.name}", describe_problem(each)
         advice = (
-            f"for details, use the command raftq services, or run: kubectl --namespace {each.namespace} describe "
-            f"service {each.name}"
+            f"for details, run raftq --namespace AGENTS_NAMESPACE services {_IN_A_POD}, or run: kubectl --namespace "
+            f"{each.namespace} describe service {each.name}"
         )
         if described is None and each.advice is None:
             working += 1
@@ -62,8 +64,8 @@ def check_services(found: ServiceList) -> Iterator[Finding]:
 
 def check_leases(found: LeaseList) -> Iterator[Finding]:
     advice = (
-        "the command raftq leases shows details; if the Lease holder crashes before this is fixed, a standby may "
-        "have to wait until the Lease expires"
+        "if the Lease holder crashes before this is fixed, a standby may have to wait until the Lease expires; for "
+        f"details, run raftq --namespace AGENTS_NAMESPACE leases {_IN_A_POD}"
     )
     working = 0
     for each in found.leases:

@@ -15,7 +15,15 @@ from raftq_k8s.cli.stuck_release.helm_record import CHART, HelmRecord, check_rec
 from raftq_k8s.cli.stuck_release.images import check_image
 from raftq_k8s.cli.stuck_release.objects import Pod, ReleaseObjects, Seen
 from raftq_k8s.cli.stuck_release.placement import check_claim, check_creation, check_scheduling
-from raftq_k8s.cli.stuck_release.trouble import NO_KUBECONFIG, WAITS, Place, PodFinding, Trouble, with_commands
+from raftq_k8s.cli.stuck_release.trouble import (
+    CHART_HINT,
+    NO_KUBECONFIG,
+    WAITS,
+    Place,
+    PodFinding,
+    Trouble,
+    with_commands,
+)
 
 _MAX_NAMES = 5
 
@@ -81,7 +89,7 @@ def _describe_absence(seen: Seen, place: Place, release: str | None) -> Finding:
     if seen.elsewhere:
         advice = with_commands(
             "raftq is installed in another namespace, so run the diagnosis there:",
-            [f"raftq --namespace {each} doctor" for each in seen.elsewhere],
+            [replace(place, namespace=each).raftq("doctor") for each in seen.elsewhere],
         )
     else:
         command = place.helm(f"install {release or CHART} CHART --create-namespace --wait")
@@ -103,11 +111,12 @@ def _check_release(release: ReleaseObjects, place: Place) -> Iterator[PodFinding
             others = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
             found = f"{', '.join(names[:_MAX_NAMES])}{others}: {trouble.found}"
             if trouble.replaces_claim:
-                commands = _replace_claims(release, place, names)
+                commands = [*_replace_claims(release, place, names)]
             else:
-                commands = _cure(release, place, names, trouble.values)
+                commands = [*_cure(release, place, names, trouble.values)]
+            hint = f". {CHART_HINT}, and fill in any other uppercase placeholders:" if commands else ""
             advice = with_commands(
-                trouble.advice.replace("kubectl ", place.kubectl("")).replace("POD", names[0]), commands
+                trouble.advice.replace("kubectl ", place.kubectl("")).replace("POD", names[0]) + hint, commands
             )
             finding = Finding(trouble.severity, trouble.check, found, advice)
             yield PodFinding(finding, tuple(names), trouble.unready_container)
@@ -134,7 +143,10 @@ def _find_troubles(release: ReleaseObjects) -> Iterator[tuple[str, Trouble]]:
             yield name, check_creation(release.events.of(release.statefulset.metadata))
         if not release.wanted_pods:
             name = release.statefulset.metadata.name
-            advice = f"scale the StatefulSet up: kubectl scale statefulset {name} --replicas=3"
+            advice = (
+                "scale the StatefulSet back to its previous size, for example: "
+                f"kubectl scale statefulset {name} --replicas=3"
+            )
             yield name, Trouble("pods", "the StatefulSet has no pods, because it is scaled to 0", advice)
 
 

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 import msgspec
 
 from raftq_k8s.cli.findings import Finding, Severity
-from raftq_k8s.cli.stuck_release.trouble import Place, quote, with_commands
+from raftq_k8s.cli.stuck_release.trouble import CHART_HINT, Place, quote, with_commands
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import ObjectMeta
 
@@ -82,13 +82,10 @@ def check_record(record: HelmRecord, place: Place, *, is_running: bool) -> Findi
     if "endpointslices" in info.description:
         advice = (
             "the direct route needs EndpointSlice permissions that your account is not allowed to grant; disable "
-            "the direct route (replace CHART with the chart's location):"
+            f"the direct route. {CHART_HINT}:"
         )
         command = place.upgrade(name, ["directRoute.enabled=false"])
     else:
-        advice, command = (
-            "fix that error, and run Helm again (replace CHART with the chart's location):",
-            place.upgrade(name),
-        )
+        advice, command = (f"fix that error, and run Helm again. {CHART_HINT}:", place.upgrade(name))
     severity = Severity.WARNING if is_running else Severity.ERROR
     return Finding(severity, "helm", found, with_commands(advice, [command]))

@@ -91,7 +91,7 @@ def check_claim(claim: Claim, events: Sequence[Event], classes: Sequence[Storage
         return trouble
     advice = (
         "correct storageClassName under extraVolumeClaimTemplates in your values file (FILE below). Then recreate "
-        "the StatefulSet and the unbound PVCs with these commands, which do not stop any running pod:"
+        "the StatefulSet and the unbound PVCs with the commands below, which do not stop any running pod"
     )
     return Trouble(trouble.check, trouble.found, advice, replaces_claim=True)
 
@@ -117,7 +117,9 @@ def _check_binding(claim: Claim, events: Sequence[Event], classes: Sequence[Stor
     if wanted is None:
         if classes is not None and any(each.is_default for each in classes):
             return None  # Kubernetes assigns the default StorageClass to the PVC within seconds
-        return Trouble("volume", "the cluster has no default StorageClass", _advise(classes), _choose(classes))
+        return Trouble(
+            "volume", "the Kubernetes cluster has no default StorageClass", _advise(classes), _choose(classes)
+        )
     is_unknown = classes is not None and all(each.metadata.name != wanted for each in classes)
     if is_unknown or re.search(r"storageclass\S* \S+ not found", message):
         return Trouble("volume", f"there is no StorageClass {wanted}", _advise(classes), _choose(classes))
@@ -142,7 +144,7 @@ def _names(classes: Sequence[StorageClass] | None) -> list[str]:
 
 def _advise(classes: Sequence[StorageClass] | None) -> str:
     if classes is not None and not classes:
-        return "the cluster has no StorageClass at all, so install a storage driver that provides one"
+        return "the Kubernetes cluster has no StorageClass at all, so install a storage driver that provides one"
     choice = f" to {' or '.join(_names(classes))}" if classes else " to a class that `kubectl get storageclass` lists"
     return f"set the Helm value persistence.storageClass{choice}"
 

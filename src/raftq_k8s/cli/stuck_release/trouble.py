@@ -18,6 +18,9 @@ WAITS = "ready"
 Such a problem is reported only if no more specific problem was found.
 """
 
+CHART_HINT = "Replace CHART with the location of the chart that you installed, such as deploy/helm/raftq"
+"""Explains the placeholder in the commands that `Place.upgrade` returns."""
+
 _MAX_QUOTE = 400
 
 

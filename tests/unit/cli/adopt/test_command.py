@@ -260,7 +260,7 @@ def test_service_of_the_pods_is_a_reason_to_refuse(shop, capsys):
 def test_one_of_several_releases_of_the_agents_must_be_chosen(shop, capsys, snapshot):
     shop.agents.append(shop.agents[0] | {"metadata": shop.agents[0]["metadata"] | {"namespace": "raftq"}})
     assert run(["adopt", "shop/jobs"]) == 1
-    assert re.search("--namespace.*shop/raftq, raftq/raftq", capsys.readouterr().err)
+    assert re.search("shop/raftq, raftq/raftq.*--namespace", capsys.readouterr().err)
     shop.agents.clear()
     assert run(["adopt", "shop/jobs"]) == 1
     snapshot(capsys.readouterr().err)
