@@ -256,8 +256,7 @@ class SqliteVolume:
 def _failure(directory: Path, error: Exception) -> WriteFailed:
     if is_disk_full(error, directory):
         return DiskFull(
-            f"volume {directory} is full ({error}), so a write failed; free some space, then restart. "
-            "No acknowledged write is lost"
+            f"volume {directory} is full ({error}), so a write failed; free some space. No acknowledged write is lost"
         )
     return WriteFailed(
         f"a write to volume {directory} failed ({error}); if this is an I/O error, check the disk before you restart "
