@@ -216,7 +216,8 @@ def run_work(work: RestartWork) -> None:
         work()
     except Exception:  # the restart must happen even if the work fails
         log.exception(
-            "the recovery failed or was cancelled; restarting the agent with the data that is now on its volume"
+            "the recovery did not finish, and may have changed the volume. The agent is restarting; afterwards, its "
+            "status shows which cluster it belongs to"
         )
 
 

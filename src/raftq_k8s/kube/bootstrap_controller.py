@@ -276,4 +276,4 @@ class BootstrapController:
             )
 
     def _resolved(self) -> None:
-        self._loop.resolved(f"ConfigMap {self._name} is readable and up to date")
+        self._loop.resolved(f"ConfigMap {self._name} is readable, and this member has no update to write")

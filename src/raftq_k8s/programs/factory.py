@@ -102,8 +102,8 @@ def _check(options: SidecarOptions, minimum_election_timeout: Milliseconds) -> N
     if options.stop_timeout_ms < minimum:
         raise InvalidSidecarOptions(
             f"application_stop_timeout_ms is {options.stop_timeout_ms:g}, but must be at least {minimum:g} (four "
-            "times minimum_election_timeout_ms), because a leader may need one election timeout to notice that it "
-            "was replaced, and the application must still have time to stop after that"
+            "times minimum_election_timeout_ms). The minimum gives a replaced leader time to notice the change and "
+            "stop the application"
         )
     url = urlsplit(options.webhook)
     if options.webhook and (url.scheme not in ("http", "https") or not url.hostname):

@@ -259,8 +259,8 @@ def _failure(directory: Path, error: Exception) -> WriteFailed:
             f"volume {directory} is full ({error}), so a write failed; free some space. No acknowledged write is lost"
         )
     return WriteFailed(
-        f"a write to volume {directory} failed ({error}); if this is an I/O error, check the disk before you restart "
-        "this member. No acknowledged write is lost"
+        f"a write to volume {directory} failed ({error}), so this member stops. If this is an I/O error, check the "
+        "disk. No acknowledged write is lost"
     )
 
 

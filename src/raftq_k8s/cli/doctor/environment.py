@@ -295,8 +295,8 @@ async def check_direct_route(api: KubeClient, route: OwnRoute) -> Finding:
     """Check that this agent may create and patch its EndpointSlices for the Service `NAME-leader-direct`."""
     names = [each.slice_name for each in route.endpoints]
     advice = (
-        f"bind the chart's Role {route.service} to the service account, or set directRoute.enabled=false; routing by "
-        "the leader label works in either case"
+        f"bind the chart's Role {route.service} to the agents' service account, or set directRoute.enabled=false. "
+        "Services that select the leader label do not need this permission"
     )
     try:
         for name in names:

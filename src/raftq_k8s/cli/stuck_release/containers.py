@@ -92,8 +92,8 @@ def _describe_crash(name: str, crash: Terminated, said: "LogMessage | None") -> 
         return Trouble(
             "container",
             found,
-            "the agent cannot use a setting, a port or its volume; for a setting or a port, correct your Helm values, "
-            "including extraEnv and extraArgs; for the volume, see docs/storage.md",
+            "if the error is about a setting or a port, correct your Helm values, including extraEnv and extraArgs. "
+            "If it is about the volume, see docs/storage.md",
         )
     return Trouble("container", found, f"read the full log: kubectl logs POD --previous --container {name}")
 
