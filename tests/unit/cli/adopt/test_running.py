@@ -64,11 +64,11 @@ async def test_agents_that_do_not_answer_are_named():
     async def fail():
         raise Unreachable("no leader")
 
-    assert (await failure(DeploymentWorld(deployment()), fail)).startswith("no leader")
+    assert (await failure(DeploymentWorld(deployment()), fail)).partition(": ")[2].startswith("no leader")
 
 
 async def test_refused_pods_are_named():
     world = DeploymentWorld(deployment())
     world.refusal = "exceeded quota"
     world.program_works = False
-    assert await failure(world) == "exceeded quota"
+    assert (await failure(world)).endswith(": exceeded quota")
