@@ -28,6 +28,17 @@ _SILENT_MS = 3000.0
 MOVE_TIMEOUT_S = 60.0
 """Seconds that `raftq elections move` waits for the singleton to stop and to start in another pod."""
 
+_Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the singleton's election.")]
+_Namespace = Annotated[
+    str | None,
+    typer.Option(
+        "--namespace",
+        "-n",
+        metavar="NAME",
+        help="Namespace of the election. Needed if several namespaces have an election with this name.",
+    ),
+]
+
 commands = typer.Typer()
 elections = typer.Typer(name="elections")
 commands.add_typer(elections, rich_help_panel=Panel.CLUSTER)
@@ -70,19 +81,11 @@ async def list_elections(
 async def move(
     client: Client,
     as_json: bool,
-    name: Annotated[str, typer.Argument(metavar="NAME", help="Name of the singleton's election.")],
+    name: _Name,
     pod: Annotated[
         str | None, typer.Argument(metavar="POD", help="Pod to run the singleton in (default: the next standby).")
     ] = None,
-    namespace: Annotated[
-        str | None,
-        typer.Option(
-            "--namespace",
-            "-n",
-            metavar="NAME",
-            help="Namespace of the election. Needed if several namespaces have an election with this name.",
-        ),
-    ] = None,
+    namespace: _Namespace = None,
 ) -> None:
     """Move a singleton to another pod, for example before node maintenance.
 
@@ -97,16 +100,8 @@ async def move(
 async def release(
     client: Client,
     as_json: bool,
-    name: Annotated[str, typer.Argument(metavar="NAME", help="Name of the singleton's election.")],
-    namespace: Annotated[
-        str | None,
-        typer.Option(
-            "--namespace",
-            "-n",
-            metavar="NAME",
-            help="Namespace of the election. Needed if several namespaces have an election with this name.",
-        ),
-    ] = None,
+    name: _Name,
+    namespace: _Namespace = None,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
 ) -> int:
     """Let a standby take over from a lost singleton that uses --on-outage keep.
