@@ -213,6 +213,52 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
             le=65536,
         ),
     ] = 2048
+    client_connection_limit: Annotated[
+        int,
+        _doc(
+            "maximum number of concurrent connections to this agent's HTTP API from one client IP address. The other "
+            "members and this agent's own pod are exempt. The value 0 means no limit",
+            ge=0,
+            le=65536,
+        ),
+    ] = 0
+    client_request_limit: Annotated[
+        int,
+        _doc(
+            "maximum number of requests about singletons that one client IP address may send to this agent per "
+            "second. This agent's own pod is exempt. The value 0 means no limit",
+            ge=0,
+            le=1_000_000,
+        ),
+    ] = 0
+    namespace_election_limit: Annotated[
+        int,
+        _doc(
+            "maximum number of singletons in one namespace. The value 0 means no limit. Use the same value on all "
+            "members",
+            ge=0,
+            le=1_000_000,
+        ),
+    ] = 0
+    namespace_candidate_limit: Annotated[
+        int,
+        _doc(
+            "maximum number of standbys that may wait for the singletons of one namespace. The value 0 means no "
+            "limit. Use the same value on all members",
+            ge=0,
+            le=1_000_000,
+        ),
+    ] = 0
+    namespace_join_limit: Annotated[
+        int,
+        _doc(
+            "maximum number of requests per second with which the pods of one namespace may join elections. A standby "
+            "sends such a request twice per lease duration. The value 0 means no limit. Use the same value on all "
+            "members",
+            ge=0,
+            le=1_000_000,
+        ),
+    ] = 0
 
     token_file: Annotated[
         str,
@@ -222,9 +268,36 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
             "is read-only unless http_host is a loopback address or auth_writes is off"
         ),
     ] = ""
+    admin_token_file: Annotated[
+        str,
+        _doc(
+            "file that contains the admin tokens, one per line. If it is set, only an admin token can administer the "
+            "cluster, or run a singleton without a service account token. The tokens in token_file then give access "
+            "only to reads and to the replicated data. The file is reloaded when it changes"
+        ),
+    ] = ""
+    metrics_token_file: Annotated[
+        str,
+        _doc(
+            "file that contains the metrics tokens, one per line. If it is set, /metrics requires a metrics token or "
+            "a token that may administer the cluster. A metrics token gives access to nothing else. The file is "
+            "reloaded when it changes"
+        ),
+    ] = ""
     auth_reads: Annotated[
         Literal["off", "on"],
-        _doc("whether read requests also require the API token. Probes and metrics never require it"),
+        _doc(
+            "whether read requests also require the API token. A service account token can then list only the "
+            "singletons of its own namespace. Probes never require a token, and metrics_token_file protects the metrics"
+        ),
+    ] = "off"
+    pod_token_review: Annotated[
+        Literal["off", "on"],
+        _doc(
+            "whether the agent asks the Kubernetes API if a service account token is still valid, so that the token "
+            "of a deleted pod is rejected. While that API is unavailable, a valid signature is sufficient. Requires "
+            "RBAC permission to create TokenReviews"
+        ),
     ] = "off"
     auth_writes: Annotated[
         Literal["on", "off"],
@@ -460,10 +533,21 @@ SECTIONS: Mapping[str, tuple[str, ...]] = {
         "lease_reads",
     ),
     "Timeouts": ("profile", "heartbeat_ms", "minimum_election_timeout_ms", "maximum_election_timeout_ms"),
-    "Limits": ("body_limit_bytes", "connection_limit"),
+    "Limits": (
+        "body_limit_bytes",
+        "connection_limit",
+        "client_connection_limit",
+        "client_request_limit",
+        "namespace_election_limit",
+        "namespace_candidate_limit",
+        "namespace_join_limit",
+    ),
     "Security": (
         "token_file",
+        "admin_token_file",
+        "metrics_token_file",
         "auth_reads",
+        "pod_token_review",
         "auth_writes",
         "ui",
         "auth_secret",
@@ -660,6 +744,8 @@ def _check_security(config: AgentConfig) -> None:
             raise ConfigError(
                 f"cannot enable TLS between members: the TLS settings are incomplete; also set {' and '.join(missing)}"
             )
+    if config.admin_token_file and not config.token_file:
+        raise ConfigError("admin_token_file requires token_file: set token_file, or remove admin_token_file")
     if config.auth_reads == "on" and not config.token_file:
         raise ConfigError("auth_reads requires token_file: set token_file, or set auth_reads to off")
     if config.auth_reads == "on" and config.auth_writes == "off":

@@ -2,8 +2,11 @@
 
 If a token is configured, changes need `Authorization: Bearer TOKEN`. This applies even to localhost, because behind a
 service mesh all clients appear to be local. `protect_reads` requires the token for reads too, and `open_writes` allows
-changes to the document without it. Probes and metrics never need the token, because the kubelet has none. The routes
-for singletons do their own authentication (see `elections.py`).
+changes to the document without it. Probes never need the token, because the kubelet has none. The routes for singletons
+do their own authentication (see `elections.py`).
+
+Two more tokens are optional. If there is an admin token, only that token can administer the cluster, and it can also do
+everything else. If there is a metrics token, `/metrics` needs it, and it gives access to nothing else.
 
 If no token is configured, an agent that listens only on loopback trusts its clients. It still rejects cross-site
 requests from browsers, and administrative requests that a proxy forwarded. An agent without a token that listens on
@@ -27,7 +30,7 @@ from urllib.parse import urlsplit
 from aiohttp import web
 
 from raftq_k8s.api.problems import Problem
-from raftq_k8s.reloading_file import ReloadingFile
+from raftq_k8s.reloading_file import ReloadingFile, UnusableFile
 from raftq_k8s.text_input import to_utf8
 
 TOKEN_CHECK_INTERVAL_S = 1.0
@@ -42,7 +45,9 @@ class Access(Enum):
     __hash__ = object.__hash__  # `Enum.__hash__` is slow Python code, and each request calls it three times
 
     PROBE = "probe"
-    """The route needs no API token, because it reveals nothing confidential. Examples are the probes and `/metrics`."""
+    """The route needs no API token, because it reveals nothing confidential. Examples are the Kubernetes probes."""
+    METRICS = "metrics"
+    """The route needs a token only if a metrics token is configured."""
     READ = "read"
     WRITE = "write"
     """The route changes the replicated JSON document, or opens or closes a write session."""
@@ -51,6 +56,14 @@ class Access(Enum):
     ADMINISTER = "administer"
     """The route changes the cluster or this process, or returns information that is only for administrators."""
 
+    @property
+    def category(self) -> str:
+        """The label value under which the metrics count such requests. Scrapes count as probes."""
+        return "probe" if self is Access.METRICS else self.value
+
+
+_TokenFile = ReloadingFile[tuple[bytes, ...]]
+
 
 class Authorizer:
     def __init__(
@@ -58,46 +71,52 @@ class Authorizer:
         host: str,
         token_file: Path | None = None,
         *,
+        admin_token_file: Path | None = None,
+        metrics_token_file: Path | None = None,
         protect_reads: bool = False,
         open_writes: bool = False,
         advertised: str = "",
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Load the tokens. Raise `UnusableFile` if `token_file` cannot be read or contains no token.
+        """Load the tokens. Raise `UnusableFile` if a token file cannot be read or contains no token.
 
         `host` is the bind address of the HTTP API, and `advertised` is the `host:port` that this agent advertises to
         clients. With `open_writes`, changes to the document need no token.
         """
-        self._tokens: ReloadingFile[tuple[bytes, ...]] | None = None
-        if token_file is not None:
-            self._tokens = ReloadingFile(
-                "API token",
-                [token_file],
-                lambda: _read_digests(token_file),
-                check_interval_s=TOKEN_CHECK_INTERVAL_S,
-                clock=clock,
-            )
-            self._tokens.get()
+        api = _open_tokens("API token", "token_file", token_file, clock)
+        admin = _open_tokens("admin token", "admin_token_file", admin_token_file, clock)
+        metrics = _open_tokens("metrics token", "metrics_token_file", metrics_token_file, clock)
+        self.singleton_access = Access.ADMINISTER if admin else Access.WRITE
+        """The access that a client needs to run a singleton without a service account token."""
+        self._accepted = {
+            Access.READ: ("API token", api + admin),
+            Access.WRITE: ("API token", api + admin),
+            Access.ADMINISTER: ("admin token", admin) if admin else ("API token", api),
+            Access.METRICS: ("metrics token", metrics + (admin or api)),
+        }
+        """For each category of route, the name of the token that it needs and the files of the tokens it accepts."""
         self._trusts_clients = token_file is None and _is_loopback(host)
         self._advertised = advertised
         self._open = {Access.PROBE, Access.CANDIDATE}
+        if not metrics:
+            self._open.add(Access.METRICS)
         if not protect_reads:
             self._open.add(Access.READ)
         if open_writes or self._trusts_clients:
             self._open.add(Access.WRITE)
 
     def needs_token(self, access: Access) -> bool:
-        return access not in self._open and not self._trusts_clients
+        return access not in self._open and (bool(self._accepted[access][1]) or not self._trusts_clients)
 
     def check(self, request: web.BaseRequest, access: Access) -> None:
         """Check that the client may call a route of the category `access`. If not, raise `Problem` (401 or 403)."""
-        if self._trusts_clients and access is not Access.PROBE:
+        if self._trusts_clients and access not in (Access.PROBE, Access.METRICS):
             _check_not_rebound(request, self._advertised)
         if access in self._open:
             if access is Access.WRITE:
                 _check_not_cross_site(request)
-        elif self._tokens is not None:
-            _check_token(request, self._tokens.get_last_valid())
+        elif self._accepted[access][1]:
+            _check_token(request, *self._accepted[access])
         elif self._trusts_clients:
             _check_not_forwarded(request)
         else:
@@ -107,10 +126,25 @@ class Authorizer:
             )
 
 
-def _check_token(request: web.BaseRequest, digests: tuple[bytes, ...]) -> None:
+def _open_tokens(name: str, setting: str, path: Path | None, clock: Callable[[], float]) -> tuple[_TokenFile, ...]:
+    """Load the token file of `setting`. Return an empty tuple if `path` is `None`. Raise `UnusableFile`."""
+    if path is None:
+        return ()
+    tokens = ReloadingFile(
+        name, [path], lambda: _read_digests(path), check_interval_s=TOKEN_CHECK_INTERVAL_S, clock=clock
+    )
+    try:
+        tokens.get()
+    except UnusableFile as error:
+        raise UnusableFile(f"{setting}: {error}") from error
+    return (tokens,)
+
+
+def _check_token(request: web.BaseRequest, name: str, files: tuple[_TokenFile, ...]) -> None:
+    digests = [digest for file in files for digest in file.get_last_valid()]
     scheme, _, token = request.headers.get("Authorization", "").partition(" ")
     if scheme.lower() != "bearer":
-        detail = "this request requires the API token in the header Authorization: Bearer TOKEN; nothing was done"
+        detail = f"this request requires the {name} in the header Authorization: Bearer TOKEN; nothing was done"
         raise Problem(401, "token-missing", "Token missing", detail, headers=_CHALLENGE)
     digest = sha256(token.strip().encode("utf-8", "surrogateescape")).digest()
     if sum(hmac.compare_digest(digest, valid) for valid in digests) == 0:  # no short circuit, for constant time
@@ -118,7 +152,7 @@ def _check_token(request: web.BaseRequest, digests: tuple[bytes, ...]) -> None:
             403,
             "invalid-token",
             "Invalid token",
-            "the bearer token does not match this agent's API token; nothing was done",
+            f"the bearer token does not match this agent's {name}; nothing was done",
         )
 
 

@@ -12,6 +12,7 @@ requests are ignored.
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import Iterator
 from functools import partial
 from hashlib import sha256
@@ -154,6 +155,9 @@ class ElectionApi:
         auth: Authorizer,
         tokens: PodTokens | None,
         peers: PeerAddresses | None,
+        *,
+        client_requests_per_s: int = 0,
+        refusals: Counter[tuple[str, str]] | None = None,
     ) -> None:
         """Create the handlers. `tokens` verifies projected tokens, and is `None` outside of Kubernetes."""
         self._raftq = raftq

@@ -396,8 +396,13 @@ class RequestStatistics:
     def __init__(self) -> None:
         self.counts: Counter[tuple[str, str, int]] = Counter()
         """Number of requests by route, method and status code."""
-        self.durations = {access: histograms.Histogram(_REQUEST_BUCKETS_S) for access in Access}
-        """Histograms of request durations, one for each `Access` category.
+        self.limit_refusals: Counter[tuple[str, str]] = Counter()
+        """Number of refused requests and connections, by the name of the limit's setting and the namespace.
+
+        The namespace is empty for a limit per client.
+        """
+        self.durations = {access.category: histograms.Histogram(_REQUEST_BUCKETS_S) for access in Access}
+        """Histograms of request durations, by `Access.category`.
 
         A histogram for each route would make scrapes too slow.
         """
@@ -408,7 +413,7 @@ class RequestStatistics:
             return
         self.counts[route.path, route.method, response.status] += 1
         if not response.prepared:  # skip streamed responses, whose duration depends on how fast the client reads
-            self.durations[route.access].observe(seconds)
+            self.durations[route.access.category].observe(seconds)
 
 
 class _VolumeSpace:
@@ -461,7 +466,7 @@ class Metrics(Collector):
         ProcessCollector(registry=self._registry)
 
     def routes(self) -> Iterator[Route]:
-        yield Route("GET", "/metrics", Access.PROBE, self.get_metrics)
+        yield Route("GET", "/metrics", Access.METRICS, self.get_metrics)
 
     async def get_metrics(self, request: web.BaseRequest) -> web.StreamResponse:
         if self._volume is not None:
@@ -485,7 +490,7 @@ class Metrics(Collector):
         yield _metrics("raftq_http_requests_total", self._requests.counts)
         yield _histograms(
             "raftq_http_request_seconds",
-            {(access.value,): durations for access, durations in self._requests.durations.items()},
+            {(category,): durations for category, durations in self._requests.durations.items()},
         )
         yield _metrics("raftq_http_problems_total", self._http_problems())
         if self._parts.pods is not None:

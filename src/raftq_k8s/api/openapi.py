@@ -91,7 +91,7 @@ def _common_problems(route: Route, operation: Operation) -> dict[int, str]:
         431: "the request headers are too large",
         500: "an internal error occurred in the agent",
     }
-    if route.access is not Access.PROBE:
+    if route.access not in (Access.PROBE, Access.METRICS):
         problems |= {
             401: "the request has no bearer token",
             403: "access is denied, for example because the API token is invalid or the agent has none configured",

@@ -50,7 +50,7 @@ SHUTDOWN_GRACE_S = 3.0
 """Seconds that requests in progress get to finish when the server closes."""
 BACKLOG = 1024
 _READS = frozenset({hdrs.METH_GET, hdrs.METH_HEAD})
-_SERVED_BEYOND_LIMIT = frozenset({Access.PROBE, Access.CANDIDATE})
+_SERVED_BEYOND_LIMIT = frozenset({Access.PROBE, Access.METRICS, Access.CANDIDATE})
 """The types of route that are still served when the connection limit is exceeded.
 
 `CANDIDATE` is included because a singleton stops if it cannot renew its lease. Standbys cannot use up the extra
@@ -63,6 +63,8 @@ log = logging.getLogger(__name__)
 class HttpLimits(msgspec.Struct, frozen=True):
     body_bytes: int = 1 << 20
     connections: int = 2048
+    client_requests_per_s: int = 0
+    """Limit on the requests about singletons that one IP address may send, or 0 for no limit."""
     idle_timeout_s: float = 75.0
     """Idle timeout of a connection, in seconds. A connection is idle while its client sends no request, or leaves a
     response unread.
@@ -138,7 +140,15 @@ class HttpApi:
             *(ServiceApi(raftq, leader_services, timeout_s).routes() if leader_services else ()),
             *(LeaseApi(leases).routes() if leases else ()),
             *(
-                ElectionApi(raftq, parts.elections, self._auth, tokens, parts.transport).routes()
+                ElectionApi(
+                    raftq,
+                    parts.elections,
+                    self._auth,
+                    tokens,
+                    parts.transport,
+                    client_requests_per_s=limits.client_requests_per_s,
+                    refusals=self._requests.limit_refusals,
+                ).routes()
                 if parts.elections
                 else ()
             ),

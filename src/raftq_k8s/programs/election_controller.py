@@ -16,6 +16,8 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
+from msgspec.structs import replace
+
 from raftq_k8s.boottime import boottime
 from raftq_k8s.node.errors import NoLeader, NotLeader, NotStarted, OutcomeUnknown, Overloaded
 from raftq_k8s.node.raftq import Raftq
@@ -33,6 +35,7 @@ from raftq_k8s.programs.desk import (
 from raftq_k8s.programs.election_status import ElectionStatus
 from raftq_k8s.programs.election_summary import describe, find_conflict
 from raftq_k8s.programs.lease import RaftView, view_raft
+from raftq_k8s.programs.limits import NamespaceLimits
 from raftq_k8s.raft.config import ELECTION_VERSION
 from raftq_k8s.raft.types import Instant, Milliseconds, Term
 from raftq_k8s.state.commands import ElectionStarting
@@ -86,6 +89,7 @@ class Elections:
         vote_refusal_period: Milliseconds,
         on_started: Callable[[ElectionStarting], None] = lambda start: None,
         clock: Callable[[], Instant] = boottime,
+        limits: NamespaceLimits = NamespaceLimits(),  # noqa: B008 (it is frozen)
     ) -> None:
         """Create the controller. `on_started` is called when this member allows a singleton to start.
 
@@ -93,7 +97,10 @@ class Elections:
         """
         self.starts: Counter[str] = Counter()
         """Number of program starts that this member has allowed, by election."""
+        self.may_watch_pods: dict[str, bool] = {}
+        """Whether the agents have the RBAC permission to watch pods, by namespace. `crashed_programs.py` fills it."""
         self._node = node
+        self._limits = limits
         self._desk = Desk(vote_refusal_period)
         self._on_started = on_started
         self._clock = clock
@@ -343,6 +350,10 @@ class Elections:
             await self._commit(end)
         self._wake(name)
 
+    def holders(self) -> tuple[ElectionStarting, ...]:
+        """Return the current holders of all elections. The result is empty on a follower."""
+        return tuple(self._table.holders.values()) if self._look().leads else ()
+
     def silent_starts(self) -> tuple[ElectionStarting, ...]:
         """Return the holders that may have crashed: their lease is still valid, but they have stopped renewing it.
 
@@ -396,7 +407,8 @@ class Elections:
         """Return the status of all elections, sorted by `NAMESPACE/NAME`. Only the Raft leader knows the standbys."""
         raft, waiting = self._look(), (name for name, each in self._desk.elections.items() if each.waiting)
         names = sorted({*self._table.holders, *waiting})
-        return tuple(describe(self._desk, raft, self._table, name, self._wrappers) for name in names)
+        described = (describe(self._desk, raft, self._table, name, self._wrappers) for name in names)
+        return tuple(replace(each, may_watch_pods=self.may_watch_pods.get(each.namespace)) for each in described)
 
     def find_conflict(self, name: str) -> str | None:
         """Return a warning if pods of different workloads appear to share the election, or `None` otherwise."""

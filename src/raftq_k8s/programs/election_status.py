@@ -41,6 +41,11 @@ class ElectionStatus(msgspec.Struct, frozen=True):
     """Milliseconds since the holder last renewed its lease, or since the Raft leader was elected if that was later."""
     earlier_wrappers: tuple[str, ...] = ()
     """Pods whose `raftq run` has an older version than the Raft leader."""
+    may_watch_pods: bool | None = None
+    """Whether the agents have the RBAC permission to watch the pods in this namespace. `None` if they have not checked.
+
+    A singleton that uses `--on-outage keep` needs this permission to survive the deletion of its pod.
+    """
 
     @property
     def full_name(self) -> str:

@@ -234,7 +234,7 @@ async def test_durations_are_counted_by_what_the_request_does(http: ClientSessio
     await http.get("/v1/data/locks/a")
     await http.get("/v1/leader")
     samples = await scrape(http)
-    counts = {access: samples[f"raftq_http_request_seconds_count{{access={access.value}}}"] for access in Access}
+    counts = {access: samples[f"raftq_http_request_seconds_count{{access={access.category}}}"] for access in Access}
     assert counts == {Access.PROBE: 0, Access.READ: 2, Access.WRITE: 1, Access.CANDIDATE: 0, Access.ADMINISTER: 0}
 
 
