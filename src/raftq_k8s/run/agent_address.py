@@ -3,6 +3,7 @@
 This module has few imports, because every wrapper process loads it.
 """
 
+from collections.abc import Sequence
 from os import environ
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -34,11 +35,24 @@ def parse_address(url: str) -> tuple[str, int]:
         host, port = parts.hostname, parts.port or _DEFAULT_PORT
     except ValueError:  # the original message does not include the address, so a better one is raised below
         parts, host, port = urlsplit(""), None, 0
-    if not host or parts.scheme not in ("", "http"):
-        raise ValueError(f"{url!r} is not of the form http://HOST:PORT")
+    if not host or parts.scheme not in ("", "http", "https"):
+        raise ValueError(f"{url!r} is not of the form http://HOST:PORT or https://HOST:PORT")
     if parts.path not in ("", "/") or parts.query or parts.fragment:
-        raise ValueError(f"{url!r} must not have a path, query or fragment: use http://{parts.netloc}")
+        raise ValueError(
+            f"{url!r} must not have a path, query or fragment: use {parts.scheme or 'http'}://{parts.netloc}"
+        )
     return host, port
+
+
+def uses_tls(urls: Sequence[str]) -> bool:
+    """Return whether the agents' URLs begin with `https`. Raise `ValueError` if only some of them do."""
+    found = {trim(url).lower().startswith("https://") for url in urls}
+    if len(found) > 1:
+        raise ValueError(
+            "only some of the URLs begin with https://, so a failover could send the token unencrypted: use the same "
+            "scheme for all of them"
+        )
+    return True in found
 
 
 def describe_other_server(status: int, body: bytes) -> str:

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from raftq_k8s.run.agent_address import parse_address, split_addresses
+from raftq_k8s.run.agent_address import parse_address, split_addresses, uses_tls
 
 
 @pytest.mark.parametrize("text", ["http://a:1 http://b:2", "http://a:1,http://b:2", " http://a:1 ,\thttp://b:2\n"])
@@ -18,9 +18,21 @@ def test_port_is_that_of_agents_by_default(url):
 
 
 @pytest.mark.parametrize(
-    "url", ["https://raftq:7480", "http://raftq:many", "http://raftq:7480/v1", "http://raftq:7480?a=b"]
+    "url", ["ftp://raftq:7480", "http://raftq:many", "http://raftq:7480/v1", "http://raftq:7480?a=b"]
 )
 def test_other_addresses_are_refused_with_what_to_write(url, snapshot):
     with pytest.raises(ValueError, match=re.escape(url)) as raised:
         parse_address(url)
     snapshot(str(raised.value))
+
+
+@pytest.mark.parametrize("url", ["https://raftq.raftq", " HTTPS://raftq.raftq:7480/\r\n"])
+def test_https_uses_tls_on_the_same_port(url):
+    assert (parse_address(url), uses_tls([url])) == (("raftq.raftq", 7480), True)
+
+
+@pytest.mark.parametrize("plain", ["http://b", "b:7480"])
+def test_mixed_schemes_are_refused(plain):
+    assert not uses_tls([plain])
+    with pytest.raises(ValueError, match="https://"):
+        uses_tls(["https://a", plain])
