@@ -80,6 +80,19 @@ class PodTokens:
 
     async def verify(self, token: str) -> PodIdentity:
         """Verify a service account token, and return the pod that it identifies. Raises `InvalidPodToken`."""
+        found = await self._verify(token)
+        if found.pod is None:
+            raise InvalidPodToken("the token is not bound to a pod; use a projected service account token")
+        return PodIdentity(found.namespace, found.pod.name, found.pod.uid)
+
+    async def verify_namespace(self, token: str) -> str:
+        """Verify a service account token, which need not be bound to a pod, and return its namespace.
+
+        Raises `InvalidPodToken`.
+        """
+        return (await self._verify(token)).namespace
+
+    async def _verify(self, token: str) -> _Claims:
         if self._library is None:
             self._library = await asyncio.to_thread(import_module, "jwt")
         jwt = self._library
@@ -113,6 +126,4 @@ class PodTokens:
             ) from None
         except (jwt.PyJWTError, msgspec.ValidationError) as error:
             raise InvalidPodToken(str(error)) from None
-        if found.pod is None:
-            raise InvalidPodToken("the token is not bound to a pod; use a projected service account token")
-        return PodIdentity(found.namespace, found.pod.name, found.pod.uid)
+        return found
