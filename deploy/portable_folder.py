@@ -3,8 +3,9 @@
     python deploy/portable_folder.py FOLDER
 
 The folder contains the running interpreter, its dynamic loader and shared libraries, and the modules that `raftq run`
-imports with `--election` or `--server`. These files refer to each other by absolute paths, so the folder works only at
-`/raftq`. Run this script on Linux, with `patchelf` and `ldd` on the PATH, in an environment that has raftq installed.
+imports with `--election` or `--server`. It includes OpenSSL, but no CA certificates. These files refer to each other by
+absolute paths, so the folder works only at `/raftq`. Run this script on Linux, with `patchelf` and `ldd` on the PATH,
+in an environment that has raftq installed.
 
 `/raftq/raftq` is a tiny static launcher. It is needed because an image may preload a library (`LD_PRELOAD`) that
 depends on that image's C library. The interpreter's loader reads this variable before any Python code runs, and would
@@ -36,11 +37,12 @@ LATER = (
     "encodings.utf_16",
     "runpy",
     "site",
+    "ssl",
     "traceback",
 )
 """Modules that Python imports on demand, and that importing `PROGRAMS` therefore does not reveal."""
-OMITTED = ("ssl", "_hashlib", "bz2", "lzma", "zlib")
-"""Optional modules that are left out. OpenSSL is larger than all the rest together, and the agents use plain HTTP."""
+OMITTED = ("_hashlib", "bz2", "lzma", "zlib")
+"""Optional modules that `raftq run` does not need. `_hashlib` would load OpenSSL into wrappers that use no TLS."""
 _FIND_MODULES = f"""
 import sys
 sys.modules |= dict.fromkeys({OMITTED})

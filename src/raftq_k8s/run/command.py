@@ -39,10 +39,13 @@ _MAX_SOCKET_NAME = 106
 _LOCK_RETRY_S = 0.2
 _USAGE = """raftq run [--SETTING VALUE]… -- COMMAND
        raftq run --election NAME [--server URL]… [--token-file FILE]
-                 [--lease SECONDS | --on-outage keep]
+                 [--ca-file FILE] [--lease SECONDS | --on-outage keep]
                  [--stop-timeout SECONDS] [--health-check URL] -- COMMAND
        raftq run --server URL [--token-file FILE] -- COMMAND"""
-OPTIONS = ("--election", "--server", "--token-file", "--lease", "--on-outage", "--stop-timeout", "--health-check")
+OPTIONS = (
+    *("--election", "--server", "--token-file", "--ca-file"),
+    *("--lease", "--on-outage", "--stop-timeout", "--health-check"),
+)
 """The options of `raftq run` itself. Agent settings are not included."""
 _LEASE_S = (5.0, 60.0)
 _DEFAULT_LEASE_S = 10.0
@@ -132,6 +135,7 @@ def _candidate_command(own: list[str]) -> list[str]:
     parser.add_argument("--election", action="append", type=_parse_name)
     parser.add_argument("--server", action="append")
     parser.add_argument("--token-file", default=os.environ.get("RAFTQ_TOKEN_FILE", ""))
+    parser.add_argument("--ca-file", default=os.environ.get("RAFTQ_CA_FILE", ""))
     parser.add_argument("--lease", type=_parse_lease)
     parser.add_argument("--on-outage", type=_parse_on_outage, default=_ON_OUTAGE[0])
     parser.add_argument("--stop-timeout", type=_parse_seconds, default=30.0)
@@ -158,6 +162,7 @@ def _candidate_command(own: list[str]) -> list[str]:
         "election": options.election[0],
         "servers": servers,
         "token_file": trim(options.token_file),
+        "ca_file": trim(options.ca_file),
         "lease_ms": KEEPS_MS if options.on_outage == "keep" else round(lease_s * 1000),
         "stop_timeout_ms": options.stop_timeout * 1000,
         "health_check": trim(options.health_check),
@@ -266,6 +271,7 @@ def _become_watchdog(
         "controller": controller,
         "controller_environment": {
             IDENTITY_VARIABLE: container,
+            **image_variables.openssl_variables(),
             **({image_variables.VARIABLE: json.dumps(variables)} if variables else {}),
         },
     }
@@ -305,14 +311,18 @@ options:
   --election NAME
       Name of the election. Give each singleton its own name.
   --server URL
-      URL of the agents' HTTP API. With --election, you can repeat this option
-      for several agents of the same cluster, and the default is RAFTQ_SERVER
-      or else {_DEFAULT_SERVER}.
+      The http or https URL of the agents' HTTP API. With --election, you can
+      repeat this option for several agents of the same cluster, and the
+      default is RAFTQ_SERVER or else {_DEFAULT_SERVER}.
   --token-file FILE
       File with the token that authenticates raftq run to the agents. The
       default is RAFTQ_TOKEN_FILE. Without a file, --election uses the pod's
       projected service account token for the audience raftq, if it is mounted
       at /var/run/secrets/raftq/token. Otherwise RAFTQ_TOKEN is used.
+  --ca-file FILE
+      PEM file with the CA certificates that verify an https --server. The
+      default is RAFTQ_CA_FILE, or else /var/run/secrets/raftq/ca.crt if it
+      exists. Otherwise the CAs of the system (in a pod, the image) are used.
 
 options that require --election:
   --lease SECONDS
@@ -328,10 +338,11 @@ options that require --election:
       terminates, it gets 10% less, which leaves time to report the exit to the
       agents.
   --health-check URL
-      An http URL or HOST:PORT of COMMAND on localhost, which is probed every
-      {INTERVAL_S:g} seconds while COMMAND runs. After {TRIES} consecutive failures, COMMAND is
-      stopped and a standby takes over. To allow for a slow start, the limit is
-      {FIRST_TRIES} failures until the first probe succeeds.
+      An http or https URL, or HOST:PORT, of COMMAND on localhost. It is probed
+      every {INTERVAL_S:g} seconds while COMMAND runs. After {TRIES} consecutive failures,
+      COMMAND is stopped and a standby takes over. To allow for a slow start,
+      the limit is {FIRST_TRIES} failures until the first probe succeeds. As with the
+      probes of Kubernetes, the certificate of an https URL is not verified.
 
 examples:
   raftq run --election jobs --server http://raftq.raftq:7480 -- ./worker

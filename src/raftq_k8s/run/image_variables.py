@@ -4,11 +4,14 @@ An image may use variables to preload a library or to choose a different allocat
 library, whereas the directory `/raftq` brings its own. The launcher in that directory (`deploy/portable_folder.py`)
 therefore hides them before it starts an interpreter, by setting the highest bit of the first character of each name. No
 process of `raftq run` has them in its environment. They reach COMMAND as part of the order to start it.
+
+The directory also brings its own OpenSSL, which needs variables that COMMAND must not get (`openssl_variables`).
 """
 
 import json
 import os
 import re
+import sys
 
 VARIABLE = "_RAFTQ_IMAGE_VARIABLES"
 """Environment variable in which `raftq run` stores COMMAND's variables, such as `LD_PRELOAD`, as JSON.
@@ -30,6 +33,15 @@ _DISTURBING = re.compile(
 See ld.so(8) and mallopt(3). Only these are passed on a command line, because other hidden variables may contain
 secrets.
 """
+_BUNDLED_INTERPRETER = "/raftq/bin/python3"
+_CA_BUNDLES = (
+    "/etc/ssl/certs/ca-certificates.crt",  # Debian, Ubuntu, Alpine, Wolfi and distroless images
+    "/etc/pki/tls/certs/ca-bundle.crt",  # Red Hat and Amazon Linux
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",  # Fedora
+    "/etc/ssl/ca-bundle.pem",  # SUSE
+    "/etc/ssl/cert.pem",
+)
+"""Files in which distributions keep the CA certificates of the system."""
 
 
 def take_hidden() -> dict[str, str]:
@@ -46,6 +58,18 @@ def take_hidden() -> dict[str, str]:
             owner = disturbing if _DISTURBING.fullmatch(os.fsdecode(name)) else os.environ
             owner[os.fsdecode(name)] = value
     return disturbing
+
+
+def openssl_variables() -> dict[str, str]:
+    """Return the variables that the OpenSSL in `/raftq` needs in another image. Other interpreters need none.
+
+    The image's `openssl.cnf` is ignored, because it may load providers that were built for another OpenSSL or C
+    library. The image's CAs are searched for, because OpenSSL looks only where the distribution that built it has them.
+    """
+    if sys.executable != _BUNDLED_INTERPRETER:
+        return {}
+    bundle = os.environ.get("SSL_CERT_FILE") or next(filter(os.path.isfile, _CA_BUNDLES), None)
+    return {"OPENSSL_CONF": os.devnull, **({"SSL_CERT_FILE": bundle} if bundle else {})}
 
 
 def variables_for_command() -> dict[str, str]:

@@ -99,6 +99,7 @@ def first_process(monkeypatch):
     monkeypatch.setattr(run.os, "getpid", lambda: 1)
     monkeypatch.delenv("RAFTQ_SERVER", raising=False)
     monkeypatch.delenv("RAFTQ_TOKEN_FILE", raising=False)
+    monkeypatch.delenv("RAFTQ_CA_FILE", raising=False)
 
 
 def election_command(*arguments):
@@ -116,6 +117,7 @@ def test_candidate_gives_the_orders_with_election(executed, first_process):
         "election": "jobs",
         "servers": ["http://raftq:7480"],
         "token_file": "",
+        "ca_file": "",
         "lease_ms": 20_000,
         "stop_timeout_ms": 5000.0,
         "health_check": "localhost:8080",
@@ -129,6 +131,14 @@ def test_several_agents_are_given_by_options_or_by_a_variable(executed, first_pr
             election_command(*arguments)
     found = [json.loads(each["controller"][-1])["servers"] for each in executed]
     assert found == [["http://c:3", "http://d:4"], ["http://a:1", "http://b:2"]]
+
+
+def test_ca_file_is_given_by_an_option_or_by_a_variable(executed, first_process, monkeypatch):
+    monkeypatch.setenv("RAFTQ_CA_FILE", "/variable.crt\r\n")
+    for arguments in (["--ca-file", " /option.crt"], []):
+        with pytest.raises(SystemExit):
+            election_command(*arguments)
+    assert [json.loads(each["controller"][-1])["ca_file"] for each in executed] == ["/option.crt", "/variable.crt"]
 
 
 def test_variables_that_disturb_an_interpreter_reach_only_the_controller(executed, first_process, monkeypatch):
