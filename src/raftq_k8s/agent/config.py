@@ -321,6 +321,36 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
             "raftq.token in its data directory. Set peer_secret_file and token_file to those files to use them"
         ),
     ] = ""
+    http_tls_cert: Annotated[
+        str,
+        _doc(
+            "PEM file that contains the certificate of the HTTP API, followed by any intermediate CA certificates. "
+            "Set it together with http_tls_key to serve TLS 1.2 or later on http_port, in addition to plain HTTP. The "
+            "file is reloaded when it changes"
+        ),
+    ] = ""
+    http_tls_key: Annotated[str, _doc("PEM file that contains the unencrypted private key for http_tls_cert")] = ""
+    http_tls_ca: Annotated[
+        str,
+        _doc(
+            "PEM file that contains the CA certificates with which the agents verify each other's http_tls_cert "
+            "(default: the system's CA certificates)"
+        ),
+    ] = ""
+    http_tls_server_name: Annotated[
+        str,
+        _doc(
+            "name for which the http_tls_cert of every agent must be valid, such as the DNS name of their Service. By "
+            "default, each certificate must be valid for the host in that agent's advertise_http"
+        ),
+    ] = ""
+    http_tls_only: Annotated[
+        Literal["off", "on"],
+        _doc(
+            "whether the HTTP API rejects plain HTTP, except for the health probes and GET /v1/tls. Turn this on only "
+            "after all agents have a certificate and all clients use https"
+        ),
+    ] = "off"
     tls_cert: Annotated[
         str,
         _doc(
@@ -551,6 +581,11 @@ SECTIONS: Mapping[str, tuple[str, ...]] = {
         "auth_writes",
         "ui",
         "auth_secret",
+        "http_tls_cert",
+        "http_tls_key",
+        "http_tls_ca",
+        "http_tls_server_name",
+        "http_tls_only",
         "tls_cert",
         "tls_key",
         "tls_ca",
@@ -660,6 +695,7 @@ def resolve(config: AgentConfig) -> ResolvedConfig:
     _check_cluster(config, peers)
     _check_formats(config)
     _check_security(config)
+    _check_http_tls(config)
     members = _initial_members(config, name_prefix, peers)
     if peers and name not in peers:
         raise ConfigError(
@@ -752,6 +788,22 @@ def _check_security(config: AgentConfig) -> None:
         raise ConfigError(
             "auth_reads is on but auth_writes is off, so clients without the API token could write data that they "
             "cannot read: set auth_writes to on, or auth_reads to off"
+        )
+
+
+def _check_http_tls(config: AgentConfig) -> None:
+    name = config.http_tls_server_name
+    missing = [key for key in ("http_tls_cert", "http_tls_key") if not getattr(config, key)]
+    if missing and any(
+        (config.http_tls_cert, config.http_tls_key, config.http_tls_ca, name, config.http_tls_only == "on")
+    ):
+        raise ConfigError(
+            f"cannot enable TLS on the HTTP API: the http_tls settings are incomplete; also set {' and '.join(missing)}"
+        )
+    if name and not (re.fullmatch(r"([-\w]{1,63}\.)*[-\w]{1,63}\.?", name, re.ASCII) or _is_ipv6(name)):
+        raise ConfigError(
+            f"http_tls_server_name {name!r} is not a valid host name: give one DNS name or IP address, without a "
+            "scheme, a port or a wildcard"
         )
 
 

@@ -17,15 +17,24 @@ to update the bootstrap ConfigMap.
 """
 
 import asyncio
+import contextlib
 import logging
 import shutil
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from http import HTTPStatus
 from pathlib import Path
 from typing import Literal, TypeAlias
 
 import msgspec
-from aiohttp import ClientError, ClientSession, ClientTimeout
 
+from raftq_k8s.api.member_client import (
+    REQUEST_ERRORS,
+    Credentials,
+    MemberClient,
+    MemberTls,
+    UnexpectedStatus,
+    describe_failure,
+)
 from raftq_k8s.kube.bootstrap_record import RecoveryRecord
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import leads_for_sure
@@ -33,12 +42,12 @@ from raftq_k8s.raft.types import ClusterId, Incarnation, Milliseconds
 from raftq_k8s.storage.offline import archive_volume, finish_archiving, owner_of_volume
 from raftq_k8s.storage.permissions import check_access
 from raftq_k8s.storage.schema import replace_file
+from raftq_k8s.text_input import to_utf8
 
 _FENCED_FILE = "raftq.fenced"
 _JOIN_FILE = "raftq.joins"
 _RECOVERED_FILE = "raftq.recovered"
 
-_PROBE_TIMEOUT_S = 2.0
 _POLL_S = 1.0
 
 log = logging.getLogger(__name__)
@@ -191,30 +200,44 @@ class _Status(msgspec.Struct):
     leader_http: str | None = None
 
 
-async def has_leader(cluster: ClusterId, members: tuple[str, ...]) -> bool:
+async def has_leader(
+    cluster: ClusterId, members: tuple[str, ...], *, tls: MemberTls | None = None, token_file: Path | None = None
+) -> bool:
     """Query the members over HTTP, and return whether `cluster` has a leader with a quorum.
 
-    `members` are `host:port` addresses. The list may be incomplete, so any leader that they report is queried too.
+    `members` are `host:port` addresses. The list may be incomplete, so any leader that they report is queried too. The
+    API tokens in `token_file` are sent only to a member that asks for a token.
     """
-    async with ClientSession(timeout=ClientTimeout(_PROBE_TIMEOUT_S)) as session:
-        statuses = await _statuses(session, cluster, members)
-        named = {status.leader_http for status in statuses if status.leader_http}.difference(members)
-        statuses += await _statuses(session, cluster, named)
+    async with MemberClient(tls) as client:
+
+        async def ask(addresses: Iterable[str]) -> list[_Status]:
+            found = await asyncio.gather(*(_status(client, address, token_file) for address in addresses))
+            return [status for status in found if status is not None and status.cluster == cluster]
+
+        statuses = await ask(members)
+        statuses += await ask({status.leader_http for status in statuses if status.leader_http}.difference(members))
         return any(map(leads_for_sure, statuses))
 
 
-async def _statuses(session: ClientSession, cluster: ClusterId, members: Iterable[str]) -> list[_Status]:
-    found = await asyncio.gather(*(_status(session, member) for member in members))
-    return [status for status in found if status is not None and status.cluster == cluster]
-
-
-async def _status(session: ClientSession, member: str) -> _Status | None:
+async def _status(client: MemberClient, member: str, token_file: Path | None) -> _Status | None:
     try:
-        async with session.get(f"http://{member}/v1/status") as response:
-            return msgspec.json.decode(await response.read(), type=_Status)
-    except (ClientError, TimeoutError, OSError, msgspec.DecodeError) as error:
-        log.debug("cannot get the status of %s: %r", member, error)
+        try:
+            return await client.get_json(member, "/v1/status", _Status)
+        except UnexpectedStatus as error:
+            if error.status != HTTPStatus.UNAUTHORIZED or token_file is None:
+                raise
+        for token in await asyncio.to_thread(_read_tokens, token_file):  # during a rotation, any of them may be valid
+            with contextlib.suppress(UnexpectedStatus):
+                return await client.get_json(member, "/v1/status", _Status, Credentials(f"Bearer {token}"))
+        raise ValueError("the member accepts none of this agent's API tokens")
+    except REQUEST_ERRORS as error:
+        log.debug("cannot get the status of %s: %s", member, describe_failure(error))
         return None
+
+
+def _read_tokens(token_file: Path) -> list[str]:
+    lines = to_utf8(token_file.read_bytes()).splitlines()
+    return [line.strip().decode(errors="replace") for line in lines if line.strip()]
 
 
 def restrict_join(data: Path, cluster: ClusterId) -> None:

@@ -6,7 +6,7 @@ can carry out are redirected to it.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager, nullcontext
 from itertools import chain
 from typing import Annotated
@@ -28,6 +28,7 @@ from raftq_k8s.api.http import (
     redirect_to_leader,
     stream_response,
 )
+from raftq_k8s.api.member_client import Credentials, MemberTls
 from raftq_k8s.api.parts import Handovers
 from raftq_k8s.api.problems import RETRY_AFTER, Problem, no_leader, not_caught_up, too_many_readers
 from raftq_k8s.api.transactions import header_value
@@ -110,6 +111,7 @@ class ClusterApi:
         *,
         needs_token: bool,
         handover: Handovers | None = None,
+        tls: MemberTls | None = None,
     ) -> None:
         """Create the handlers.
 
@@ -122,6 +124,7 @@ class ClusterApi:
         self._own_answer = own_answer
         self._needs_token = needs_token
         self._handover = handover
+        self._tls = tls
         self._view: asyncio.Task[ClusterView] | None = None
         self._transfer_requests = JsonReader(TransferRequest)
         self._pause_requests = JsonReader(PauseRequest)
@@ -154,15 +157,13 @@ class ClusterApi:
     async def get_cluster(self, request: web.BaseRequest) -> web.StreamResponse:
         """Respond with the state of all members. Concurrent requests share the same queries to the other members."""
         if self._view is None or self._view.done():
-            headers: dict[str, str] = (
-                {hdrs.AUTHORIZATION: request.headers[hdrs.AUTHORIZATION]} if self._needs_token else {}
-            )
-            self._view = asyncio.create_task(self._ask_members(headers))
+            credentials = Credentials.of_client(request) if self._needs_token else None
+            self._view = asyncio.create_task(self._ask_members(credentials))
         return json_response(await asyncio.shield(self._view))
 
-    async def _ask_members(self, headers: Mapping[str, str]) -> ClusterView:
-        async with Collector(self._own_answer, headers) as collector:
-            return await collector.collect(ROUND_S)
+    async def _ask_members(self, credentials: Credentials | None) -> ClusterView:
+        async with Collector(self._own_answer, self._tls) as collector:
+            return await collector.collect(ROUND_S, credentials)
 
     # --------------------------------------------------------------------------------------------------------- members
 

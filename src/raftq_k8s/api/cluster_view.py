@@ -7,23 +7,16 @@ addresses that it knows from Raft. `GET /v1/cluster`, the web UI and the CLI all
 import asyncio
 import time
 from collections.abc import Callable, Mapping, Sequence
-from http import HTTPStatus
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
-import aiohttp
 import msgspec
 
+from raftq_k8s.api.member_client import REQUEST_ERRORS, Credentials, MemberClient, MemberTls, describe_failure
 from raftq_k8s.api.routing_health import HealthReport, RoutingProblem, find_routing_problems
 from raftq_k8s.control_loop import loop_time
 from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus, RaftRole, merge_failovers
 from raftq_k8s.raft.quorum import tolerable_failures
 from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds
-from raftq_k8s.uvloop_workaround import create_client_socket
-
-ANSWER_TIMEOUT_S = 2.0
-MAX_ANSWER_BYTES = 1 << 20
-
-_T = TypeVar("_T")
 
 # --------------------------------------------------------------------------------------------------- what members tell
 
@@ -306,26 +299,24 @@ class Collector:
     Use it as an async context manager. It remembers each member's last report between calls of `collect`.
     """
 
-    def __init__(self, own_answer: Callable[[], Answer], headers: Mapping[str, str]) -> None:
-        """Create a collector. `own_answer` returns this agent's own status. `headers` are added to each HTTP request to
-        another member.
-        """
+    def __init__(self, own_answer: Callable[[], Answer], tls: MemberTls | None) -> None:
+        """Create a collector. `own_answer` returns this agent's own status."""
         self._own_answer = own_answer
-        self._headers = headers
+        self._members = MemberClient(tls)
         self._answers: dict[MemberId, Answer] = {}
         self._problems: dict[MemberId, str] = {}
         self._requests: dict[MemberId, asyncio.Task[None]] = {}
 
     async def __aenter__(self) -> "Collector":
-        self._http = open_session()
+        await self._members.__aenter__()
         return self
 
     async def __aexit__(self, *_: object) -> None:
         for request in self._requests.values():
             request.cancel()
-        await self._http.close()
+        await self._members.__aexit__()
 
-    async def collect(self, wait_s: float) -> ClusterView:
+    async def collect(self, wait_s: float, credentials: Credentials | None) -> ClusterView:
         """Query the other members for up to `wait_s`, and return the cluster view.
 
         For a member that does not respond in time, the view uses its previous report.
@@ -337,7 +328,7 @@ class Collector:
         for name, member in members.items():
             if name != own.status.member and name not in self._requests:
                 self._requests[name] = asyncio.create_task(
-                    self._ask(member, own.status.cluster), name=f"status of {name}"
+                    self._ask(member, own.status.cluster, credentials), name=f"status of {name}"
                 )
         if self._requests:
             await asyncio.wait(self._requests.values(), timeout=wait_s)
@@ -346,69 +337,30 @@ class Collector:
         silent = {name: "the member has not responded yet" for name in self._requests if name not in self._answers}
         return summarize(own.status.member, self._answers, silent | self._problems, loop_time(), time.time())
 
-    async def _ask(self, member: MemberStatus, cluster: ClusterId | None) -> None:
+    async def _ask(self, member: MemberStatus, cluster: ClusterId | None, credentials: Credentials | None) -> None:
         name, before = member.name, self._answers.get(member.name)
         try:
             if member.http_address is None:
                 raise ValueError("the member's HTTP address is unknown")
-            url = f"http://{member.http_address}/v1"
-            status = await self._get(f"{url}/status", StatusReport)
+            address, get = member.http_address, self._members.get_json
+            status = await get(address, "/v1/status", StatusReport, credentials)
             if status.member not in (name, ""):  # a member reports an empty name until it has started
                 raise ValueError(f"another member, {status.member}, responded at this member's address")
             if status.cluster not in (cluster, None):
                 raise ValueError(f"the member belongs to another cluster, {status.cluster}")
             members: Sequence[MemberStatus] = ()
             if status.role is RaftRole.LEADER:
-                members = (await self._get(f"{url}/members", _MemberReports)).members
+                members = (await get(address, "/v1/members", _MemberReports, credentials)).members
             failovers: Sequence[Failover] = before.failovers if before else ()
             if before is None or (before.status.leader_changes, before.status.leader) != (
                 status.leader_changes,
                 status.leader,
             ):
-                failovers = (await self._get(f"{url}/history", _FailoverReports)).failovers
-        except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
+                failovers = (await get(address, "/v1/history", _FailoverReports, credentials)).failovers
+        except REQUEST_ERRORS as error:
             self._problems[name] = describe_failure(error)
         else:
             self._answers[name] = Answer(loop_time(), status, members, failovers)
             self._problems.pop(name, None)
         finally:
             self._requests.pop(name, None)
-
-    async def _get(self, url: str, shape: type[_T]) -> _T:
-        return await get_json(self._http, url, self._headers, shape)
-
-
-def open_session() -> aiohttp.ClientSession:
-    """Open an HTTP client session for requests to other members."""
-    return aiohttp.ClientSession(
-        connector=aiohttp.TCPConnector(socket_factory=create_client_socket),
-        timeout=aiohttp.ClientTimeout(ANSWER_TIMEOUT_S),
-    )
-
-
-async def get_json(http: aiohttp.ClientSession, url: str, headers: Mapping[str, str], shape: type[_T]) -> _T:
-    """Fetch `url` and decode its JSON body as `shape`.
-
-    On failure, raise `aiohttp.ClientError`, `OSError`, `TimeoutError` or `ValueError`. Use `describe_failure` to turn
-    any of these into a message.
-    """
-    async with http.get(url, headers=headers, allow_redirects=False) as response:
-        if response.status != HTTPStatus.OK:
-            raise ValueError(f"the member responded with HTTP status {response.status}")
-        if response.content_length is None or response.content_length > MAX_ANSWER_BYTES:
-            raise ValueError("the member's response is too large or has no Content-Length")
-        return msgspec.json.decode(await response.read(), type=shape)
-
-
-def describe_failure(error: Exception) -> str:
-    match error:
-        case msgspec.MsgspecError():
-            return f"the member's response has an unexpected format, possibly from another raftq version: {error}"
-        case TimeoutError():
-            return "the member did not respond in time"
-        case aiohttp.ClientConnectorError():
-            return "the member refuses connections or is unreachable"
-        case aiohttp.ClientError() | OSError():
-            return "the connection to the member was lost"
-        case _:
-            return str(error)

@@ -160,6 +160,11 @@ METRICS: Mapping[str, MetricInfo] = {
             "gauge",
             "Unix time at which this member's TLS certificate expires; absent if TLS between members is not configured",
         ),
+        MetricInfo(
+            "raftq_http_certificate_expiry_timestamp_seconds",
+            "gauge",
+            "Unix time at which the TLS certificate of the HTTP API expires; absent if the HTTP API has no TLS",
+        ),
         # Log and volume
         MetricInfo("raftq_commit_index", "gauge", "Index of the last Raft log entry known to be committed"),
         MetricInfo("raftq_applied_index", "gauge", "Index of the last Raft log entry that this agent has applied"),
@@ -220,6 +225,13 @@ METRICS: Mapping[str, MetricInfo] = {
             "counter",
             "Number of HTTP error responses, by problem type, such as no-leader",
             ("kind",),
+        ),
+        MetricInfo(
+            "raftq_limit_refusals_total",
+            "counter",
+            "Number of requests and connections that exceeded a limit, by the limit's setting and by namespace; the "
+            "namespace is empty for a limit per client",
+            ("limit", "limited_namespace"),
         ),
         # Kubernetes
         MetricInfo(
@@ -493,6 +505,7 @@ class Metrics(Collector):
             {(category,): durations for category, durations in self._requests.durations.items()},
         )
         yield _metrics("raftq_http_problems_total", self._http_problems())
+        yield _metrics("raftq_limit_refusals_total", self._requests.limit_refusals)
         if self._parts.pods is not None:
             yield from _label_metrics(self._parts.pods.label)
             if self._parts.pods.leader_services is not None:
@@ -620,6 +633,8 @@ def _part_metrics(parts: AgentParts) -> Iterator[Metric]:
         yield _metrics("raftq_bad_frames_total", renamed(parts.transport.invalid_frames, FRAME_KINDS))
         if parts.transport.certificate_expires_at is not None:
             yield _metric("raftq_certificate_expiry_timestamp_seconds", parts.transport.certificate_expires_at)
+    if parts.http_tls is not None:
+        yield _metric("raftq_http_certificate_expiry_timestamp_seconds", parts.http_tls.expires_at)
     if parts.discovery is not None:
         yield _metrics("raftq_discovery_peers", parts.discovery.peer_counts)
     if parts.pods is not None:

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
 
-from raftq_k8s.api.agent import Diagnostics
+from raftq_k8s.api.agent import Diagnostics, is_health_probe
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.cluster import LeaderStatus, MemberList, PauseRequest, TransferRequest
 from raftq_k8s.api.cluster_view import ClusterView
@@ -26,6 +26,7 @@ from raftq_k8s.api.elections import (
 from raftq_k8s.api.http import Route
 from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.api.services import MoveRequest
+from raftq_k8s.api.tls import TLS_PATH, TlsReport
 from raftq_k8s.api.uploads import FinishRequest
 from raftq_k8s.api.workloads import Workloads
 from raftq_k8s.leader_services.status import ServiceList
@@ -36,6 +37,10 @@ from raftq_k8s.programs.hooks import ApplicationReport, ApplicationState
 from raftq_k8s.state.commands import MAX_TRANSACTION_SIZE
 
 Json: TypeAlias = dict[str, Any]
+
+_TLS_REQUIRED = "the request used plain HTTP although `http_tls_only` is on"
+_LIMIT_REACHED = "the request exceeds the limit that `limit` names: retry after the seconds in `Retry-After`"
+_OVERLOADED = f"too many requests are already waiting to be processed, or {_LIMIT_REACHED}"
 
 
 def document(routes: Iterable[Route], *, version: str, needs_token: Callable[[Access], bool]) -> Json:
@@ -75,6 +80,11 @@ def _operation_object(route: Route, operation: Operation, needs_token: bool) -> 
     problems = _common_problems(route, operation) | dict(operation.problems)
     responses = {str(status): response for status, response in operation.responses.items()}
     responses |= {str(status): _problem(description) for status, description in sorted(problems.items())}
+    if route.access is Access.CANDIDATE:
+        responses = {
+            status: response | {"headers": response.get("headers", {}) | _CLUSTER_HEADER}
+            for status, response in responses.items()
+        }
     described: Json = {"summary": operation.summary, "responses": responses}
     if operation.parameters:
         described["parameters"] = list(operation.parameters)
@@ -91,15 +101,20 @@ def _common_problems(route: Route, operation: Operation) -> dict[int, str]:
         431: "the request headers are too large",
         500: "an internal error occurred in the agent",
     }
-    if route.access not in (Access.PROBE, Access.METRICS):
+    if not is_health_probe(route.path):
+        problems[429] = _LIMIT_REACHED
+        if route.path != TLS_PATH:
+            problems[403] = _TLS_REQUIRED
+    if route.access is not Access.PROBE:
         problems |= {
             401: "the request has no bearer token",
-            403: "access is denied, for example because the API token is invalid or the agent has none configured",
-            503: "the agent temporarily cannot serve the request; nothing was done, so it is safe to retry",
+            403: f"the token is invalid, the agent has no token configured, or {_TLS_REQUIRED}",
         }
+    if route.access not in (Access.PROBE, Access.METRICS):
+        problems[503] = "the agent temporarily cannot serve the request; nothing was done, so it is safe to retry"
     if route.access in (Access.WRITE, Access.ADMINISTER):
         problems |= {
-            429: "too many requests are already waiting to be processed",
+            429: _OVERLOADED,
             504: "it is unknown whether the request took effect, for example because it timed out",
         }
     if operation.body is not None:
@@ -177,6 +192,7 @@ STRUCTS: tuple[type[msgspec.Struct], ...] = (
     RenewRequest,
     ServiceList,
     StopReport,
+    TlsReport,
     TransferRequest,
     Workloads,
 )
@@ -193,6 +209,7 @@ _PROBLEM: Json = {
             "description": "Deprecated: the value that `type` had for this error in the first 0.1.0 release",
             "deprecated": True,
         },
+        "limit": {"type": "string", "description": "name of the setting whose limit the request exceeds"},
         "outcome": {
             "const": "unknown",
             "description": "the write may or may not have taken effect: read the data before you retry",
@@ -273,6 +290,10 @@ _KEY_IN_PATH = _parameter("path", "key", _KEY, "name of the key, which is the re
 _MEMBER = _parameter("path", "name", {"type": "string", "minLength": 1}, "name of the member")
 _SERVICE = _parameter("path", "name", {"type": "string", "minLength": 1}, "name of the leader Service")
 _ELECTION = _parameter("path", "name", {"type": "string", "minLength": 1}, "name of the singleton's election")
+_CLUSTER = _parameter("header", "Raftq-Cluster", _TEXT, "serve the request only if the agent's cluster has this ID")
+_CLUSTER_HEADER: Json = {
+    "Raftq-Cluster": {"description": "ID of the agent's cluster; absent while it has no cluster", "schema": _TEXT}
+}
 _FILE = _parameter("path", "name", _text(r"^[a-z-]+\.(js|css)$"), "name of the file")
 _INCARNATION = _parameter("query", "incarnation", _TEXT, "make the change only if the member has this incarnation ID")
 _SESSION = _parameter("path", "session", _NUMBER, "session ID returned by POST /v1/sessions")
@@ -332,7 +353,7 @@ _READ_RESPONSES = {
 _READ_PROBLEMS = {
     409: "the document is not a JSON object, so it has no keys",
     412: "the current revision does not match If-Match",
-    429: "too many requests are already waiting to be processed",
+    429: _OVERLOADED,
 }
 _WRITE = (_REDIRECT, _IF_MATCH, _IF_ABSENT, _IDEMPOTENCY_KEY)
 _WRITE_RESPONSES = {
@@ -353,10 +374,13 @@ _WRITE_PROBLEMS = {
 }
 _KEY_PROBLEMS = {404: "the key does not exist", 414: "the key is too long"}
 _REFUSED = {409: "the agent refused the request for the reason given in `detail`; nothing was done"}
+_RENEW_PROBLEMS = {
+    421: "the header `Raftq-Cluster` names another cluster; nothing was done",
+    503: "the agent is overloaded, or it is not serving as the leader and cannot forward the request to the leader",
+}
 _CANDIDATE_PROBLEMS = {
-    401: "the request has no bearer token",
-    403: "the service account token or API token is invalid",
-    503: "this member is not serving as the leader",
+    **_RENEW_PROBLEMS,
+    403: f"the service account token, API token or admin token is not accepted, or {_TLS_REQUIRED}",
     504: "it is unknown whether the request took effect: retry it",
     **_REFUSED,
 }
@@ -492,27 +516,32 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
         {200: _response(_struct(LeaseList))},
     ),
     ("GET", "/v1/elections"): Operation(
-        "List the singletons and where each one runs", {200: _response(_struct(ElectionList)), **_REDIRECTED}
+        "List the singletons and where each one runs. If reads need a token, a service account token lists those of "
+        "its own namespace",
+        {200: _response(_struct(ElectionList)), **_REDIRECTED},
     ),
     ("POST", "/v1/elections/{name}/join"): Operation(
-        "Join a singleton's election as a candidate, and wait for permission to start (used by `raftq run`)",
+        "Join a singleton's election as a candidate, and wait for permission to start (used by `raftq run`). "
+        "A follower forwards the request to the leader",
         {200: _response(_struct(JoinAnswer))},
         _CANDIDATE_PROBLEMS,
-        (_ELECTION,),
+        (_ELECTION, _CLUSTER),
         _body(_struct(JoinRequest)),
     ),
     ("POST", "/v1/elections/{name}/renew"): Operation(
-        "Renew a singleton's lease, so that its program may start or keep running (used by `raftq run`)",
+        "Renew a singleton's lease, so that its program may start or keep running (used by `raftq run`). "
+        "A follower forwards the request to the leader",
         {200: _response(_struct(RenewAnswer))},
-        {503: "this member is not serving as the leader"},
-        (_ELECTION,),
+        _RENEW_PROBLEMS,
+        (_ELECTION, _CLUSTER),
         _body(_struct(RenewRequest)),
     ),
     ("POST", "/v1/elections/{name}/stopped"): Operation(
-        "Report that a singleton's program has exited (used by `raftq run`)",
+        "Report that a singleton's program has exited (used by `raftq run`). "
+        "A follower forwards the request to the leader",
         {200: _response(_object(members={"type": "array", "items": _TEXT}))},
         _CANDIDATE_PROBLEMS,
-        (_ELECTION,),
+        (_ELECTION, _CLUSTER),
         _body(_struct(StopReport)),
     ),
     ("POST", "/v1/elections/{name}/move"): Operation(
@@ -607,7 +636,14 @@ OPERATIONS: Mapping[tuple[str, str], Operation] = {
         {200: _PLAIN},
         {503: "this member is serving as the leader, or is not ready"},
     ),
-    ("GET", "/metrics"): Operation("Get the Prometheus metrics", {200: _PLAIN}),
+    ("GET", "/metrics"): Operation(
+        "Get the Prometheus metrics. A token is needed only if `metrics_token_file` is set",
+        {200: _PLAIN},
+        {403: f"the token is neither a metrics token nor one that may administer the cluster, or {_TLS_REQUIRED}"},
+    ),
+    ("GET", TLS_PATH): Operation(
+        "Get whether the HTTP API uses TLS, and how to verify its certificate", {200: _response(_struct(TlsReport))}
+    ),
     ("GET", "/v1/status"): Operation("Get the status of this agent", {200: _response(_STATUS)}),
     ("GET", "/"): Operation(
         "Redirect to the web UI",

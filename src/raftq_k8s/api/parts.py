@@ -6,6 +6,7 @@ from typing import NamedTuple, Protocol
 
 from raftq_k8s.api.peer_health import PeerHealth
 from raftq_k8s.api.routing_health import HealthReport
+from raftq_k8s.api.tls import HttpTls
 from raftq_k8s.discovery.poller import DiscoveryPoller
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.direct_route import DirectRouteController
@@ -73,6 +74,7 @@ class AgentParts(NamedTuple):
     handover: Handovers | None = None
     loop: LoopStatistics | None = None
     elections: Elections | None = None
+    http_tls: HttpTls | None = None
     failovers: Callable[[], tuple[Failover, ...]] | None = None
     """A function that returns this member's failover history. The history includes failovers from before the agent last
     restarted.

@@ -12,9 +12,7 @@ from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
-import aiohttp
-
-from raftq_k8s.api.cluster_view import open_session
+from raftq_k8s.api.member_client import REQUEST_ERRORS, MemberClient, MemberTls
 
 MAY_LEAD_HEADER: Final = "X-Raftq-May-Lead"
 HANDOVERS_HEADER: Final = "X-Raftq-Handovers"
@@ -40,7 +38,7 @@ class PeerHealth(NamedTuple):
         return cls(status == HTTPStatus.OK, headers.get(MAY_LEAD_HEADER) != "false", ages_s)
 
 
-async def ask_peer(address: str, timeout_s: float) -> PeerHealth | None:
+async def ask_peer(address: str, timeout_s: float, tls: MemberTls | None = None) -> PeerHealth | None:
     """Query `/is-application-healthy` of the agent at `address` (`host:port`).
 
     Return `None` if the request fails, the response is invalid, or the agent's version does not have this route.
@@ -48,11 +46,11 @@ async def ask_peer(address: str, timeout_s: float) -> PeerHealth | None:
     try:
         async with (
             asyncio.timeout(timeout_s),
-            open_session() as session,
-            session.get(f"http://{address}/is-application-healthy", allow_redirects=False) as response,
+            MemberClient(tls) as members,
+            members.get(address, "/is-application-healthy") as response,
         ):
             if response.status not in (HTTPStatus.OK, HTTPStatus.SERVICE_UNAVAILABLE):
                 return None
             return PeerHealth.from_response(response.status, response.headers)
-    except (aiohttp.ClientError, OSError, ValueError):
+    except REQUEST_ERRORS:
         return None

@@ -16,8 +16,9 @@ from math import inf
 import msgspec
 from aiohttp import HttpVersion10, hdrs, web
 
-from raftq_k8s.api.agent import AgentIdentity, AgentOperations, ApplicationApi, OperationApi, StatusApi
+from raftq_k8s.api.agent import AgentIdentity, AgentOperations, ApplicationApi, OperationApi, StatusApi, is_health_probe
 from raftq_k8s.api.auth import Access, Authorizer
+from raftq_k8s.api.client_connections import ClientConnections, too_many_client_connections
 from raftq_k8s.api.cluster import ClusterApi
 from raftq_k8s.api.connections import ROUTE_CHANGE_S, Connection, Connections
 from raftq_k8s.api.data import DataApi
@@ -39,6 +40,7 @@ from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.problems import Problem, bad_request, from_error, too_many_connections
 from raftq_k8s.api.readiness import Readiness
 from raftq_k8s.api.services import ServiceApi
+from raftq_k8s.api.tls import TLS_PATH, TlsApi, tls_required
 from raftq_k8s.api.transactions import DocumentWriter, TransactionApi
 from raftq_k8s.api.ui import PageApi
 from raftq_k8s.api.uploads import UploadApi
@@ -63,6 +65,8 @@ log = logging.getLogger(__name__)
 class HttpLimits(msgspec.Struct, frozen=True):
     body_bytes: int = 1 << 20
     connections: int = 2048
+    client_connections: int = 0
+    """Limit on the open connections of one IP address, or 0 for no limit."""
     client_requests_per_s: int = 0
     """Limit on the requests about singletons that one IP address may send, or 0 for no limit."""
     idle_timeout_s: float = 75.0
@@ -100,13 +104,22 @@ class HttpApi:
         self._version = identity.version
         self._auth = auth or Authorizer(host)
         self._idle_timeout_s = limits.idle_timeout_s
-        self.connections = Connections(limits.connections)
+        self._raftq = raftq
+        self._transport = parts.transport
+        self._tls = tls = parts.http_tls
+        self._is_tls_only = tls is not None and tls.only
+        self._requests = RequestStatistics()
+        self.connections = Connections(
+            limits.connections,
+            ClientConnections(limits.client_connections, self._is_member_address, self._requests.limit_refusals)
+            if limits.client_connections
+            else None,
+        )
         self._problems: Counter[str] = Counter()
         self._listener: asyncio.Server | None = None
         self._was_leader = False
         self._runner: web.ServerRunner | None = None
         self._readiness = readiness or Readiness(raftq)
-        self._requests = RequestStatistics()
 
         timeout_s, application = limits.operation_timeout_s, parts.application
         bodies, writer = BodyReader(limits.body_bytes), DocumentWriter(raftq, timeout_s)
@@ -116,13 +129,14 @@ class HttpApi:
         status = StatusApi(raftq, identity, self._readiness, parts)
         reads_need_token = self._auth.needs_token(Access.READ)
         cluster = ClusterApi(
-            raftq, application, timeout_s, status.answer, needs_token=reads_need_token, handover=parts.handover
+            raftq, application, timeout_s, status.answer, needs_token=reads_need_token, handover=parts.handover, tls=tls
         )
         metrics = Metrics(raftq, identity.version, self._requests, self._all_problems, cluster, parts)
         self._events = EventApi(raftq, limits.connections // 2)
-        self._page = PageApi(raftq, status.answer, limits.connections // 8, needs_token=reads_need_token)
+        self._page = PageApi(raftq, status.answer, limits.connections // 8, needs_token=reads_need_token, tls=tls)
         self.routes = (
             *status.routes(),
+            *TlsApi(tls).routes(),
             *metrics.routes(),
             *DataApi(raftq, bodies, writer, timeout_s).routes(),
             *TransactionApi(raftq, bodies, writer, timeout_s).routes(),
@@ -130,7 +144,7 @@ class HttpApi:
             *self._events.routes(),
             *(self._page.routes() if ui else ()),
             *(
-                WorkloadApi(raftq, parts.elections, leader_services, needs_token=reads_need_token).routes()
+                WorkloadApi(raftq, parts.elections, leader_services, needs_token=reads_need_token, tls=tls).routes()
                 if ui
                 else ()
             ),
@@ -169,7 +183,10 @@ class HttpApi:
         server = web.Server(self._handle)
         self._runner = web.ServerRunner(server, shutdown_timeout=SHUTDOWN_GRACE_S / 2)  # aiohttp may wait twice as long
         await self._runner.setup()
-        connect = partial(Connection, server, self.connections, idle_timeout_s=self._idle_timeout_s)
+        tls_context = None if self._tls is None else self._tls.server_context
+        connect = partial(
+            Connection, server, self.connections, idle_timeout_s=self._idle_timeout_s, tls_context=tls_context
+        )
         loop = asyncio.get_running_loop()
         self._listener = await loop.create_server(connect, self._host, self._port, backlog=BACKLOG)
 
@@ -203,12 +220,18 @@ class HttpApi:
 
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
         """Find the handler, check access, and turn errors into problem details."""
-        received_at, route = time.perf_counter(), None
+        received_at, route, connection = time.perf_counter(), None, request.protocol
+        assert isinstance(connection, Connection)
         try:
             if not _is_well_formed(request):
                 raise bad_request()
-            route = self._router.find(request.method, request.rel_url.raw_path)
-            if self.connections.is_surplus(request.protocol) and route.access not in _SERVED_BEYOND_LIMIT:
+            path = request.rel_url.raw_path
+            if connection.is_refused and not is_health_probe(path):
+                raise too_many_client_connections()
+            if self._is_tls_only and not (request.secure or is_health_probe(path) or path == TLS_PATH):
+                raise tls_required()
+            route = self._router.find(request.method, path)
+            if self.connections.is_surplus(connection) and route.access not in _SERVED_BEYOND_LIMIT:
                 raise too_many_connections()
             self._auth.check(request, route.access)
             response = await route.handler(request)
@@ -228,11 +251,17 @@ class HttpApi:
         response.headers[hdrs.SERVER] = SERVER
         if request.method in _READS:
             response.headers.setdefault(hdrs.CACHE_CONTROL, REVALIDATE)
-        connection = request.protocol
-        if isinstance(connection, Connection) and connection.closes_after_response:
+        if connection.closes_after_response:
             response.force_close()
         self._requests.observe(route, response, time.perf_counter() - received_at)
         return response
+
+    def _is_member_address(self, address: str) -> bool:
+        """Return whether `address` is the IP address at which this agent last reached another member."""
+        transport = self._transport
+        return transport is not None and any(
+            transport.remote_host(member.name) == address for member in self._raftq.members.statuses()
+        )
 
     def _respond(self, problem: Problem) -> web.StreamResponse:
         self._problems[problem.kind] += 1

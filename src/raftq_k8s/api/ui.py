@@ -20,6 +20,7 @@ from raftq_k8s.api.auth import Access
 from raftq_k8s.api.cluster_view import Answer, Collector
 from raftq_k8s.api.events import Broadcast, EventStream
 from raftq_k8s.api.http import Redirect, Route, encode_json, path_parameter
+from raftq_k8s.api.member_client import Credentials, MemberTls
 from raftq_k8s.api.problems import RETRY_AFTER, Problem
 from raftq_k8s.node.errors import NotStarted
 from raftq_k8s.node.raftq import Raftq
@@ -52,7 +53,15 @@ _HEADERS = {
 
 
 class PageApi:
-    def __init__(self, raftq: Raftq, own_answer: Callable[[], Answer], max_pages: int, *, needs_token: bool) -> None:
+    def __init__(
+        self,
+        raftq: Raftq,
+        own_answer: Callable[[], Answer],
+        max_pages: int,
+        *,
+        needs_token: bool,
+        tls: MemberTls | None = None,
+    ) -> None:
         """Create the handlers.
 
         `own_answer` returns this agent's own status report. `needs_token` is true if reads require the API token.
@@ -61,14 +70,13 @@ class PageApi:
         self._own_answer = own_answer
         self._max_pages = max_pages
         self._needs_token = needs_token
+        self._tls = tls
         self._files = {file.name: file for folder in (_FILES, _FILES / "vendor") for file in folder.iterdir()}
         self._pages = Broadcast(lambda: self._feed, lambda _: b":\n\n")
         self._polls: set[EventStream] = set()
         """The streams that were requested with `?once=1`. Each is closed after one event."""
-        self._authorization: dict[str, str] = {}
-        """`Authorization` header of the browser that connected last. This agent sends the header when it queries the
-        other members.
-        """
+        self._credentials: Credentials | None = None
+        """Credentials of the browser that connected last. This agent sends them when it queries the other members."""
         self._latest = b""
         """The last cluster view, encoded as a server-sent event. A browser that connects receives this event
         immediately.
@@ -88,13 +96,13 @@ class PageApi:
         raise Redirect("ui")  # relative, like the UI's own links, because a proxy may add a path prefix
 
     async def get_page(self, request: web.BaseRequest) -> web.StreamResponse:
-        return _file_response(self._files["index.html"])
+        return await _file_response(self._files["index.html"])
 
     async def get_file(self, request: web.BaseRequest) -> web.StreamResponse:
         file = self._files.get(path_parameter(request))
         if file is None or file.suffix not in _CONTENT_TYPES:
             raise Problem(404, "no-such-resource", "No such resource", "the web UI has no such file")
-        return _file_response(file)
+        return await _file_response(file)
 
     async def stream_cluster(self, request: web.BaseRequest) -> web.StreamResponse:
         """Stream the state of all members as server-sent events.
@@ -108,7 +116,7 @@ class PageApi:
             detail = f"this agent is already serving its maximum of {self._max_pages} web UI pages: use another agent"
             raise Problem(503, "too-many-streams", "Too many streams", detail, headers=RETRY_AFTER)
         if self._needs_token:
-            self._authorization[hdrs.AUTHORIZATION] = request.headers[hdrs.AUTHORIZATION]
+            self._credentials = Credentials.of_client(request)
         response = await stream.open({})
         is_poll = "once" in request.query
         if self._latest:
@@ -125,14 +133,15 @@ class PageApi:
             self._polls.discard(stream)
             if not len(self._pages):
                 self._latest = b""
-                self._authorization.clear()
+                self._credentials = None
         return response
 
     async def _feed(self) -> None:
         leadership = self._raftq.leadership()
-        async with Collector(self._own_answer, self._authorization) as collector:
+        async with Collector(self._own_answer, self._tls) as collector:
             while True:
-                self._latest = b"event: cluster\ndata: %s\n\n" % encode_json(await collector.collect(ROUND_S))
+                view = await collector.collect(ROUND_S, self._credentials)
+                self._latest = b"event: cluster\ndata: %s\n\n" % encode_json(view)
                 await self._pages.send(partial(self._event_for, self._latest))
                 await asyncio.sleep(MIN_REFRESH_S)
                 try:
@@ -149,5 +158,7 @@ class PageApi:
         return event
 
 
-def _file_response(file: Path) -> web.FileResponse:
-    return web.FileResponse(file, headers={**_HEADERS, hdrs.CONTENT_TYPE: _CONTENT_TYPES[file.suffix]})
+async def _file_response(file: Path) -> web.Response:
+    # `web.FileResponse` is not used, because its `sendfile` cannot write to a `TlsTransport`.
+    body = await asyncio.to_thread(file.read_bytes)
+    return web.Response(body=body, headers={**_HEADERS, hdrs.CONTENT_TYPE: _CONTENT_TYPES[file.suffix]})

@@ -4,16 +4,15 @@ A browser can often reach only one agent, and only the Raft leader knows the wai
 agent fetches the elections from the leader.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from typing import Final, TypeVar
 
-import aiohttp
 import msgspec
-from aiohttp import hdrs, web
+from aiohttp import web
 
 from raftq_k8s.api.auth import Access
-from raftq_k8s.api.cluster_view import describe_failure, get_json, open_session
 from raftq_k8s.api.http import Route, json_response
+from raftq_k8s.api.member_client import REQUEST_ERRORS, Credentials, MemberClient, MemberTls, describe_failure
 from raftq_k8s.leader_services.controller import LeaderServices
 from raftq_k8s.leader_services.status import ServiceList, ServiceStatus
 from raftq_k8s.node.raftq import Raftq
@@ -39,24 +38,31 @@ class Workloads(msgspec.Struct, frozen=True):
 
 class WorkloadApi:
     def __init__(
-        self, raftq: Raftq, elections: Elections | None, services: LeaderServices | None, *, needs_token: bool
+        self,
+        raftq: Raftq,
+        elections: Elections | None,
+        services: LeaderServices | None,
+        *,
+        needs_token: bool,
+        tls: MemberTls | None = None,
     ) -> None:
         """Create the handler. If `needs_token` is true, the client's API token is passed on to the leader."""
         self._raftq = raftq
         self._elections = elections
         self._services = services
         self._needs_token = needs_token
+        self._tls = tls
 
     def routes(self) -> Iterator[Route]:
         yield Route("GET", "/ui/workloads", Access.READ, self.get_workloads)
 
     async def get_workloads(self, request: web.BaseRequest) -> web.StreamResponse:
-        headers = {"Authorization": request.headers[hdrs.AUTHORIZATION]} if self._needs_token else {}
-        elections, problem = await self._read_elections(headers)
+        credentials = Credentials.of_client(request) if self._needs_token else None
+        elections, problem = await self._read_elections(credentials)
         services = ServiceList((), {}) if self._services is None else self._services.list()
         return json_response(Workloads(_first(elections), _first(services.services), problem, services.problems))
 
-    async def _read_elections(self, headers: Mapping[str, str]) -> tuple[Iterable[ElectionStatus], str | None]:
+    async def _read_elections(self, credentials: Credentials | None) -> tuple[Iterable[ElectionStatus], str | None]:
         if self._elections is None:
             return (), None
         if self._raftq.leadership().role == "leader":
@@ -64,9 +70,9 @@ class WorkloadApi:
         if not (leader := self._raftq.status().leader_http):
             return (), "there is no Raft leader, or this agent does not know the leader's address"
         try:
-            async with open_session() as session:
-                found = await get_json(session, f"http://{leader}/v1/elections", headers, ElectionList)
-        except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
+            async with MemberClient(self._tls) as members:
+                found = await members.get_json(leader, "/v1/elections", ElectionList, credentials)
+        except REQUEST_ERRORS as error:
             return (), f"the request to the Raft leader failed: {describe_failure(error)}"
         return found.elections, None
 

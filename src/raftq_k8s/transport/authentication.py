@@ -19,7 +19,6 @@ requires TLS.
 """
 
 import codecs
-import contextlib
 import hmac
 import re
 import secrets
@@ -34,6 +33,7 @@ from aiohttp.web import WebSocketResponse
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.reloading_file import ReloadingFile, UnusableFile
 from raftq_k8s.text_input import to_utf8
+from raftq_k8s.tls_files import describe_tls_error, handshake_in_memory, load_certificate
 from raftq_k8s.transport.frames import CloseCode
 
 CHALLENGE_HEADER = "Raftq-Challenge"
@@ -46,12 +46,6 @@ A listener always accepts this prefix. A dialer tries it after a listener has re
 
 _CHALLENGE_BYTES = 32
 _MIN_SECRET_BYTES = 16
-
-_MAX_HANDSHAKE_ROUNDS = 4
-"""Number of round trips that the in-memory TLS handshake performs when it tests this member's certificate.
-
-A successful handshake needs fewer.
-"""
 
 _FAILURE_KINDS = {
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "tls-no-certificate",
@@ -142,13 +136,14 @@ class PeerTls:
         server_context.num_tickets = 0  # disable session resumption, so that every connection presents a certificate
         client_context = self._context(ssl.PROTOCOL_TLS_CLIENT)
         try:
-            own = _test_handshake(server_context, client_context)
+            server, _ = handshake_in_memory(server_context, client_context)
         except ssl.SSLError as error:
             raise UnusableFile(
-                f"cannot use the certificate {self._files.certificate}: a test handshake failed ({_reason(error)}); "
-                f"the certificate must be signed by a CA in {self._files.ca}, be within its validity period, and "
-                "allow both client and server authentication"
+                f"cannot use the certificate {self._files.certificate}: a test handshake failed "
+                f"({describe_tls_error(error)}); the certificate must be signed by a CA in {self._files.ca}, be "
+                "within its validity period, and allow both client and server authentication"
             ) from None
+        own: Certificate = server.getpeercert() or {}
         if not is_certificate_of(own, self._member, self._zone):
             raise UnusableFile(
                 f"{self._files.certificate} is not a certificate for {self._member}: none of its DNS names matches "
@@ -167,15 +162,10 @@ class PeerTls:
         try:
             context.load_verify_locations(self._files.ca)
         except ssl.SSLError as error:
-            raise UnusableFile(f"{self._files.ca} contains no valid CA certificate: {_reason(error)}") from None
-        try:
-            context.load_cert_chain(self._files.certificate, self._files.key, password="")
-        except ssl.SSLError as error:
             raise UnusableFile(
-                f"cannot load the certificate {self._files.certificate} with the private key {self._files.key} "
-                f"({_reason(error)}); both must be PEM files, and the key must be unencrypted and match the "
-                "certificate"
+                f"{self._files.ca} contains no valid CA certificate: {describe_tls_error(error)}"
             ) from None
+        load_certificate(context, self._files.certificate, self._files.key)
         return context
 
 
@@ -210,31 +200,10 @@ def _reporting_failures(on_failure: Callable[[str, str], None]) -> type[ssl.SSLO
             except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
                 raise
             except ssl.SSLError as error:
-                on_failure(_FAILURE_KINDS.get(error.reason or "", "tls-handshake"), _reason(error))
+                on_failure(_FAILURE_KINDS.get(error.reason or "", "tls-handshake"), describe_tls_error(error))
                 raise
 
     return ReportingSslObject
-
-
-def _reason(error: ssl.SSLError) -> str:
-    return str(getattr(error, "verify_message", None) or error.reason or error.strerror or "the connection was closed")
-
-
-def _test_handshake(server_context: ssl.SSLContext, client_context: ssl.SSLContext) -> dict[str, Any]:
-    """Test the two contexts with an in-memory TLS handshake, and return the client's certificate.
-
-    Raises `ssl.SSLError` if the handshake fails.
-    """
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    server = server_context.wrap_bio(to_server, to_client, server_side=True)
-    client = client_context.wrap_bio(to_client, to_server)
-    for _ in range(_MAX_HANDSHAKE_ROUNDS):
-        for side in (client, server):
-            with contextlib.suppress(ssl.SSLWantReadError):
-                side.do_handshake()
-    certificate = server.getpeercert()
-    assert certificate is not None  # required by `verify_mode`
-    return certificate
 
 
 class SecretMismatch(Exception):

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 from aiohttp import ClientSession, web
 
-from raftq_k8s.api import cluster, cluster_view, ui
+from raftq_k8s.api import cluster, member_client, ui
 from raftq_k8s.api.agent import AgentIdentity
 from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.cluster_view import Answer, ClusterView, LabelReport, MemberView, StatusReport, summarize
@@ -129,7 +129,7 @@ def member_named(view: ClusterView, name: MemberId) -> MemberView:
 @pytest.fixture(autouse=True)
 def _time_for_answers(monkeypatch: pytest.MonkeyPatch) -> None:
     """A member that takes long to answer is another case than those below."""
-    for module, name in ((cluster, "ROUND_S"), (ui, "ROUND_S"), (cluster_view, "ANSWER_TIMEOUT_S")):
+    for module, name in ((cluster, "ROUND_S"), (ui, "ROUND_S"), (member_client, "ANSWER_TIMEOUT_S")):
         monkeypatch.setattr(module, name, 30.0)
 
 

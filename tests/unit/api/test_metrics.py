@@ -234,8 +234,10 @@ async def test_durations_are_counted_by_what_the_request_does(http: ClientSessio
     await http.get("/v1/data/locks/a")
     await http.get("/v1/leader")
     samples = await scrape(http)
-    counts = {access: samples[f"raftq_http_request_seconds_count{{access={access.category}}}"] for access in Access}
-    assert counts == {Access.PROBE: 0, Access.READ: 2, Access.WRITE: 1, Access.CANDIDATE: 0, Access.ADMINISTER: 0}
+    categories = {access.category for access in Access}
+    counts = {each: samples[f"raftq_http_request_seconds_count{{access={each}}}"] for each in categories}
+    assert counts == {"probe": 0, "read": 2, "write": 1, "candidate": 0, "administer": 0}
+    assert (await scrape(http))["raftq_http_request_seconds_count{access=probe}"] == 1  # the previous scrape
 
 
 async def test_unknown_paths_and_methods_share_their_series(http: ClientSession) -> None:

@@ -34,8 +34,9 @@ NOT_CALLED = ["/v1/events", "/v1/leader/events", "/ui/events", "/is-follower"]
 """Paths whose responses do not end, and one that is 503 on the leader."""
 
 
-ACCEPTED = ["2xx", "3xx", 404, 409, 412, 422]
-"""A valid request may name a missing key, have a precondition that fails, or reuse an idempotency key."""
+ACCEPTED = ["2xx", "3xx", 404, 409, 412, 421, 422]
+"""A valid request may name a missing key or another cluster, have a precondition that fails, or reuse an idempotency
+key."""
 
 
 REJECTED = ["4xx"]
@@ -150,6 +151,8 @@ async def test_documented_security_follows_the_configuration(raftq: FakeRaftq, t
         (Authorizer("127.0.0.1"), "/v1/data", "put", False),
         (Authorizer("", token), "/v1/data", "put", True),
         (Authorizer("", token), "/v1/data", "get", False),
+        (Authorizer("", token), "/metrics", "get", False),
+        (Authorizer("", token, metrics_token_file=token), "/metrics", "get", True),
         (Authorizer("", token, protect_reads=True), "/v1/data", "get", True),
     ):
         api = HttpApi(raftq, "127.0.0.1", 0, auth=auth)
@@ -168,3 +171,11 @@ async def test_every_reference_has_its_schema(http: ClientSession) -> None:
         text = await response.text()
     schemas = json.loads(text)["components"]["schemas"]
     assert set(re.findall(r'"#/components/schemas/(\w+)"', text)) <= schemas.keys()
+
+
+@pytest.mark.parametrize("action", ["join", "renew", "stopped"])
+async def test_routes_of_the_wrapper_document_the_cluster_header(http: ClientSession, action: str) -> None:
+    async with http.get("/v1/openapi.json") as response:
+        operation = (await response.json())["paths"][f"/v1/elections/{{name}}/{action}"]["post"]
+    assert "Raftq-Cluster" in [parameter["name"] for parameter in operation["parameters"]]
+    assert all("Raftq-Cluster" in operation["responses"][status]["headers"] for status in ("200", "421", "429", "503"))

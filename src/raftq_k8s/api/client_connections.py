@@ -1,0 +1,64 @@
+"""Enforces `client_connection_limit`, the limit on the connections of one IP address.
+
+A connection beyond the limit is *refused*. It does not count against any other limit, and gets no TLS handshake. It
+stays open for one plain HTTP request, for two reasons. The response 429 tells the client the cause. And the request may
+be a health probe, which is served, because the kubelet shares its address with all pods that use the node's network.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Hashable
+from typing import Final, Generic, TypeVar
+
+from raftq_k8s.api.problems import RETRY_AFTER, Problem
+
+SETTING: Final = "client_connection_limit"
+REFUSED_CONNECTIONS: Final = 64
+"""Maximum number of refused connections that may wait for their request. Beyond that, the oldest one is closed."""
+
+_C = TypeVar("_C", bound=Hashable)
+
+
+class ClientConnections(Generic[_C]):
+    """Counts the open connections of each IP address, and decides which connections are refused. It does no I/O."""
+
+    def __init__(self, limit: int, is_exempt: Callable[[str], bool], refusals: Counter[tuple[str, str]]) -> None:
+        """Allow `limit` connections from each address for which `is_exempt` is false. Count others in `refusals`."""
+        self._limit = limit
+        self._is_exempt = is_exempt
+        self._refusals = refusals
+        self._counts: Counter[str] = Counter()
+        self._addresses: dict[_C, str] = {}
+        self._refused: dict[_C, None] = {}
+
+    def admit(self, connection: _C, address: str | None) -> bool:
+        """Record a new connection, and return whether it is within the limit. `None` is the address of this pod."""
+        if address is None:
+            return True
+        if self._counts[address] >= self._limit and not self._is_exempt(address):
+            self._refusals[SETTING, ""] += 1
+            self._refused[connection] = None
+            return False
+        self._counts[address] += 1
+        self._addresses[connection] = address
+        return True
+
+    def refused_to_close(self) -> _C | None:
+        """Return the oldest refused connection if too many of them are open."""
+        return next(iter(self._refused)) if len(self._refused) > REFUSED_CONNECTIONS else None
+
+    def closed(self, connection: _C) -> None:
+        self._refused.pop(connection, None)
+        if (address := self._addresses.pop(connection, None)) is not None:
+            self._counts[address] -= 1
+            if not self._counts[address]:
+                del self._counts[address]
+
+
+def too_many_client_connections() -> Problem:
+    detail = (
+        f"this IP address has too many open connections to this agent (see the setting {SETTING}): close some of "
+        "them, or retry later; nothing was done"
+    )
+    return Problem(
+        429, "limit-reached", "Limit reached", detail, headers=RETRY_AFTER, members={"limit": SETTING}, close=True
+    )

@@ -1,0 +1,138 @@
+"""Sends this agent's requests to the HTTP API of the other members. All such requests go through `MemberClient`.
+
+An agent that has a certificate for its HTTP API connects with TLS, and verifies the member's certificate. While TLS is
+being turned on or off, some members have no certificate. The request is then repeated with plain HTTP, but only if all
+of the following are true:
+
+- The member answered the TLS handshake with something other than TLS. A failed verification never counts.
+- `http_tls_only` is off.
+- The request does not carry a token that a client entrusted to this agent over TLS.
+"""
+
+import ssl
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from http import HTTPStatus
+from typing import Final, NamedTuple, Protocol, Self, TypeVar
+
+import aiohttp
+import msgspec
+from aiohttp import hdrs, web
+
+from raftq_k8s.tls_files import describe_tls_error
+from raftq_k8s.uvloop_workaround import create_client_socket
+
+ANSWER_TIMEOUT_S: Final = 2.0
+MAX_ANSWER_BYTES: Final = 1 << 20
+
+REQUEST_ERRORS: Final = (aiohttp.ClientError, OSError, ValueError)
+"""The errors that a request to a member may raise. `describe_failure` turns any of them into a message."""
+
+_NOT_TLS: Final = frozenset({"WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG"})
+"""The reasons that different versions of OpenSSL give when a server answers the handshake with plain HTTP."""
+
+_T = TypeVar("_T")
+
+
+class MemberTls(Protocol):
+    """How this agent verifies other members. `HttpTls` implements this protocol."""
+
+    server_name: str | None
+    only: bool
+
+    def client_context(self) -> ssl.SSLContext: ...
+
+
+class Credentials(NamedTuple):
+    """The `Authorization` header of a request to a member."""
+
+    authorization: str
+    needs_tls: bool = False
+    """Whether the header must not be sent with plain HTTP."""
+
+    @classmethod
+    def of_client(cls, request: web.BaseRequest) -> "Credentials":
+        """Return the credentials with which a client was authorized, in order to pass them on to other members."""
+        return cls(request.headers[hdrs.AUTHORIZATION], needs_tls=request.secure)
+
+
+class MemberWithoutTls(ValueError):
+    """The member does not accept TLS, and the request must not be sent with plain HTTP."""
+
+
+class UnexpectedStatus(ValueError):
+    def __init__(self, status: int) -> None:
+        super().__init__(f"the member responded with HTTP status {status}")
+        self.status = status
+
+
+class MemberClient:
+    """An HTTP client for requests to other members. Use it as an async context manager."""
+
+    def __init__(self, tls: MemberTls | None) -> None:
+        self._tls = tls
+
+    async def __aenter__(self) -> Self:
+        self._http = aiohttp.ClientSession(
+            connector=aiohttp.TCPConnector(socket_factory=create_client_socket),
+            timeout=aiohttp.ClientTimeout(ANSWER_TIMEOUT_S),
+        )
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._http.close()
+
+    @asynccontextmanager
+    async def get(
+        self, address: str, path: str, credentials: Credentials | None = None
+    ) -> AsyncIterator[aiohttp.ClientResponse]:
+        """Request `path` from the member at `address` (`host:port`). Raise one of `REQUEST_ERRORS` on failure."""
+        async with await self._send(f"{address}{path}", credentials) as response:
+            yield response
+
+    async def get_json(self, address: str, path: str, shape: type[_T], credentials: Credentials | None = None) -> _T:
+        """Request `path` as `get` does, and decode the JSON body of the response as `shape`."""
+        async with self.get(address, path, credentials) as response:
+            if response.status != HTTPStatus.OK:
+                raise UnexpectedStatus(response.status)
+            if response.content_length is None or response.content_length > MAX_ANSWER_BYTES:
+                raise ValueError("the member's response is too large or has no Content-Length")
+            return msgspec.json.decode(await response.read(), type=shape)
+
+    async def _send(self, target: str, credentials: Credentials | None) -> aiohttp.ClientResponse:
+        headers = {} if credentials is None else {"Authorization": credentials.authorization}
+        if self._tls is not None:
+            try:
+                return await self._http.get(
+                    f"https://{target}",
+                    headers=headers,
+                    allow_redirects=False,
+                    ssl=self._tls.client_context(),
+                    server_hostname=self._tls.server_name,
+                )
+            except aiohttp.ClientConnectorSSLError as error:
+                if getattr(error.os_error, "reason", None) not in _NOT_TLS:
+                    raise
+            if self._tls.only:
+                raise MemberWithoutTls("the member does not accept TLS, which this agent requires (http_tls_only)")
+            if credentials is not None and credentials.needs_tls:
+                raise MemberWithoutTls("the member does not accept TLS, so this agent did not send it the token")
+        return await self._http.get(f"http://{target}", headers=headers, allow_redirects=False)
+
+
+def describe_failure(error: Exception) -> str:
+    match error:
+        case msgspec.MsgspecError():
+            return f"the member's response has an unexpected format, possibly from another raftq version: {error}"
+        case TimeoutError():
+            return "the member did not respond in time"
+        case aiohttp.ClientConnectorCertificateError(certificate_error=ssl.SSLError() as cause):
+            return f"cannot verify the member's certificate: {describe_tls_error(cause)}"
+        case aiohttp.ClientConnectorSSLError(os_error=ssl.SSLError() as cause):
+            return f"the TLS handshake with the member failed: {describe_tls_error(cause)}"
+        case aiohttp.ClientConnectorError():
+            return "the member refuses connections or is unreachable"
+        case aiohttp.ClientError() | OSError():
+            return "the connection to the member was lost"
+        case _:
+            return str(error)

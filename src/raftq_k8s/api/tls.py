@@ -1,0 +1,211 @@
+"""TLS for the HTTP API: its certificate files, the route `GET /v1/tls`, and the rule for `http_tls_only`.
+
+The files are checked for changes before each handshake, and new files apply to new connections. Before using the files,
+this process verifies its own certificate as another agent would. If that fails, the error is logged and the previous
+files stay in use.
+
+A certificate outside its validity period does not replace another one, but it does not prevent the agent from starting
+either. The agent then still votes and serves plain HTTP, and it loads the renewed certificate when that arrives.
+"""
+
+import logging
+import re
+import ssl
+import time
+from collections.abc import Callable, Iterator
+from math import inf
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgspec
+from aiohttp import web
+
+from raftq_k8s.api.auth import Access
+from raftq_k8s.api.http import Route, json_response
+from raftq_k8s.api.problems import Problem
+from raftq_k8s.reloading_file import ReloadingFile, UnusableFile
+from raftq_k8s.text_input import to_utf8
+from raftq_k8s.tls_files import describe_tls_error, handshake_in_memory, load_certificate
+
+TLS_PATH: Final = "/v1/tls"
+
+_BEGIN: Final = "-----BEGIN CERTIFICATE-----"
+_CERTIFICATE: Final = re.compile(rf"{_BEGIN}([A-Za-z0-9+/=\s]+)-----END CERTIFICATE-----")
+_NO_CHECK_TIME: Final = 0x200000
+"""OpenSSL's `X509_V_FLAG_NO_CHECK_TIME`, for which `ssl` has no name."""
+
+log = logging.getLogger(__name__)
+
+
+class TlsReport(msgspec.Struct, frozen=True):
+    """How to connect to this agent's HTTP API with TLS.
+
+    Trust `ca` only if the response arrived over an authenticated path, such as the Kubernetes API.
+    """
+
+    enabled: bool = False
+    """Whether the agent accepts TLS on the port of the HTTP API."""
+    only: bool = False
+    """Whether the agent rejects plain HTTP, except for the health probes and `GET /v1/tls`."""
+    server_name: str | None = None
+    """A name for which the agent's certificate is valid. `None` if TLS is not enabled."""
+    ca: str | None = None
+    """The CA certificates that verify the agent's certificate, in PEM format. `None` if TLS is not enabled, or if the
+    agent uses the system's CA certificates.
+    """
+
+
+class _Loaded(NamedTuple):
+    server_context: ssl.SSLContext
+    client_context: ssl.SSLContext
+    ca: str | None
+    expires_at: float
+
+
+class HttpTls:
+    """The TLS contexts with which this agent serves its HTTP API and connects to the HTTP API of other members."""
+
+    def __init__(
+        self,
+        certificate: Path,
+        key: Path,
+        ca: Path | None,
+        *,
+        own_host: str,
+        server_name: str | None = None,
+        only: bool = False,
+        clock: Callable[[], float] = time.time,
+    ) -> None:
+        """Load and test the files. Raise `UnusableFile` if other agents could not verify the certificate.
+
+        Without `ca`, the system's CA certificates are used. `own_host` is the host of this agent's advertised address.
+        `clock` returns seconds since the epoch.
+        """
+        self.server_name = server_name
+        """The name that every agent's certificate must have. If `None`, it must have the host that was dialed."""
+        self.only = only
+        """Whether plain HTTP is neither served nor used for requests to other members."""
+        self._own_name = server_name or own_host
+        self._certificate = certificate
+        self._key = key
+        self._ca = ca
+        self._clock = clock
+        self._has_loaded = False
+        self._reload_at = inf
+        """When a new certificate becomes valid that was rejected because it was not valid yet."""
+        self._files = ReloadingFile(
+            "certificate files of the HTTP API", [certificate, key, *([ca] if ca else [])], self._load
+        )
+        self._files.get()
+
+    @property
+    def expires_at(self) -> float:
+        """Expiry time of the certificate in use, in seconds since the epoch."""
+        return self._current().expires_at
+
+    def server_context(self) -> ssl.SSLContext:
+        """Return a server context with the latest valid files. Call this again for each new connection."""
+        return self._current().server_context
+
+    def client_context(self) -> ssl.SSLContext:
+        """Return a client context with the latest valid files. Call this again for each request."""
+        return self._current().client_context
+
+    def report(self) -> TlsReport:
+        return TlsReport(True, self.only, self._own_name, self._current().ca)
+
+    def _current(self) -> _Loaded:
+        if self._clock() >= self._reload_at:
+            self._reload_at = inf
+            self._files.invalidate()
+        return self._files.get_last_valid()
+
+    def _load(self) -> _Loaded:
+        server_context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        server_context.minimum_version = ssl.TLSVersion.TLSv1_2
+        server_context.options |= getattr(ssl, "OP_NO_RENEGOTIATION", 0)
+        server_context.num_tickets = 0  # a ticket is valid for only one agent, so it would rarely be used
+        load_certificate(server_context, self._certificate, self._key)
+        ca = None if self._ca is None else _read_authorities(self._ca)
+        client_context = self._client_context(ca)
+        valid_from, expires_at = self._verify(server_context, client_context)
+        self._check_validity(valid_from, expires_at)
+        self._has_loaded = True
+        return _Loaded(server_context, client_context, ca, expires_at)
+
+    def _client_context(self, ca: str | None) -> ssl.SSLContext:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.minimum_version = ssl.TLSVersion.TLSv1_2
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an issuer may provide only its intermediate CA
+        if ca is None:
+            context.load_default_certs()
+            return context
+        try:
+            context.load_verify_locations(cadata=ca)
+        except ssl.SSLError as error:
+            raise UnusableFile(f"{self._ca} contains an invalid CA certificate: {describe_tls_error(error)}") from None
+        return context
+
+    def _verify(self, server_context: ssl.SSLContext, client_context: ssl.SSLContext) -> tuple[float, float]:
+        """Verify everything about this agent's certificate except its validity period, and return that period."""
+        flags = client_context.verify_flags
+        client_context.verify_flags = ssl.VerifyFlags(flags | _NO_CHECK_TIME)
+        try:
+            _, client = handshake_in_memory(server_context, client_context, self._own_name)
+        except ssl.SSLError as error:
+            issuer = f"a CA in {self._ca}" if self._ca else "a CA that the system trusts (or set http_tls_ca)"
+            raise UnusableFile(
+                f"cannot use the certificate {self._certificate}: a test handshake failed "
+                f"({describe_tls_error(error).rstrip('.')}); the certificate must be signed by {issuer}, allow server "
+                f"authentication, and be valid for the name {self._own_name} (see the setting http_tls_server_name)"
+            ) from None
+        client_context.verify_flags = flags
+        own = client.getpeercert() or {}
+        return ssl.cert_time_to_seconds(str(own["notBefore"])), ssl.cert_time_to_seconds(str(own["notAfter"]))
+
+    def _check_validity(self, valid_from: float, expires_at: float) -> None:
+        now = self._clock()
+        if valid_from <= now <= expires_at:
+            return
+        problem = (
+            f"the certificate {self._certificate} is valid only from {_utc(valid_from)} to {_utc(expires_at)}: renew "
+            "it, or correct this machine's clock"
+        )
+        if not self._has_loaded:
+            log.error("clients cannot connect with TLS, because %s", problem)
+            return
+        if now < valid_from:
+            self._reload_at = valid_from
+        raise UnusableFile(problem)
+
+
+def _utc(seconds: float) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(seconds))
+
+
+def _read_authorities(path: Path) -> str:
+    """Return the certificates of a PEM file. Anything else is left out, because `GET /v1/tls` publishes the result."""
+    text = to_utf8(path.read_bytes()).decode("ascii", "replace")
+    bodies = _CERTIFICATE.findall(text)
+    if not bodies or len(bodies) != text.count(_BEGIN):
+        raise UnusableFile(
+            f"{path} must contain one or more complete CA certificates in PEM format; to use the system's CA "
+            "certificates instead, leave the setting http_tls_ca empty"
+        )
+    return "".join("\n".join((_BEGIN, *body.split(), "-----END CERTIFICATE-----\n")) for body in bodies)
+
+
+class TlsApi:
+    def __init__(self, tls: HttpTls | None) -> None:
+        self._tls = tls
+
+    def routes(self) -> Iterator[Route]:
+        yield Route("GET", TLS_PATH, Access.PROBE, self.get_tls)
+
+    async def get_tls(self, request: web.BaseRequest) -> web.StreamResponse:
+        return json_response(TlsReport() if self._tls is None else self._tls.report())
+
+
+def tls_required() -> Problem:
+    detail = "this agent accepts only TLS (see the setting http_tls_only): connect with https://; nothing was done"
+    return Problem(403, "tls-required", "TLS required", detail, close=True)

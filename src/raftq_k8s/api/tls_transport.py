@@ -1,0 +1,134 @@
+"""The server side of TLS for a connection that is already open, and whose first bytes have already been read.
+
+The event loop's `start_tls` is not used, for three reasons. It cannot be given bytes that were already read. It closes
+a connection when the client half-closes it, so the client would get no response. It also allocates a buffer of 256 KiB
+for each connection.
+
+`TlsTransport` has no timers and no flow control of its own. The limits and timeouts of the HTTP connection apply from
+the moment the socket is accepted, so they cover the handshake too.
+"""
+
+import asyncio
+import contextlib
+import logging
+import ssl
+from collections.abc import Iterable
+from typing import Any, Final
+
+from raftq_k8s.tls_files import describe_tls_error
+
+HANDSHAKE_RECORD: Final = 0x16
+"""The first byte that a TLS client sends. No HTTP request begins with it."""
+
+_RECORD_BYTES: Final = 16 << 10
+_WRITE_BYTES: Final = 4 * _RECORD_BYTES
+"""Maximum number of bytes that are encrypted at once. OpenSSL's buffer never shrinks, so this bounds its size."""
+
+log = logging.getLogger(__name__)
+
+
+class TlsTransport(asyncio.Transport, asyncio.Protocol):
+    """Encrypts one connection. It is the protocol of the socket's transport, and the transport of `protocol`."""
+
+    def __init__(self, socket: asyncio.Transport, protocol: asyncio.Protocol, context: ssl.SSLContext) -> None:
+        """Insert this object between `socket` and `protocol`. Pass any bytes already read to `data_received`."""
+        super().__init__()
+        self._socket = socket
+        self._protocol = protocol
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
+        self._has_ended = False
+        """Whether the client has stopped sending, with a `close_notify` alert or by half-closing the socket."""
+        socket.set_protocol(self)
+
+    # ------------------------------------------------------------------------------------------------- from the socket
+
+    def data_received(self, data: bytes) -> None:
+        if self._has_ended:
+            return
+        self._incoming.write(data)
+        chunks: list[bytes] = []
+        has_ended = True
+        try:
+            while chunk := self._tls.read(_RECORD_BYTES):  # also performs the handshake
+                chunks.append(chunk)
+        except ssl.SSLWantReadError:
+            has_ended = False
+        except ssl.SSLZeroReturnError:
+            pass
+        except ssl.SSLError as error:
+            self._fail(error)
+            return
+        self._flush()
+        if chunks:
+            self._protocol.data_received(b"".join(chunks))
+        if has_ended:
+            self.eof_received()
+
+    def eof_received(self) -> bool:
+        # A missing `close_notify` is harmless, because HTTP's own framing reveals a truncated request.
+        if not self._has_ended:
+            self._has_ended = True
+            if not self._protocol.eof_received():
+                self.close()
+        return True
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._protocol.connection_lost(exc)
+        self._protocol = asyncio.Protocol()  # ends a reference cycle, so that the TLS state is freed at once
+
+    def pause_writing(self) -> None:
+        self._protocol.pause_writing()
+
+    def resume_writing(self) -> None:
+        self._protocol.resume_writing()
+
+    # --------------------------------------------------------------------------------------------------- to the socket
+
+    def write(self, data: "bytes | bytearray | memoryview[Any]") -> None:
+        view = memoryview(data)
+        try:
+            for start in range(0, len(view), _WRITE_BYTES):
+                self._tls.write(view[start : start + _WRITE_BYTES])
+                self._flush()
+        except ssl.SSLError as error:
+            self._fail(error)
+
+    def writelines(self, list_of_data: "Iterable[bytes | bytearray | memoryview[Any]]") -> None:
+        self.write(b"".join(list_of_data))
+
+    def close(self) -> None:
+        """Send `close_notify` and close the socket, without waiting for the client's `close_notify`."""
+        if not self._socket.is_closing():
+            with contextlib.suppress(ssl.SSLError):
+                self._tls.unwrap()
+            self._flush()
+            self._socket.close()
+
+    def abort(self) -> None:
+        self._socket.abort()
+
+    def is_closing(self) -> bool:
+        return self._socket.is_closing()
+
+    def pause_reading(self) -> None:
+        self._socket.pause_reading()
+
+    def resume_reading(self) -> None:
+        self._socket.resume_reading()
+
+    def get_write_buffer_size(self) -> int:
+        return self._socket.get_write_buffer_size()
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        return self._tls.context if name == "sslcontext" else self._socket.get_extra_info(name, default)
+
+    def _flush(self) -> None:
+        if (encrypted := self._outgoing.read()) and not self._socket.is_closing():
+            self._socket.write(encrypted)
+
+    def _fail(self, error: ssl.SSLError) -> None:
+        """Send the alert that tells the client the cause, and close the socket."""
+        log.debug("closing the TLS connection of %s: %s", self.get_extra_info("peername"), describe_tls_error(error))
+        self._flush()
+        self._socket.close()

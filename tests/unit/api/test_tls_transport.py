@@ -1,0 +1,244 @@
+"""TLS and plain HTTP on one port, with uvloop and with the event loop of asyncio."""
+
+import asyncio
+import contextlib
+import json
+import socket
+import ssl
+from functools import partial, wraps
+
+import pytest
+import uvloop
+from aiohttp import ClientConnectorSSLError, ClientSession, web
+
+from raftq_k8s.api import connections
+from raftq_k8s.api.auth import Access
+from raftq_k8s.api.http import Route, Router
+from raftq_k8s.api.parts import AgentParts
+from raftq_k8s.api.server import HttpApi, HttpLimits
+from tests.support.agents.http_tls import SERVER_NAME, HttpCertificate
+from tests.support.api.fake_raftq import FakeRaftq
+from tests.support.waiting import until
+
+LIVE = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
+WAIT = b"GET /wait HTTP/1.1\r\nHost: localhost\r\n\r\n"
+
+
+def on_both_loops(test):
+    """Run an async test on each event loop. The test takes the parameter `run` in order to receive the loop."""
+
+    @pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+    @wraps(test)
+    def run_test(run, **arguments):
+        run(asyncio.wait_for(test(run, **arguments), 60))
+
+    return run_test
+
+
+@pytest.fixture(scope="module")
+def certificate(tmp_path_factory):
+    return HttpCertificate(tmp_path_factory.mktemp("tls"))
+
+
+@contextlib.asynccontextmanager
+async def serving(certificate, handler=None, **limits):
+    """Serve the API, and `handler` as `/wait`."""
+    parts = AgentParts(http_tls=certificate and certificate.load())
+    api = HttpApi(FakeRaftq(), "127.0.0.1", 0, parts=parts, limits=HttpLimits(**limits))
+    api._router = Router([*api.routes, Route("GET", "/wait", Access.READ, handler)])
+    await api.start()
+    try:
+        yield api
+    finally:
+        await api.close()
+
+
+class RawClient:
+    """A TLS client that controls each step, such as how it ends its side of the connection."""
+
+    def __init__(self, context):
+        self._incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self.tls = context.wrap_bio(self._incoming, self.outgoing, server_hostname=SERVER_NAME)
+
+    @contextlib.asynccontextmanager
+    async def connected(self, port):
+        self.reader, self.writer = await asyncio.open_connection("127.0.0.1", port)
+        try:
+            yield self
+        finally:
+            self.writer.transport.abort()
+
+    async def complete(self, step):
+        while True:
+            try:
+                return step()
+            except ssl.SSLWantReadError:
+                self.flush()
+                data = await self.reader.read(1 << 16)
+                self._incoming.write(data) if data else self._incoming.write_eof()
+
+    async def send(self, request):
+        await self.complete(self.tls.do_handshake)
+        self.tls.write(request)
+        self.flush()
+
+    def flush(self):
+        if self.outgoing.pending:
+            self.writer.write(self.outgoing.read())
+
+    def close_notify(self):
+        with contextlib.suppress(ssl.SSLWantReadError):
+            self.tls.unwrap()
+        self.flush()
+
+    def half_close(self):
+        self.writer.write_eof()
+
+    def reset(self):
+        self.writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
+        self.writer.transport.abort()
+
+    async def read_all(self):
+        """Read until the server's `close_notify`. Raise `SSLEOFError` if the server closes without one."""
+        received = b""
+        with contextlib.suppress(ssl.SSLZeroReturnError):
+            while chunk := await self.complete(partial(self.tls.read, 1 << 16)):
+                received += chunk
+        return received
+
+
+@on_both_loops
+async def test_one_port_serves_large_and_small_values_with_and_without_tls(run, certificate):
+    values = {"small": "x", "large": "y" * 900_000}
+    async with serving(certificate) as api, ClientSession() as http:
+        request = partial(http.request, ssl=certificate.client_context())
+        for key, value in values.items():
+            async with request("PUT", f"https://localhost:{api.port}/v1/data/{key}", json=value) as response:
+                assert response.ok
+            for scheme in ("https", "http"):
+                async with request("GET", f"{scheme}://localhost:{api.port}/v1/data/{key}") as response:
+                    assert await response.json() == value
+        assert len(api.connections) == 2
+
+
+@on_both_loops
+async def test_web_ui_and_its_event_stream_work_with_tls(run, certificate):
+    async with serving(certificate) as api, ClientSession() as http:
+        get = partial(http.get, ssl=certificate.client_context())
+        async with get(f"https://localhost:{api.port}/") as page:
+            assert (page.url.scheme, page.content_type) == ("https", "text/html")
+            assert "</html>" in await page.text()
+        async with get(f"https://localhost:{api.port}/ui/events?once=1") as events:
+            assert "members" in json.loads((await events.text()).partition("data: ")[2].splitlines()[0])
+
+
+@on_both_loops
+@pytest.mark.parametrize("end", [RawClient.close_notify, RawClient.half_close, RawClient.reset])
+async def test_long_poll_learns_that_its_client_has_ended(run, certificate, end):
+    waiting, ended = asyncio.Event(), asyncio.Event()
+
+    async def wait(request):
+        request.protocol.call_at_end(ended.set)
+        waiting.set()
+        await ended.wait()
+        return web.Response(text="ended")
+
+    async with serving(certificate, wait) as api, RawClient(certificate.client_context()).connected(api.port) as client:
+        await client.send(WAIT)
+        await waiting.wait()
+        assert not ended.is_set()
+        end(client)
+        await ended.wait()
+        if end is not RawClient.reset:
+            assert (await client.read_all()).endswith(b"\r\n\r\nended")
+        await until(lambda: not len(api.connections), "the connection to close")
+
+
+@on_both_loops
+async def test_handler_waits_while_a_tls_client_reads_nothing(run, certificate):
+    protocols = []
+
+    async def flood(request):
+        protocols.append(request.protocol)
+        response = web.StreamResponse()
+        await response.prepare(request)
+        for _ in range(64):
+            await response.write(bytes(1 << 20))
+        return response
+
+    async with (
+        serving(certificate, flood) as api,
+        RawClient(certificate.client_context()).connected(api.port) as client,
+    ):
+        await client.send(WAIT)
+        await until(lambda: protocols and protocols[0].writing_paused, "the writer to pause")
+        assert 0 < protocols[0].transport.get_write_buffer_size() < 4 << 20
+
+
+@on_both_loops
+@pytest.mark.parametrize("sent", [b"", b"\x16\x03\x01\x02\x00\x01"], ids=["silent", "stalled"])
+async def test_connection_without_a_handshake_times_out(run, certificate, sent):
+    async with serving(certificate, idle_timeout_s=0.1) as api:
+        reader, writer = await asyncio.open_connection("127.0.0.1", api.port)
+        writer.write(sent)
+        await reader.read()
+        writer.close()
+        await until(lambda: not len(api.connections), "the connection to be forgotten")
+
+
+@on_both_loops
+async def test_stalled_handshakes_count_against_the_connection_limit(run, certificate, monkeypatch):
+    monkeypatch.setattr(connections, "PROBE_CONNECTIONS", 1)
+    async with serving(certificate, connections=2) as api, contextlib.AsyncExitStack() as stack:
+        for _ in range(2):
+            client = await stack.enter_async_context(RawClient(certificate.client_context()).connected(api.port))
+            client.writer.write(b"\x16\x03")
+        await until(lambda: len(api.connections) == 2, "both connections")
+        http = await stack.enter_async_context(ClientSession())
+        async with http.get(f"https://localhost:{api.port}/v1/status", ssl=certificate.client_context()) as response:
+            assert (await response.json())["type"] == "urn:raftq:problem:too-many-connections"
+
+
+@on_both_loops
+async def test_handshake_may_arrive_one_byte_first_and_use_tls_1_2(run, certificate):
+    context = certificate.client_context()
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    async with serving(certificate) as api, RawClient(context).connected(api.port) as client:
+        with contextlib.suppress(ssl.SSLWantReadError):
+            client.tls.do_handshake()
+        client.writer.write(client.outgoing.read(1))
+        await until(lambda: any(not each._is_new for each in api.connections._open), "the first byte")
+        await client.send(LIVE)
+        client.half_close()
+        assert (await client.read_all()).endswith(b"live\n")
+
+
+@pytest.mark.filterwarnings("ignore:ssl.TLSVersion.TLSv1_1 is deprecated")
+async def test_tls_1_1_is_rejected_with_an_alert(certificate):
+    context = certificate.client_context()
+    context.set_ciphers("DEFAULT:@SECLEVEL=0")
+    context.minimum_version = context.maximum_version = ssl.TLSVersion.TLSv1_1
+    async with serving(certificate) as api, RawClient(context).connected(api.port) as client:
+        with pytest.raises(ssl.SSLError) as raised:
+            await client.send(LIVE)
+    assert raised.value.reason == "TLSV1_ALERT_PROTOCOL_VERSION"
+
+
+@on_both_loops
+async def test_corrupt_record_closes_the_connection_without_an_error_in_the_log(run, certificate, caplog):
+    async with serving(certificate) as api, RawClient(certificate.client_context()).connected(api.port) as client:
+        await client.send(LIVE[:10])
+        client.writer.write(b"\x17\x03\x03\x00\x20" + bytes(32))
+        with pytest.raises(ssl.SSLError) as raised:
+            await client.read_all()
+        await until(lambda: not len(api.connections), "the connection to close")
+    assert "BAD_RECORD_MAC" in raised.value.reason
+    assert not [record for record in caplog.records if record.levelname == "ERROR"]
+
+
+@on_both_loops
+async def test_agent_without_a_certificate_answers_a_handshake_with_plain_http(run, certificate):
+    async with serving(None) as api, ClientSession() as http:
+        with pytest.raises(ClientConnectorSSLError):
+            await http.get(f"https://localhost:{api.port}/livez", ssl=certificate.client_context())
+        assert api.connections.malformed_requests == {"bad-request": 1}
