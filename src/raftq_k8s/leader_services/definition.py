@@ -21,7 +21,7 @@ FOLLOW_ANNOTATION: Final = "raftq.io/follow"
 _UNMATCHED: Final = {"raftq.io/direct": "written-by-the-leader"}
 """The selector of a leader Service. It matches no pod, so Kubernetes adds no endpoints of its own."""
 _NAME: Final = re.compile(r".*-leader(-direct)?")
-_HTTP: Final = re.compile(r"http:(?P<port>[0-9]{1,5})(?P<path>/\S*)?")
+_HTTP: Final = re.compile(r"(?P<scheme>https?):(?P<port>[0-9]{1,5})(?P<path>/\S*)?")
 _LEASE: Final = re.compile(r"lease/(?P<name>[a-z0-9]([-a-z0-9.]*[a-z0-9])?)")
 _ELECTION: Final = re.compile(r"election/(?P<name>[A-Za-z0-9]([A-Za-z0-9_.-]*[A-Za-z0-9])?)")
 
@@ -43,6 +43,8 @@ class FollowHttp(NamedTuple):
 
     port: int
     path: str
+    scheme: str = "http"
+    """`http` or `https`. As with Kubernetes probes, certificates are not verified."""
 
 
 Follow: TypeAlias = FollowLease | FollowElection | FollowHttp
@@ -102,10 +104,10 @@ def _parse_follow(text: str) -> Follow | None:
     if election := _ELECTION.fullmatch(text):
         return FollowElection(election["name"])
     if (http := _HTTP.fullmatch(text)) and 1 <= int(http["port"]) <= 65535:
-        return FollowHttp(int(http["port"]), http["path"] or "/")
+        return FollowHttp(int(http["port"]), http["path"] or "/", http["scheme"])
     raise InvalidService(
-        f"invalid value {text[:100]!r} of the annotation {FOLLOW_ANNOTATION}: expected lease/NAME, election/NAME or "
-        "http:PORT/PATH"
+        f"invalid value {text[:100]!r} of the annotation {FOLLOW_ANNOTATION}: expected lease/NAME, election/NAME, "
+        "http:PORT/PATH or https:PORT/PATH"
     )
 
 

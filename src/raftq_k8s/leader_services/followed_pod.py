@@ -13,6 +13,7 @@ from raftq_k8s.kube.client import Lease, Uid
 from raftq_k8s.leader_services.candidates import Candidate
 from raftq_k8s.leader_services.definition import FOLLOW_ANNOTATION, FollowHttp
 from raftq_k8s.state.commands import ElectionStarting
+from raftq_k8s.uvloop_workaround import create_client_socket
 
 CHECK_S: Final = 1.0
 """Seconds between the HTTP checks that ask each pod whether it is the workload's leader.
@@ -45,14 +46,16 @@ async def answering(check: FollowHttp, listed: Mapping[Uid, Candidate]) -> set[U
     async def ask(session: aiohttp.ClientSession, uid: Uid, candidate: Candidate) -> None:
         address = next(iter(candidate.addresses.values()))
         host = f"[{address}]" if ":" in address else address
+        url = f"{check.scheme}://{host}:{check.port}{check.path}"
         try:
-            async with session.get(f"http://{host}:{check.port}{check.path}", allow_redirects=False) as response:
+            async with session.get(url, allow_redirects=False) as response:
                 if response.status == 200:
                     found.add(uid)
         except (TimeoutError, aiohttp.ClientError, OSError):
             pass
 
-    async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=CHECK_S)) as session:
+    connector = aiohttp.TCPConnector(socket_factory=create_client_socket, ssl=False)  # `ssl=False`: no verification
+    async with aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(total=CHECK_S)) as session:
         await all_completed(ask(session, uid, each) for uid, each in listed.items())
     return found
 
@@ -92,7 +95,7 @@ def describe_answers(check: FollowHttp, pods: Collection[str], source: str) -> s
     """
     if len(pods) == 1:
         return None
-    asked = f"http:{check.port}{check.path}"
+    asked = f"{check.scheme}:{check.port}{check.path}"
     if pods:
         return (
             f"cannot determine the workload's leader, because several pods respond to {asked} with status 200: "

@@ -5,15 +5,20 @@ blocked check does not delay lease renewals. It counts failed checks rather than
 all of its attempts after the whole machine has been paused.
 """
 
+import re
 import socket
 from collections.abc import Callable
+from functools import cache
 from threading import Event, Thread
 from time import monotonic
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import urlsplit
 
 from raftq_k8s.run.agent_address import RELEASE
 from raftq_k8s.text_input import trim
+
+if TYPE_CHECKING:
+    import ssl
 
 INTERVAL_S = 3.0
 """Seconds between two health checks. This is also the timeout of each check."""
@@ -25,13 +30,18 @@ FIRST_TRIES = 100
 It is higher than `TRIES` to allow for a slow start.
 """
 _LOOPBACK = ("127.0.0.1", "::1")
+_DEFAULT_PORTS = {"http": 80, "https": 443}
+_STATUS_LINE = re.compile(rb"HTTP/\S+\s+([1-9]\d\d)\b")
+_MAX_LINE = 65536
+_MAX_LINES = 200
+_CONTINUE = 100
 
 
 class HealthCheck(NamedTuple):
-    """An HTTP or TCP health check.
+    """An HTTP, HTTPS or TCP health check.
 
     A URL is healthy if it responds with a status from 200 to 399. `HOST:PORT` is healthy if it accepts a connection.
-    The kernel accepts connections even for a frozen process.
+    The kernel accepts connections even for a frozen process. As with Kubernetes probes, certificates are not verified.
     """
 
     target: str
@@ -39,24 +49,49 @@ class HealthCheck(NamedTuple):
     port: int
     path: str | None
     """Path and query of the HTTP request, or `None` for a TCP check."""
+    uses_tls: bool = False
 
     def find_problem(self, timeout_s: float) -> str | None:
         """Run the check, and return why it failed, or `None` if the program is healthy."""
-        import http.client  # imported late, because `run/command.py` imports this module and must start quickly
-
         try:
             with self._connect(timeout_s) as connected:
                 if self.path is None:
                     return None
-                connection = http.client.HTTPConnection(self.host, self.port)
-                connection.sock = connected
-                connection.request("GET", self.path, headers=RELEASE)
-                status = connection.getresponse().status
+                if self.uses_tls:
+                    with _unverified_context().wrap_socket(connected, server_hostname=self.host) as encrypted:
+                        status = self._get_status(encrypted)
+                else:
+                    status = self._get_status(connected)
                 return None if 200 <= status < 400 else f"{self.target} responded with status {status}"
         except TimeoutError:
             return f"{self.target} did not respond within {timeout_s:g} s"
-        except (OSError, http.client.HTTPException) as error:
+        except (OSError, ValueError) as error:
             return f"{self.target}: {(error.strerror if isinstance(error, OSError) else None) or error}"
+
+    def _get_status(self, connected: socket.socket) -> int:
+        """Send the GET request, and return the status of the response. Raise `ValueError` if it is not HTTP.
+
+        `http.client` is not used, because importing it loads OpenSSL, which takes several megabytes of memory.
+        """
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        if self.port != _DEFAULT_PORTS["https" if self.uses_tls else "http"]:
+            host += f":{self.port}"
+        headers = {"Host": host, "Accept-Encoding": "identity", **RELEASE}
+        lines = [f"GET {self.path} HTTP/1.1", *(f"{name}: {value}" for name, value in headers.items()), "", ""]
+        connected.sendall("\r\n".join(lines).encode())
+        with connected.makefile("rb") as response:
+            status = _CONTINUE
+            while status == _CONTINUE:
+                line = response.readline(_MAX_LINE)
+                if not line:
+                    raise ValueError("the connection was closed without a response")
+                if (found := _STATUS_LINE.match(line)) is None:
+                    raise ValueError(f"the response is not HTTP: {line[:100].decode('latin-1').strip()!r}")
+                status = int(found[1])
+                for _ in range(_MAX_LINES):  # a program that hangs before the end of its headers is not healthy
+                    if not response.readline(_MAX_LINE).strip():
+                        break
+            return status
 
     def _connect(self, timeout_s: float) -> socket.socket:
         """Connect to the target. May raise `OSError`.
@@ -75,8 +110,18 @@ class HealthCheck(NamedTuple):
             raise ConnectionRefusedError(None, "Connection refused") from None
 
 
+@cache
+def _unverified_context() -> "ssl.SSLContext":
+    import ssl  # imported late, so that only wrappers that use TLS load OpenSSL
+
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    return context
+
+
 def parse_health_check(text: str) -> HealthCheck:
-    """Parse the value of `--health-check`. Raise `ValueError` if it is malformed, uses HTTPS, or is not in this pod."""
+    """Parse the value of `--health-check`. Raise `ValueError` if it is malformed or is not in this pod."""
     target = trim(text)
     try:
         parts = urlsplit(target if "://" in target else f"tcp://{target}")
@@ -85,15 +130,15 @@ def parse_health_check(text: str) -> HealthCheck:
         parts, host, port = urlsplit(""), "", None
     if not (target.isascii() and target.isprintable()) or " " in target:
         raise ValueError(f"{target!r} contains whitespace or other characters that are not allowed in a URL")
-    if parts.scheme == "https" and host:
-        raise ValueError(f"{target!r} needs TLS, which raftq run does not support: use an http URL or HOST:PORT")
-    is_url = parts.scheme == "http"
+    is_url = parts.scheme in _DEFAULT_PORTS
     if not host or not (is_url or (parts.scheme == "tcp" and port and not parts.path)):
-        raise ValueError(f"{target!r} is neither an http URL nor HOST:PORT")
+        raise ValueError(f"{target!r} is neither an http(s) URL nor HOST:PORT")
     if not _is_local(host):
         raise ValueError(f"cannot check {target!r}: the host must be localhost or an IP address of this pod")
     path = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
-    return HealthCheck(target, host, port or 80, path if is_url else None)
+    return HealthCheck(
+        target, host, port or _DEFAULT_PORTS[parts.scheme], path if is_url else None, parts.scheme == "https"
+    )
 
 
 def _is_local(host: str) -> bool:

@@ -60,6 +60,7 @@ def test_other_services_are_no_leader_services():
         ("lease/orders-lock", FollowLease("orders-lock")),
         (" http:8008/primary ", FollowHttp(8008, "/primary")),
         ("http:8008", FollowHttp(8008, "/")),
+        ("https:8200/v1/sys/health", FollowHttp(8200, "/v1/sys/health", "https")),
         ("election/orders", FollowElection("orders")),
     ],
 )
@@ -67,7 +68,7 @@ def test_leader_may_be_followed(text, expected):
     assert leader_service(follow=text).follow == expected
 
 
-@pytest.mark.parametrize("text", ["lease/", "lease", "http:/primary", "http:99999/", "https:1/", "election/"])
+@pytest.mark.parametrize("text", ["lease/", "lease", "http:/primary", "http:99999/", "ftp:1/", "election/"])
 def test_unknown_leader_is_rejected(text):
     with pytest.raises(InvalidService, match=r"lease/NAME.*election/NAME.*http:PORT/PATH"):
         leader_service(follow=text)

@@ -6,6 +6,7 @@ from raftq_k8s.leader_services.definition import FollowHttp
 from raftq_k8s.leader_services.followed_pod import answering, holder
 from tests.support.kube.closed_port import closed_port
 from tests.support.kube.workload import pod
+from tests.support.programs.untrusted_server import untrusted_server
 
 LISTED = {each.pod.uid: each for each in (pod("orders-0"), pod("orders-1"))}
 
@@ -29,6 +30,14 @@ async def test_only_status_200_elects(status, found):
         here = pod("a")
         here.addresses["IPv4"] = "127.0.0.1"
         assert await answering(FollowHttp(server.port, "/primary"), {"uid-a": here}) == found
+
+
+@pytest.mark.parametrize(("scheme", "found"), [("https", {"uid-a"}), ("http", set())])
+async def test_https_is_asked_without_verifying_the_certificate(tmp_path, scheme, found):
+    here = pod("a")
+    here.addresses["IPv4"] = "127.0.0.1"
+    async with untrusted_server(tmp_path) as port:
+        assert await answering(FollowHttp(port, "/200", scheme), {"uid-a": here}) == found
 
 
 async def test_pod_without_an_answer_is_not_elected():

@@ -3,12 +3,14 @@
 import re
 import socket
 from collections.abc import AsyncIterator, Callable
+from pathlib import Path
 
 import pytest
 from aiohttp import web
 
 from raftq_k8s.programs.health_check import HealthCheck
 from tests.support.kube.closed_port import closed_port
+from tests.support.programs.untrusted_server import untrusted_server
 
 GENEROUS_S = 20.0
 
@@ -35,6 +37,11 @@ async def test_status_of_the_response_decides(port: int, status: int, is_healthy
     if not is_healthy:
         assert url in problem
         assert str(status) in problem.replace(url, "")
+
+
+async def test_https_is_checked_without_verifying_the_certificate(tmp_path: Path) -> None:
+    async with untrusted_server(tmp_path) as port:
+        assert await HealthCheck(f"https://localhost:{port}/200", GENEROUS_S).find_problem() is None
 
 
 async def test_accepted_connection_is_enough_without_a_url(port: int) -> None:

@@ -1,13 +1,17 @@
 """Tests of which responses pass a singleton's health check, and when the program counts as hung."""
 
+import asyncio
 import re
 import socket
+import sys
 import threading
 
 import pytest
 
 from raftq_k8s.run.program_health import FIRST_TRIES, TRIES, HealthWatch, parse_health_check
+from tests.support import processes
 from tests.support.programs.fake_agent import FakeAgent
+from tests.support.programs.untrusted_server import untrusted_server
 
 
 @pytest.fixture
@@ -23,6 +27,53 @@ def test_status_from_200_to_399_is_healthy(program, status, is_healthy):
     found = parse_health_check(f"http://localhost:{program.port}/healthz?deep=1").find_problem(5.0)
     assert found is None if is_healthy else str(status) in found.replace(str(program.port), "")
     assert program.requests[0][0] == "healthz?deep=1"
+
+
+@pytest.mark.parametrize(("status", "is_healthy"), [(200, True), (503, False)])
+async def test_https_is_checked_without_verifying_the_certificate(tmp_path, status, is_healthy):
+    async with untrusted_server(tmp_path) as port:
+        check = parse_health_check(f"HTTPS://localhost:{port}/{status}")
+        found = await asyncio.to_thread(check.find_problem, 20.0)
+    assert found is None if is_healthy else str(status) in found.replace(check.target, "")
+
+
+def test_https_check_does_not_fall_back_to_http(program):
+    assert parse_health_check(f"https://localhost:{program.port}/").find_problem(0.5) is not None
+    assert not program.requests
+    assert parse_health_check("https://localhost").port == 443
+
+
+def test_http_check_does_not_load_openssl(program):
+    code = f"""
+import sys
+from raftq_k8s.run.command import parse_health_check
+print(parse_health_check("http://localhost:{program.port}").find_problem(20.0), "_ssl" in sys.modules)
+"""
+    assert processes.run([sys.executable, "-c", code], capture_output=True, text=True).stdout == "None False\n"
+    assert program.requests[0][2]["Host"] == f"localhost:{program.port}"
+
+
+@pytest.mark.parametrize(
+    ("response", "is_healthy"),
+    [
+        (b"HTTP/1.0 200\n\n", True),
+        (b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 204 No Content\r\nA: b\r\n\r\n", True),
+        (b"HTTP/1.1 2000 OK\r\n\r\n", False),
+        (b"", False),
+    ],
+)
+def test_status_is_read_from_the_final_response(response, is_healthy):
+    def respond():
+        with server.accept()[0] as connection:
+            connection.recv(65536)
+            connection.sendall(response)
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        responding = threading.Thread(target=respond)
+        responding.start()
+        found = parse_health_check(f"http://127.0.0.1:{server.getsockname()[1]}").find_problem(20.0)
+        responding.join()
+    assert (found is None) == is_healthy
 
 
 def test_server_that_does_not_respond_is_unhealthy_unless_a_connection_is_enough():
@@ -49,7 +100,7 @@ def test_server_that_speaks_no_http_is_unhealthy():
     [
         "http://192.0.2.1/",
         "orders:80",
-        "https://localhost/",
+        "ftp://localhost/",
         "localhost",
         "localhost:80/healthz",
         "http://localhost:many",
