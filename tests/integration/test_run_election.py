@@ -23,6 +23,7 @@ from tests.support.agents.kubelet_container import prefix
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.agents.run_cluster import SINGLETON, Journal, children
 from tests.support.prerequisites import USER_NAMESPACES, needs_root
+from tests.support.programs.untrusted_server import untrusted_server
 from tests.support.running_process import alive
 from tests.support.waiting import until
 
@@ -59,9 +60,9 @@ class Wrappers:
         (self._port,) = free_ports(1)
         self.health_url = f"http://localhost:{self._port}/"
 
-    def start(self, manner="plain", command_prefix=(), lease_s=LEASE_S, health_check=False):
+    def start(self, manner="plain", command_prefix=(), lease_s=LEASE_S, health_check=False, options=()):
         environment = {key: value for key, value in os.environ.items() if not key.startswith(("RAFTQ_", "KUBERNETES_"))}
-        options = ("--election", self.name, "--server", self._server, "--lease", f"{lease_s:g}")
+        options += ("--election", self.name, "--server", self._server, "--lease", f"{lease_s:g}")
         options += ("--stop-timeout", f"{STOP_TIMEOUT_S:g}")
         program = (sys.executable, self._program, self.journal.path, manner)
         if health_check:
@@ -123,6 +124,25 @@ async def test_next_program_starts_when_the_last_one_has_stopped(wrappers, manne
     assert after.first - run.last < 2 * LEASE_S
     assert not alive(run.pid)
     first.wait(10)
+
+
+@pytest.mark.parametrize("options", [(), ("--stop-signal", "quit")])
+async def test_program_does_not_start_anew_when_all_pods_get_another_stop_signal(cluster, wrappers, options):
+    """An image with `STOPSIGNAL SIGQUIT` is scaled to 0."""
+    no_core = ("sh", "-c", 'ulimit -c 0; exec "$@"', "sh")
+    holder = wrappers.start(command_prefix=no_core, options=options)
+    await wrappers.next_run()
+    standby = wrappers.start(options=options)
+
+    async def has_standby():
+        return bool((await wrappers.election(cluster))["waiting"])
+
+    await cluster.until(has_standby, "the standby")
+    for process in (standby, holder):
+        process.send_signal(signal.SIGQUIT)
+        await until(lambda process=process: process.poll() is not None, "the end of the wrapper")
+    assert (standby.returncode, holder.returncode) == (0, 128 + signal.SIGQUIT)
+    assert len(wrappers.journal.executions()) == 1
 
 
 async def test_exit_code_is_that_of_the_command(wrappers):
@@ -242,6 +262,13 @@ def other_image(tmp_path_factory):
     return root
 
 
+FIPS_ONLY = """
+openssl_conf = start
+[start]
+alg_section = algorithms
+[algorithms]
+default_properties = fips=yes
+"""
 ENTER_IMAGE = """
 import json, os, subprocess, sys
 image, words, variables = json.loads(sys.argv[1])
@@ -287,6 +314,25 @@ async def test_program_of_an_image_that_preloads_a_library_gets_its_variables(ot
     assert set(variables.items()) <= set(ast.literal_eval(done.stdout))
     assert "_RAFTQ" not in done.stdout
     assert done.stderr.count("/nowhere.so") == 1
+
+
+@needs_root
+async def test_folder_for_other_images_speaks_tls(other_image, cluster, tmp_path):
+    """The program exits when the health check has reached it. The image's OpenSSL configuration is unusable."""
+    (other_image / "openssl.cnf").write_text(FIPS_ONLY)
+    async with untrusted_server(tmp_path, on_request=(other_image / "checked").touch) as port:
+        program = "import os, time\nfor _ in range(400): time.sleep(0.05); os.path.exists('/checked') and os._exit(7)"
+        words = ("--election", "tls", "--server", f"http://127.0.0.1:{cluster.agents[0].http_port}", "--lease", "5")
+        words += ("--health-check", f"https://localhost:{port}/200", "--", "/raftq/bin/python3", "-I", "-c", program)
+        done = await asyncio.to_thread(run_in, other_image, *words, OPENSSL_CONF="/openssl.cnf")
+    assert done.returncode == 7, done.stderr
+
+
+@needs_root
+async def test_folder_for_other_images_is_smaller_than_25_mb(other_image):
+    """The interpreter counts as 7 MB, as in the image, because this machine's may contain debug information."""
+    files = [file for file in (other_image / "raftq").rglob("*") if not file.name.startswith(("libpython", "python3"))]
+    assert 7_000_000 + sum(file.stat().st_size for file in files if file.is_file()) < 25_000_000
 
 
 @needs_root

@@ -15,16 +15,16 @@ import os
 import shutil
 import signal
 import sys
-import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NoReturn
 
 from raftq_k8s.nonblocking_output import print_unless_full
 from raftq_k8s.run import image_variables, watchdog
-from raftq_k8s.run.agent_address import parse_address, split_addresses
+from raftq_k8s.run.agent_address import parse_address, split_addresses, uses_tls
 from raftq_k8s.run.container import IDENTITY_VARIABLE, claim_container, hold_name
 from raftq_k8s.run.program_health import FIRST_TRIES, INTERVAL_S, TRIES, parse_health_check
+from raftq_k8s.run.stop_signal import Candidacy, parse_stop_signal
 from raftq_k8s.run.wrapper import ELECTION_NAME, KEEPS_MS
 from raftq_k8s.text_input import suggest, trim
 
@@ -37,14 +37,16 @@ meant for a different interpreter.
 """
 _MAX_SOCKET_NAME = 106
 _LOCK_RETRY_S = 0.2
-_USAGE = """raftq run [--SETTING VALUE]… -- COMMAND
+_USAGE = """raftq run [--SETTING VALUE]… [--stop-signal NAME] -- COMMAND
        raftq run --election NAME [--server URL]… [--token-file FILE]
                  [--ca-file FILE] [--lease SECONDS | --on-outage keep]
-                 [--stop-timeout SECONDS] [--health-check URL] -- COMMAND
-       raftq run --server URL [--token-file FILE] -- COMMAND"""
+                 [--stop-signal NAME] [--stop-timeout SECONDS]
+                 [--health-check URL] -- COMMAND
+       raftq run --server URL [--token-file FILE] [--ca-file FILE]
+                 [--stop-signal NAME] -- COMMAND"""
 OPTIONS = (
     *("--election", "--server", "--token-file", "--ca-file"),
-    *("--lease", "--on-outage", "--stop-timeout", "--health-check"),
+    *("--lease", "--on-outage", "--stop-signal", "--stop-timeout", "--health-check"),
 )
 """The options of `raftq run` itself. Agent settings are not included."""
 _LEASE_S = (5.0, 60.0)
@@ -76,17 +78,20 @@ def main(arguments: Sequence[str]) -> int:
         print(f"raftq run: {command[0]}: {problem}", file=sys.stderr)
         return code
     container = claim_container()  # must happen before any step that waits for another instance to exit
+    stop_signal, own = _take_stop_signal(own)
+    candidacy: Candidacy | None = None
     options = {word.partition("=")[0] for word in own}
     if "--election" in options:
         controller = _candidate_command(own)
         if (escapes := _find_escapes()) is not None:
             print(f"raftq run: {escapes}", file=sys.stderr)
             return 2
+        candidacy = "pod" if _is_in_pod() else "machine"
     elif "--server" in options:
-        controller = _follower_command(own)
+        controller = _follower_command(own, stop_signal)
     else:
         controller = [*_INTERPRETER, "-m", "raftq_k8s.cli.main", "agent", *own, "--application-watchdog"]
-    return _become_watchdog(command, controller, container, variables)
+    return _become_watchdog(command, controller, container, variables, stop_signal, candidacy)
 
 
 def _explain_missing(program: str) -> tuple[int, str]:
@@ -130,6 +135,17 @@ def _open_standard_streams() -> None:
     sys.stderr = sys.stderr or os.fdopen(2, "w")
 
 
+def _take_stop_signal(own: list[str]) -> tuple[int, list[str]]:
+    """Parse `--stop-signal`, which all modes accept. Return the signal's number and the other arguments."""
+    parser = _Parser()
+    parser.add_argument("--stop-signal", default="")
+    options, others = parser.parse_known_args(own)
+    try:
+        return parse_stop_signal(options.stop_signal), others
+    except ValueError as error:
+        parser.error(f"--stop-signal: {error}")
+
+
 def _candidate_command(own: list[str]) -> list[str]:
     parser = _Parser()
     parser.add_argument("--election", action="append", type=_parse_name)
@@ -150,6 +166,7 @@ def _candidate_command(own: list[str]) -> list[str]:
     try:
         for each in servers:
             parse_address(each)
+        uses_tls(servers)
     except ValueError as error:
         parser.error(f"--server: {error}")
     try:
@@ -202,6 +219,10 @@ def _parse_on_outage(text: str) -> str:
     return trim(text).lower()
 
 
+def _is_in_pod() -> bool:
+    return "KUBERNETES_SERVICE_HOST" in os.environ or Path("/dev/termination-log").exists()
+
+
 def _find_escapes() -> str | None:
     """Check that `raftq run` is PID 1 if it runs in a pod. Return an error message, or `None` if the check passes.
 
@@ -209,7 +230,7 @@ def _find_escapes() -> str | None:
     """
     if os.getpid() == 1:
         return None
-    if "KUBERNETES_SERVICE_HOST" in os.environ or Path("/dev/termination-log").exists():
+    if _is_in_pod():
         return (
             "refusing to start COMMAND: raftq run is not PID 1 of its container, so COMMAND could outlive it. Make "
             "raftq run the command of the container, without a shell or an init process around it, and remove "
@@ -222,7 +243,7 @@ def _find_escapes() -> str | None:
     return None
 
 
-def _follower_command(own: list[str]) -> list[str]:
+def _follower_command(own: list[str], stop_signal: int) -> list[str]:
     parser = _Parser()
     parser.add_argument("--server", required=True)
     parser.add_argument("--token-file", default=os.environ.get("RAFTQ_TOKEN_FILE", ""))
@@ -236,14 +257,14 @@ def _follower_command(own: list[str]) -> list[str]:
             "raftq run: without --election, COMMAND runs only while the agent at --server is the leader; to run it "
             "as a singleton in one of several pods, add --election NAME before --"
         )
-    _lock(options.server)
+    _lock(options.server, stop_signal)
     return [*_INTERPRETER, "-m", "raftq_k8s.run.follower", options.server, options.token_file]
 
 
-def _lock(server: str) -> None:
+def _lock(server: str, stop_signal: int) -> None:
     """Take a lock on the agent's address, waiting while another `raftq run` process holds it.
 
-    The lock applies within one network namespace.
+    The lock applies within one network namespace. The stop signal ends the wait and this process, as SIGTERM does.
 
     The lock keeps two programs from running at the same time if version 0.1.0 is involved. Its agents let every polling
     program run, and its wrappers send no key by which an agent could tell them apart. Current versions do not depend on
@@ -256,15 +277,22 @@ def _lock(server: str) -> None:
             print_unless_full(
                 f"raftq run: waiting to start, because another raftq run process is using the agent at {server}"
             )
-        time.sleep(_LOCK_RETRY_S)
+        if signal.sigtimedwait({stop_signal}, _LOCK_RETRY_S) is not None:
+            sys.exit(0)
 
 
 def _become_watchdog(
-    command: list[str], controller: list[str], container: str, variables: Mapping[str, str] | None = None
+    command: list[str],
+    controller: list[str],
+    container: str,
+    variables: Mapping[str, str] | None = None,
+    stop_signal: int = signal.SIGTERM,
+    candidacy: Candidacy | None = None,
 ) -> NoReturn:
     """Replace this process with the watchdog. The new Python interpreter runs without site packages.
 
     `container` is the identity of this container. `variables` are environment variables that only COMMAND gets.
+    `stop_signal` and `candidacy` are those of `SignalRules`.
     """
     configuration = {
         "command": command,
@@ -274,6 +302,8 @@ def _become_watchdog(
             **image_variables.openssl_variables(),
             **({image_variables.VARIABLE: json.dumps(variables)} if variables else {}),
         },
+        "stop_signal": stop_signal,
+        "candidacy": candidacy,
     }
     sys.stdout.flush()
     sys.stderr.flush()
@@ -288,8 +318,8 @@ Run COMMAND in only one pod or machine at a time.
 
 COMMAND starts with RAFTQ_ROLE=leader and with its fencing token in RAFTQ_TERM.
 Store the token as a 64-bit integer (bigint). When COMMAND has to move
-elsewhere, it gets SIGTERM. If it does not stop in time, or its lease expires,
-it is killed together with all of its child processes.
+elsewhere, it gets SIGTERM (see --stop-signal). If it does not stop in time, or
+its lease expires, it is killed together with all of its child processes.
 
 raftq run has three modes:
 
@@ -323,6 +353,12 @@ options:
       PEM file with the CA certificates that verify an https --server. The
       default is RAFTQ_CA_FILE, or else /var/run/secrets/raftq/ca.crt if it
       exists. Otherwise the CAs of the system (in a pod, the image) are used.
+  --stop-signal NAME
+      Signal that stops COMMAND, as a name or a number (default SIGTERM). Set
+      it to the STOPSIGNAL of your image, such as SIGQUIT for nginx or php-fpm.
+      This signal, SIGTERM and SIGINT shut down raftq run, and other signals
+      are forwarded to COMMAND. With --election, a standby also exits on any
+      signal from the container runtime (outside a pod, only on SIGQUIT).
 
 options that require --election:
   --lease SECONDS
@@ -334,9 +370,12 @@ options that require --election:
       starts only when the agents have proof that COMMAND has exited, or when
       you confirm that with raftq elections release.
   --stop-timeout SECONDS
-      Time that COMMAND has to exit after SIGTERM (default 30). When its pod
-      terminates, it gets 10% less, which leaves time to report the exit to the
-      agents.
+      Time that COMMAND has to exit after its stop signal (default 30). When
+      its pod terminates, it gets 10% less, which leaves time to report the
+      exit to the agents. Set it to at most terminationGracePeriodSeconds minus
+      the duration of the preStop hook: for example, 25 for a grace period of
+      30 seconds and a hook that sleeps for 5. Otherwise the kubelet may kill
+      raftq run before it has reported the exit.
   --health-check URL
       An http or https URL, or HOST:PORT, of COMMAND on localhost. It is probed
       every {INTERVAL_S:g} seconds while COMMAND runs. After {TRIES} consecutive failures,

@@ -3,24 +3,23 @@
 The watchdog gets its orders from a *controller*, which is an agent or a process that talks to agents. The controller
 may freeze or die at any moment, so the watchdog relies only on the deadlines in its orders and on its own clock. To
 keep it from blocking, it has no threads and no event loop, and it runs as a script that loads only the standard library
-and three small modules of this package. It prints nothing, because a full pipe would block it. The controller prints
+and a few small modules of this package. It prints nothing, because a full pipe would block it. The controller prints
 messages on its behalf.
 
-An order to run contains the time at which COMMAND is asked to stop (SIGTERM) and the time at which it is killed. Later
+An order to run contains the time at which COMMAND gets its stop signal and the time at which it is killed. Later
 orders extend both deadlines. If the controller is frozen, dead or cut off from the cluster, no more orders arrive and
 the deadlines pass. The watchdog then kills COMMAND and all of its descendants, which become children of the watchdog
 when their parents exit. If the watchdog itself is killed, the kernel kills COMMAND and the controller. If only the
 watchdog is frozen, nothing but the fencing token protects external systems.
 
-The watchdog sends SIGTERM only to COMMAND, which must stop its own workers, because a worker pool loses its work if the
-workers get SIGTERM from elsewhere. Processes that remain after COMMAND has exited then get SIGTERM too. The exit is
-reported only when no process is left.
+The stop signal is SIGTERM, unless `--stop-signal` sets another. The watchdog sends it only to COMMAND, which must stop
+its own workers, because a worker pool loses its work if the workers get the signal from elsewhere. Processes that
+remain after COMMAND has exited then get SIGTERM. The exit is reported only when no process is left.
 
-SIGTERM and SIGINT shut down `raftq run`: the watchdog notifies the controller, which orders the stop. In both cases
-COMMAND gets SIGTERM, as it does when the program moves elsewhere, so it needs only one signal handler. Also, a shell
-that got only SIGINT would keep waiting for its child. All other signals are forwarded to COMMAND unchanged. So are
-signals that were ignored when `raftq run` started (under `nohup`, or with `&` in a script): COMMAND starts with them
-ignored, but may install handlers for them.
+`run/stop_signal.py` decides which signals shut down `raftq run`, and which are forwarded to COMMAND. To shut down, the
+watchdog notifies the controller, which orders the stop. COMMAND then gets its stop signal, as it does when the program
+moves elsewhere, so it needs only one signal handler. Also, a shell that got only the SIGINT of a Ctrl-C would keep
+waiting for its child.
 
 Orders and reports are JSON objects, one per packet on a socket pair. Times are milliseconds of CLOCK_BOOTTIME.
 
@@ -54,6 +53,8 @@ if __name__ == "__main__":  # when run as a script, the interpreter has only the
 
 from raftq_k8s.boottime import boottime
 from raftq_k8s.run.process_tree import NotExecuted, ProcessTree
+from raftq_k8s.run.signal_reader import SignalReader
+from raftq_k8s.run.stop_signal import FORWARDED_SIGNALS, Candidacy, SignalRules
 from raftq_k8s.run.watchdog_state import MIN_POLL_MS, Order, WatchdogState
 
 PACKET_BYTES = 65536
@@ -62,23 +63,15 @@ _MAX_REAPED = 1000
 """Maximum number of processes to reap at a time. The limit keeps a forking program from stalling the watchdog."""
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
-_ENDING_SIGNALS = {signal.SIGTERM, signal.SIGINT}
-_OWN_SIGNALS = {
-    *(signal.SIGCHLD, signal.SIGKILL, signal.SIGSTOP, signal.SIGTTIN, signal.SIGTTOU),
-    *(signal.SIGILL, signal.SIGTRAP, signal.SIGABRT, signal.SIGBUS, signal.SIGFPE, signal.SIGSEGV, signal.SIGSYS),
-    *(signal.SIGPIPE, signal.SIGXCPU, signal.SIGXFSZ),
-}
-"""Signals that concern the watchdog process itself, and are never forwarded to COMMAND."""
-_FORWARDED_SIGNALS = signal.valid_signals() - _OWN_SIGNALS
 _WENT_TO_BACKGROUND = (
     "exited with code 0, and its background processes were stopped. It must stay in the foreground: look for an "
     "option such as --foreground, or remove --detach, --daemon or &"
 )
 _WAS_KILLED = (
-    "did not stop in time, and was killed together with all of its child processes. On SIGTERM it must stop its "
-    "children and start no new ones. If it needs more time to shut down, increase --stop-timeout (with --election) "
-    "or application_stop_timeout_ms (without --election). If the agents were unreachable, --lease also limits the "
-    "time that a singleton has to stop"
+    "did not stop in time, and was killed together with all of its child processes. On its stop signal (SIGTERM, "
+    "unless --stop-signal sets another) it must stop its children and start no new ones. If it needs more time to "
+    "shut down, increase --stop-timeout (with --election) or application_stop_timeout_ms (without --election). If the "
+    "agents were unreachable, --lease also limits the time that a singleton has to stop"
 )
 
 
@@ -102,12 +95,18 @@ _libc = ctypes.CDLL(None) if sys.platform == "linux" else None
 
 class Watchdog:
     def __init__(
-        self, command: Sequence[str], controller: Sequence[str], controller_environment: Mapping[str, str]
+        self,
+        command: Sequence[str],
+        controller: Sequence[str],
+        controller_environment: Mapping[str, str],
+        stop_signal: int = signal.SIGTERM,
+        candidacy: Candidacy | None = None,
     ) -> None:
         """Start the controller, which is the subprocess that tells the watchdog when to run COMMAND.
 
         `controller` is its command line. The file descriptor of its socket is appended as the last argument.
         `controller_environment` has variables that only the controller gets, not COMMAND.
+        `stop_signal` and `candidacy` are those of `SignalRules`.
         """
         self._state = WatchdogState()
         if _libc is not None:
@@ -119,12 +118,12 @@ class Watchdog:
         self._advice: str | None = None
         """Pending warning that COMMAND had to be killed or left background processes behind."""
         self._controller_exit: int | None = None
-        self._signals: list[int] = []
-        self._ignored = {number for number in _FORWARDED_SIGNALS if signal.getsignal(number) == signal.SIG_IGN}
-        self._signal_reader, self._signal_writer = socket.socketpair()
-        self._signal_reader.setblocking(False)
-        self._signal_writer.setblocking(False)
-        self._handle_signals()
+        ignored = {number for number in FORWARDED_SIGNALS if signal.getsignal(number) == signal.SIG_IGN}
+        if stop_signal != signal.SIGTERM:  # the option overrides a shell, which ignores SIGQUIT in background jobs
+            ignored.discard(stop_signal)
+        self._rules = SignalRules(stop_signal, candidacy, ignored)
+        self._exits_after_command = False
+        self._signals = _take_over_signals()
         self._orders: socket.socket | None
         self._orders, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self._orders.setblocking(False)
@@ -139,24 +138,17 @@ class Watchdog:
             )
         self._tree.others.add(self._controller.pid)
 
-    def _handle_signals(self) -> None:
-        signal.set_wakeup_fd(self._signal_writer.fileno(), warn_on_full_buffer=False)
-        for number in (*_FORWARDED_SIGNALS, signal.SIGCHLD):
-            signal.signal(number, lambda number, frame: self._signals.append(number))
-        for number in (signal.SIGTTIN, signal.SIGTTOU):
-            signal.signal(number, lambda number, frame: None)  # a suspended watchdog could not stop COMMAND
-        signal.pthread_sigmask(signal.SIG_SETMASK, ())  # `command.py` blocked all signals before the exec
-
     def _prepare_child(self) -> Callable[[], None]:
         """Return a `preexec_fn` that makes the child die with the watchdog.
 
-        The child also ignores the signals that were ignored when `raftq run` started.
+        The child also ignores the signals that were ignored when `raftq run` started, and blocks none.
         """
         die = die_with_parent(os.getpid())
 
         def prepare() -> None:
-            for number in self._ignored:
-                signal.signal(number, signal.SIG_IGN)
+            for number in FORWARDED_SIGNALS:
+                signal.signal(number, signal.SIG_IGN if number in self._rules.ignored else signal.SIG_DFL)
+            signal.pthread_sigmask(signal.SIG_SETMASK, ())
             die()
 
         return prepare
@@ -176,7 +168,7 @@ class Watchdog:
             if self._controller_exit is not None and not self._state.running:
                 return self._controller_exit
             self._receive(self._state.poll_timeout_ms(boottime()))
-            self._forward_signals()
+            self._handle_signals()
 
     def _kill_all(self) -> None:
         deadline = boottime() + _FINAL_KILL_MS
@@ -191,12 +183,10 @@ class Watchdog:
 
     def _receive(self, timeout_ms: float) -> None:
         poll = select.poll()
-        poll.register(self._signal_reader, select.POLLIN)
+        poll.register(self._signals, select.POLLIN)
         if self._orders is not None:
             poll.register(self._orders, select.POLLIN)
         poll.poll(timeout_ms)
-        with contextlib.suppress(BlockingIOError):
-            self._signal_reader.recv(4096)
         while self._orders is not None:
             try:
                 packet = self._orders.recv(PACKET_BYTES)
@@ -225,18 +215,19 @@ class Watchdog:
         if not order["start"] and not self._state.running:
             self._report({"start": 0, "stop": order["stop"]})
 
-    def _forward_signals(self) -> None:
-        received, self._signals = self._signals, []
-        for number in received:
-            if number not in _ENDING_SIGNALS - self._ignored:
-                if number != signal.SIGCHLD:
-                    self._tree.signal(number)
-                continue
-            if number == signal.SIGINT and self._state.asked:
-                # Forward a second Ctrl-C, but not a second SIGTERM, on which many programs exit immediately.
-                self._tree.signal(number)
-            if self._controller_exit is None:
-                os.kill(self._controller.pid, signal.SIGTERM)  # not reaped yet, so its PID cannot have been reused
+    def _handle_signals(self) -> None:
+        for received in self._signals.read():
+            effect = self._rules.effect(received, runs=bool(self._state.running), is_stopping=self._state.asked)
+            self._exits_after_command |= effect.exit_after_command
+            if effect.forward:
+                self._tree.signal(received.number)
+            if effect.shut_down:
+                self._shut_down()
+
+    def _shut_down(self) -> None:
+        """Tell the controller to stop COMMAND and exit."""
+        if self._controller_exit is None:
+            os.kill(self._controller.pid, signal.SIGTERM)  # not reaped yet, so its PID cannot have been reused
 
     def _reap(self) -> None:
         """Reap the children that have exited, including adopted orphans."""
@@ -274,7 +265,7 @@ class Watchdog:
             case "terminate":
                 self._state.mark_terminated()
                 if self._command_exit is None:
-                    self._tree.signal(signal.SIGTERM)
+                    self._tree.signal(self._rules.stop_signal)
                     self._tree.signal(signal.SIGCONT)
                 else:
                     if self._command_exit == 0 and not self._state.asked:
@@ -291,12 +282,22 @@ class Watchdog:
     def _ended(self, code: int, **details: str) -> None:
         self._command_exit = self._advice = None
         start, asked = self._state.ended()
+        if self._exits_after_command:
+            self._shut_down()  # before the report, after which the controller would rejoin the election
         self._report({"start": start, "running": False, "exit": code, "asked": asked, **details})
 
     def _report(self, report: dict[str, Any]) -> None:
         if self._orders is not None:
             with contextlib.suppress(OSError):  # the controller is frozen, and will repeat its order
                 self._orders.send(json.dumps(report).encode())
+
+
+def _take_over_signals() -> SignalReader:
+    """Start to receive signals, including those that `command.py` kept pending during the exec."""
+    # An inherited SIG_IGN for SIGCHLD would discard exit codes, and a suspended watchdog could not stop COMMAND.
+    for number in (signal.SIGCHLD, signal.SIGTTIN, signal.SIGTTOU):
+        signal.signal(number, lambda number, frame: None)
+    return SignalReader({*FORWARDED_SIGNALS, signal.SIGCHLD})
 
 
 def _shell_exit_code(code: int) -> int:

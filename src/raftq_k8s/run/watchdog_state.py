@@ -61,7 +61,7 @@ class WatchdogState:
     def apply_order(self, order: Order) -> None:
         self._order = order
         if order.start and order.start == self.running:
-            if not (self._terminated or self._exited):  # after SIGTERM the deadlines are final
+            if not (self._terminated or self._exited):  # after the stop signal the deadlines are final
                 self._terminate_at = max(self._terminate_at, order.terminate_at)
                 self._kill_at = max(self._kill_at, order.kill_at)
         elif self.running:

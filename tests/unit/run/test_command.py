@@ -75,6 +75,33 @@ def test_follower_gives_the_orders_with_server(executed, tmp_path):
     assert executed[0]["controller"][1:] == ["-m", "raftq_k8s.run.follower", server, "/token"]
 
 
+@pytest.mark.parametrize("mode", [["--election", "jobs"], ["--server", "http://127.0.0.1:1"], ["--name", "raftq-0"]])
+def test_stop_signal_reaches_only_the_watchdog_in_every_mode(executed, first_process, monkeypatch, mode):
+    monkeypatch.setattr(run, "hold_name", lambda name: True)
+    for arguments in (mode, [mode[0], mode[1], "--stop-signal", "quit"], ["--stop-signal=3", *mode]):
+        with pytest.raises(SystemExit):
+            run.main([*arguments, "--", sys.executable])
+    assert [each["stop_signal"] for each in executed] == [signal.SIGTERM, signal.SIGQUIT, signal.SIGQUIT]
+    assert executed[0]["controller"] == executed[1]["controller"] == executed[2]["controller"]
+
+
+def test_only_a_candidate_guesses_the_stop_signal(executed, first_process, monkeypatch):
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "192.0.2.1")
+    for mode in (["--election", "jobs"], ["--name", "raftq-0"]):
+        with pytest.raises(SystemExit):
+            run.main([*mode, "--", sys.executable])
+    assert [each["candidacy"] for each in executed] == ["pod", None]
+
+
+def test_stop_signal_ends_the_wait_for_another_wrapper(executed, monkeypatch):
+    monkeypatch.setattr(run, "hold_name", lambda name: False)
+    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGWINCH})  # as `cli/main.py` does
+    signal.raise_signal(signal.SIGWINCH)
+    with pytest.raises(SystemExit) as ended:
+        run.main(["--server", "http://127.0.0.1:1", "--stop-signal", "WINCH", "--", sys.executable])
+    assert (ended.value.code, executed) == (0, [])
+
+
 def test_unknown_command_is_exit_code_127(capsys, snapshot):
     assert run.main(["--", "no-such-command"]) == 127
     snapshot(capsys.readouterr().err)
@@ -197,7 +224,10 @@ def test_program_may_keep_running_in_an_outage(executed, first_process):
         ["--server", "ftp://raftq"],
         ["--server", "http://raftq:7480/v1"],
         ["--server", "http://raftq:7480", "--server", "http://raftq:many"],
+        ["--server", "https://raftq:7480", "--server", "http://raftq:7480"],
         ["--server"],
+        ["--stop-signal", "QUITE"],
+        ["--stop-signal", "KILL"],
         ["--health-check", "http://192.0.2.1/"],
         ["--on-outtage=keep"],
         ["--replicas", "2"],

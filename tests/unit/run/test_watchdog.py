@@ -18,6 +18,9 @@ from raftq_k8s.run import watchdog
 from raftq_k8s.run.watchdog import Watchdog
 from raftq_k8s.run.watchdog_state import Order, WatchdogState
 from tests.support import processes
+from tests.support.agents.kubelet_container import prefix
+from tests.support.agents.run_cluster import children
+from tests.support.prerequisites import USER_NAMESPACES
 from tests.support.running_process import alive
 from tests.support.waiting import eventually
 
@@ -43,11 +46,12 @@ sys.stdin.read()
 """
 
 
-def watchdog_command(command, controller, **environment):
+def watchdog_command(command, controller, **rules):
     given = {
         "command": command,
         "controller": [sys.executable, "-c", controller],
-        "controller_environment": environment,
+        "controller_environment": {},
+        **rules,
     }
     return [sys.executable, "-I", "-S", watchdog.__file__, json.dumps(given)]
 
@@ -101,6 +105,7 @@ def test_suspended_command_is_continued_so_that_it_can_stop(family):
 def test_end_is_reported_when_nothing_is_left_of_the_command():
     watch = object.__new__(Watchdog)  # without processes
     watch._state, watch._command_exit, watch._orders, watch._advice = WatchdogState(), 0, None, None
+    watch._exits_after_command = False
     watch._state.apply_order(Order(1, 1e12, 1e12, {}))
     watch._state.started()
     watch._tree = SimpleNamespace(is_empty=lambda: False)
@@ -142,10 +147,9 @@ class Run:
     Its output has the lines that COMMAND prints and the watchdog's reports.
     """
 
-    def __init__(self, *command, **options):
-        self.process = processes.Popen(
-            watchdog_command(command, RELAY), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, **options
-        )
+    def __init__(self, *command, prefix=(), rules=None, **options):
+        words = [*prefix, *watchdog_command(command, RELAY, **rules or {})]
+        self.process = processes.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, **options)
         self.line("controller: ready")
 
     def order(self, **order):
@@ -238,6 +242,84 @@ def test_interrupt_from_a_terminal_reaches_command_once(run):
     assert [watched.line("COMMAND:") for _ in range(2)] == ["COMMAND: 15", "COMMAND: 18"]
     os.close(ours)
     os.close(terminal)
+
+
+def test_stop_signal_shuts_down_and_stops_command_even_in_a_background_job(run):
+    def ignore_sigquit():
+        signal.signal(signal.SIGQUIT, signal.SIG_IGN)
+
+    program = "trap 'exit 5' QUIT; echo COMMAND: ready; while :; do sleep 0.05; done"
+    watched = run("sh", "-c", program, rules={"stop_signal": signal.SIGQUIT}, preexec_fn=ignore_sigquit)
+    watched.start()
+    watched.line("COMMAND: ready")
+    watched.process.send_signal(signal.SIGQUIT)
+    assert watched.line("co") == "controller: SIGTERM"
+    watched.stop()
+    assert watched.end() == {"start": 1, "running": False, "exit": 5, "asked": True}
+
+
+def test_command_that_lost_its_lease_gets_its_stop_signal(run):
+    watched = run(sys.executable, "-c", COUNTING, rules={"stop_signal": signal.SIGUSR1})
+    watched.start()
+    watched.line("COMMAND: ready")
+    watched.order(start=2, terminate_at=0, kill_at=0)  # only the next run has a lease
+    assert watched.line("COMMAND:") == f"COMMAND: {signal.SIGUSR1:d}"
+
+
+def test_resize_of_a_terminal_is_not_the_stop_signal_sigwinch(run):
+    ours, terminal = os.openpty()
+
+    def control_terminal():
+        fcntl.ioctl(terminal, termios.TIOCSCTTY, 0)
+
+    rules = {"stop_signal": signal.SIGWINCH}
+    watched = run(sys.executable, "-c", COUNTING, rules=rules, start_new_session=True, preexec_fn=control_terminal)
+    watched.start()
+    watched.line("COMMAND: ready")
+    termios.tcsetwinsize(ours, (50, 100))
+    for _ in range(2):  # signals with lower numbers are handled first
+        watched.process.send_signal(signal.SIGRTMAX)
+        assert watched.line(("COMMAND:", "controller:")) == f"COMMAND: {signal.SIGRTMAX:d}"
+    os.close(ours)
+    os.close(terminal)
+
+
+@pytest.fixture
+def run_in_pod(run, tmp_path):
+    """Provide a function that starts a `Run` as PID 1 of a container, and also returns its process ID on the node."""
+    USER_NAMESPACES.require()
+
+    def start(*command):
+        watched = run(*command, prefix=prefix(tmp_path), rules={"candidacy": "pod"})
+        return watched, children(watched.process.pid)[0]
+
+    return start
+
+
+@pytest.mark.parametrize("number", [signal.SIGQUIT, signal.SIGWINCH, signal.SIGUSR1])
+def test_standby_in_a_pod_shuts_down_on_the_signal_of_the_runtime(run_in_pod, number):
+    watched, first_process = run_in_pod("true")
+    os.kill(first_process, number)
+    assert watched.line("co") == "controller: SIGTERM"
+
+
+def test_holder_in_a_pod_forwards_the_signal_of_the_runtime_and_shuts_down_after_command(run_in_pod):
+    watched, first_process = run_in_pod(sys.executable, "-c", COUNTING)
+    watched.start()
+    watched.line("COMMAND: ready")
+    for _ in range(2):
+        os.kill(first_process, signal.SIGUSR1)
+        assert watched.line(("COMMAND:", "controller:")) == f"COMMAND: {signal.SIGUSR1:d}"
+    watched.stop(within_ms=0)
+    assert watched.line("co") == "controller: SIGTERM"
+
+
+def test_signal_from_inside_a_pod_is_not_taken_for_the_stop_signal(run_in_pod):
+    watched, _ = run_in_pod("sh", "-c", "trap exit USR1; kill -USR1 1; while :; do sleep 0.05; done")
+    watched.start()
+    assert "controller" not in watched.line(('{"start": 1, "running": false', "controller"))
+    watched.stop()
+    assert json.loads(watched.line("")) == {"start": 0, "stop": 1}
 
 
 def test_signal_before_the_watchdog_handles_any_is_not_lost():
