@@ -93,7 +93,8 @@ def _summary() -> list[Builder[dashboard.Panel]]:
         number("Term", "The highest Raft term. It increases with each election.", {"term": "max(raftq_term)"}),
         number(
             "Leader changes",
-            "The number of leader changes in the time range. Several changes between two scrapes count as one.",
+            "The number of leader changes in the time range. Changes in quick succession can count as one: a leader "
+            "may be missed unless it leads for one scrape interval plus 15 seconds.",
             {"changes": _leader_changes("$__range")},
         ),
         coloured(

@@ -130,6 +130,14 @@ def test_leader_changes_are_counted_across_replaced_pods_and_failed_elections(sh
     shows(series, target(panel("Leader changes")), {RELEASE_LABELS: 2})
 
 
+@pytest.mark.parametrize(("next_leader_at", "changes"), [(10, 1), (11, 2)])
+def test_leader_is_counted_only_if_it_has_the_highest_term_at_one_step(shows, next_leader_at, changes):
+    """The pods are scraped at different times, so the next leader can appear while the last sample is still current."""
+    series = agent(0, "leader", last=9) | agent(1, "leader", first=10, last=10, term=8)
+    series |= agent(2, "leader", first=next_leader_at, term=9)
+    shows(series, target(panel("Leader changes")), {RELEASE_LABELS: changes})
+
+
 @pytest.mark.parametrize(
     ("title", "label", "metrics", "states"),
     [

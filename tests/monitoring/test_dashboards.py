@@ -18,7 +18,7 @@ from tests.support.agents.local_holder import LocalHolder
 from tests.support.agents.local_workload import LocalWorkload
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.deploy.dashboard_files import DASHBOARDS, panel, panels, state_names, target, with_variables
-from tests.support.deploy.prometheus_server import RELEASE, PrometheusServer, alert_rules
+from tests.support.deploy.prometheus_server import RELEASE, SCRAPE_INTERVAL, PrometheusServer, alert_rules
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.prerequisites import PROMETHEUS
 
@@ -56,6 +56,7 @@ async def prometheus(tmp_path_factory):
         clients = asyncio.create_task(write_forever(cluster))
         for _ in range(FAILOVERS):
             await fail_over(cluster, server)
+        await recorded_leader(cluster, server)
         await compact_and_back_up(cluster, server)
         await move_leader_service(cluster, server)
         await release_a_lease(cluster, server, LocalHolder(kube))
@@ -68,10 +69,28 @@ def ports(cluster):
     return {agent.name: agent.http_port for agent in cluster.agents}
 
 
+async def recorded_leader(cluster, server):
+    """Wait until the history in Prometheus shows the current leader's term at a step of a subquery. Return the leader.
+
+    One scrape is not enough. If the next leader is scraped before the next step, its higher term hides this one.
+    """
+    leader = None
+
+    async def is_recorded():
+        nonlocal leader
+        leader = await cluster.leader()
+        status = await leader.status()
+        pod = f'{{pod="{leader.name}"}}'
+        return status and await server.was_true_at_a_step(f"raftq_term{pod} == {status.term} and raftq_is_leader == 1")
+
+    await cluster.until(is_recorded, "Prometheus to record the leader's term")
+    return leader
+
+
 async def fail_over(cluster, server):
-    """Kill the leader, and start it again once Prometheus has noticed."""
+    """Kill the leader once Prometheus has recorded it, and start it again once Prometheus has noticed."""
     await cluster.all_ready()
-    leader = await cluster.leader()
+    leader = await recorded_leader(cluster, server)
     others = [agent for agent in cluster.agents if agent is not leader]
 
     async def all_scraped():
@@ -81,7 +100,6 @@ async def fail_over(cluster, server):
         leaders = {series["metric"]["pod"] for series in await server.now("raftq_is_leader == 1")}
         return leaders and leaders <= {agent.name for agent in others}
 
-    await cluster.until(all_scraped, "all members to be scraped")
     await leader.kill()
     await cluster.until(replaced, "Prometheus to see the next leader")
     leader.start()
@@ -169,8 +187,8 @@ async def start_programs(cluster, server):
 def filled_in(text, server):
     """Replace the variables, and shorten the steps of subqueries to the scrape interval of this test."""
     period = f"{time.time() - server.started + 1:.0f}s"
-    text = text.replace("[1d:", "[$__range:").replace(":15s]", ":500ms]")
-    return with_variables(text, time_range=period, interval="500ms", rate_interval="5s")
+    text = text.replace("[1d:", "[$__range:").replace(":15s]", f":{SCRAPE_INTERVAL}]")
+    return with_variables(text, time_range=period, interval=SCRAPE_INTERVAL, rate_interval="5s")
 
 
 @pytest.mark.parametrize("name", QUERIES)

@@ -20,7 +20,7 @@ from tests.support.paths import REPOSITORY
 
 RELEASE = {"namespace": "raftq", "cluster": "raftq"}
 ALERTS = REPOSITORY / "deploy" / "monitoring" / "alerts.yaml"
-_EVERY = "500ms"
+SCRAPE_INTERVAL = "500ms"
 
 
 def alert_rules() -> list[dict[str, Any]]:
@@ -36,11 +36,12 @@ class PrometheusServer:
         """`ports`: where it reaches the HTTP API of each pod."""
         self._program = program
         self._folder = folder
+        self._targets = len(ports)
         self._address = f"{HOST}:{free_ports(1)[0]}"
         self._http = ClientSession(f"http://{self._address}")
         targets = [{"targets": [f"{HOST}:{port}"], "labels": {**RELEASE, "pod": pod}} for pod, port in ports.items()]
         configuration = {
-            "global": {"scrape_interval": _EVERY, "scrape_timeout": _EVERY, "evaluation_interval": _EVERY},
+            "global": dict.fromkeys(("scrape_interval", "scrape_timeout", "evaluation_interval"), SCRAPE_INTERVAL),
             "scrape_configs": [{"job_name": "raftq/raftq", "static_configs": targets}],
             "rule_files": ["rules.yaml"],
         }
@@ -90,6 +91,17 @@ class PrometheusServer:
         """Series with a value now."""
         found = await self.get("query", query=query)
         return [series for series in found["result"] if isfinite(float(series["value"][1]))] if found else []
+
+    async def was_true_at_a_step(self, query: str) -> bool:
+        """Return whether `query` had a result at a recent step of a subquery, and no scrape can change that any more.
+
+        The steps are the multiples of the scrape interval. A sample has the time at which its scrape began, so a step
+        is final only when every target has a later sample.
+        """
+        scraped = [float(series["value"][1]) for series in await self.now("timestamp(up)")]
+        if len(scraped) < self._targets:
+            return False
+        return bool(await self.now(f"last_over_time(({query})[10s:{SCRAPE_INTERVAL}] @ {min(scraped)})"))
 
     async def since_start(self, query: str) -> list[dict[str, Any]]:
         """Series that had a value since the server started, with one each tenth of a second: a value that only one
