@@ -28,13 +28,17 @@ class Cluster:
             return await response.json()
 
     async def wait_routed(self, unready=()):
-        """Wait until every agent has seen these pods unready and one endpoint. Return that endpoint."""
+        """Wait until every agent has seen these pods unready and one endpoint. Return that endpoint.
+
+        Each agent has its own watch, and its status shows the readiness of its own pod only.
+        """
 
         async def routed():
             seen = [(await self.request(pod, "/v1/status"))["health"] for pod in PODS]
             is_current = all(
                 health["pod_ready"] is (pod not in unready) for pod, health in zip(PODS, seen, strict=True)
             )
+            is_current &= all(agent._pods.readiness.unready() == set(unready) for agent in self.agents.values())
             endpoints = {tuple(health["leader_endpoints"] or ()) for health in seen}
             return is_current and endpoints == {tuple(self.api.labelled())} and next(iter(self.api.labelled()), None)
 
@@ -171,15 +175,36 @@ async def test_unready_leader_stays_if_readiness_is_not_followed(cluster):
     )
 
 
+@pytest.fixture
+def slow_watch(monkeypatch):
+    """Delay the events in which raftq-0 sees that another pod is not Ready, so that the other agents see them first."""
+    observe = pod_controllers.PodControllers._pod_observed
+
+    def observe_late(controllers, pod, deleted):
+        if controllers._member == "raftq-0" != pod.metadata.name and not pod.health.ready:
+            asyncio.get_running_loop().call_later(0.5, observe, controllers, pod, deleted)
+        else:
+            observe(controllers, pod, deleted)
+
+    monkeypatch.setattr(pod_controllers.PodControllers, "_pod_observed", observe_late)
+
+
+@pytest.mark.usefixtures("slow_watch")
 @pytest.mark.parametrize("settings", [{pod: {"leader_priority": "1=1,2=2"} for pod in PODS}])
 async def test_preference_skips_a_pod_that_is_not_ready(cluster):
+    find_target = cluster.agents["raftq-0"]._preference._find_target
+
+    async def prefers_the_highest_priority():
+        return await find_target() == "raftq-2"
+
     leader = await cluster.wait_routed()
     if leader != "raftq-0":
         await cluster.request(leader, "/v1/transfer", "POST", json={"to": "raftq-0"})
         await until(lambda: cluster.api.labelled() == {"raftq-0"}, "the label")
+    await until(prefers_the_highest_priority, "raftq-2 to be preferred while it is Ready")
     cluster.api.set_ready("raftq-2", False)
     await cluster.wait_routed({"raftq-2"})
-    assert await until(cluster.agents["raftq-0"]._preference._find_target, "a preferred member") == "raftq-1"
+    assert await until(find_target, "a preferred member") == "raftq-1"
 
 
 @pytest.fixture
