@@ -6,7 +6,8 @@ the exit in the pod's status: first as `state.terminated`, and as `lastState.ter
 waiting or running. Such a record proves that no process of that instance is still running, except in three cases:
 
  1. *The exit was not observed.* containerd and CRI-O report exit code 255 and the current time for an instance that
-    they have lost track of. The kubelet reports `ContainerStatusUnknown`, without a container ID.
+    they have lost track of. The kubelet reports `ContainerStatusUnknown`, without a container ID. A program that itself
+    exits with code 255, as `klog.Fatal` does, leaves the same record as such an instance in CRI-O.
  2. *Processes can outlive their container* if they share the PID namespace of the node or of the pod. Runtimes other
     than the default one have their own rules and clocks. For example, gVisor reports the exit of PID 1 before the other
     processes have exited.
@@ -197,13 +198,25 @@ def recorded_end(
     """
     check_isolation(pod)
     named = f"container {container} of pod {pod.metadata.name}"
-    found = next((each for each in pod.container(container).instances if is_instance(each)), None)
+    status = pod.container(container)
+    found = next((each for each in status.instances if is_instance(each)), None)
+    if isinstance(found, Running) and (previous := status.last_state.terminated) is not None:
+        raise Unproven(
+            Doubt.RUNS,
+            f"{named} was restarted after it terminated with {previous}. The restarted container is still running, or "
+            "the kubelet has not recorded its exit",
+        )
     if not isinstance(found, Terminated):
         raise Unproven(Doubt.RUNS, f"{named} is still running, or the kubelet has not recorded its exit")
-    if not found.container_id or found.reason not in _SEEN or found.exit_code == _LOST_EXIT_CODE:
+    unconfirmed = f"cannot confirm that {named} has exited. Its status shows {found}"
+    if not found.container_id or found.reason not in _SEEN:
+        raise Unproven(
+            Doubt.UNSEEN_END, f"{unconfirmed}, which does not show that the container runtime observed an exit"
+        )
+    if found.exit_code == _LOST_EXIT_CODE:
         raise Unproven(
             Doubt.UNSEEN_END,
-            f"cannot confirm that {named} has exited. Its status shows {found}, but this status can also mean that "
-            "the container runtime has lost track of the container",
+            f"{unconfirmed}. The program may have exited with this code, as it does after klog.Fatal, but container "
+            "runtimes report the same code for a container that they have lost track of and that may still be running",
         )
     return found

@@ -3,7 +3,7 @@
 The controller reads the Lease and the holder's pod, and uses `proof.py` to decide whether they prove that the holder
 has exited. If so, it clears the holder with a single write, which fails if the Lease has changed in the meantime. All
 agents watch the Lease, so that a new Raft leader already knows the holder, but only an established Raft leader writes.
-Watch events only trigger a reconciliation.
+Watch events trigger a reconciliation, and show the renewals that `expiry.py` needs to recognize an expiry.
 """
 
 import asyncio
@@ -29,6 +29,7 @@ from raftq_k8s.kube.container_end import Doubt, PodRecord, Unproven
 from raftq_k8s.kube.event_queue import EventQueue
 from raftq_k8s.kube.object_watch import ObjectListener, ObjectWatch, WatchedKind
 from raftq_k8s.leases.definition import ReleasedLease
+from raftq_k8s.leases.expiry import HolderHistory
 from raftq_k8s.leases.proof import OBSTACLES, HeldLease, Holder, LeaseTerms, Proof, advise, prove_end
 from raftq_k8s.leases.status import HolderEnd, LeaseStatus
 from raftq_k8s.node.raftq import Raftq
@@ -45,8 +46,6 @@ _FREE: Final = {"holderIdentity": "", "leaseDurationSeconds": 1}
 A `null` holder would lock some clients out permanently, and some clients check only the duration. The timestamps are
 kept, because several clients fail without them.
 """
-
-_UNREAD: Final = Unproven(Doubt.RUNS, "the agent had not read the holder's pod yet")
 
 log = logging.getLogger(__name__)
 
@@ -65,8 +64,7 @@ class LeaseController:
         self._lease: HeldLease | None = None
         """The Lease as it was last read."""
         self._holder: Holder | None = None
-        self._doubt = _UNREAD
-        """The reason why the last check could not prove that the holder has exited."""
+        self._history = HolderHistory(LeaseTerms())
         self._release: Proof | None = None
         """The proof of the holder's exit that made this agent release the Lease. `None` if no release is pending.
 
@@ -84,8 +82,8 @@ class LeaseController:
         """Watch the Lease and release it whenever its holder has exited, until cancelled."""
         try:
             async with asyncio.TaskGroup() as tasks:
-                kind = WatchedKind("coordination.k8s.io", "v1", "leases", _decode_holder, name=self.wanted.name)
-                tasks.create_task(self._watch(self.wanted.namespace, kind, self._holder_shown))
+                kind = WatchedKind("coordination.k8s.io", "v1", "leases", _decode_terms, name=self.wanted.name)
+                tasks.create_task(self._watch(self.wanted.namespace, kind, self._terms_shown))
                 while True:
                     self._loop.start_round()
                     delay_s = await self._round()
@@ -117,8 +115,9 @@ class LeaseController:
         kind = WatchedKind("", "v1", "pods", _decode_pod, name=name)
         self._pod_watch = name, tasks.create_task(self._watch(self.wanted.pods, kind, self._pod_shown))
 
-    def _holder_shown(self, identity: str, deleted: bool) -> None:
-        if deleted or self._holder is None or identity != self._holder.identity:
+    def _terms_shown(self, terms: LeaseTerms, deleted: bool) -> None:
+        self._history.note_terms(terms)
+        if deleted or self._holder is None or terms.holder_identity != self._holder.identity:
             self._loop.wake()
 
     def _pod_shown(self, pod: PodRecord, deleted: bool) -> None:
@@ -156,11 +155,11 @@ class LeaseController:
             lease = await self._leases.read_lease(self.wanted.name, HeldLease)
         except KubeNotFound:
             self._lease = None
-            self._note_holder("")
+            self._note_holder(LeaseTerms())
             self._problem = "the Lease does not exist: correct its name, or start the program that creates it"
             return RELIST_S
         self._lease = lease
-        holder = self._note_holder(lease.spec.holder_identity)
+        holder = self._note_holder(lease.spec)
         if holder is None:
             self._problem = None
             return RELIST_S
@@ -171,12 +170,13 @@ class LeaseController:
         try:
             proof = prove_end(lease, pod, self.wanted.container, holder.witnessed)
         except Unproven as doubt:
-            self._doubt = doubt
+            self._history.note_refusal(doubt)
             self._problem = str(doubt) if doubt.reason in OBSTACLES else None
             if pod is not None and self._problem is None:
                 self._advice = advise(lease, pod, self.wanted.container)
             return RELIST_S if asked_at_s >= holder.settled_at_s else holder.settled_at_s - asked_at_s
         self._problem = None
+        self._history.note_refusal(Unproven(Doubt.RUNS, f"{proof}, but the agent could not update the Lease in time"))
         if not isinstance(serving_role(self._node, None), Leading):
             return _QUORUM_S if self._node.leadership().established else RELIST_S
         version = {"uid": lease.metadata.uid, "resourceVersion": lease.metadata.resource_version}
@@ -186,7 +186,7 @@ class LeaseController:
             self._release = proof
             raise
         self._release = proof
-        self._note_holder("")
+        self._note_holder(LeaseTerms())
         return RELIST_S
 
     async def _read_pod(self, name: str | None) -> PodRecord | None:
@@ -202,25 +202,26 @@ class LeaseController:
             shown = self._shown_pod
             return shown if shown is not None and shown.metadata.name == name else None
 
-    def _note_holder(self, identity: str) -> Holder | None:
+    def _note_holder(self, terms: LeaseTerms) -> Holder | None:
         """Record the Lease's current holder.
 
-        If the holder has changed, count and report whether this agent released the Lease or the Lease expired.
+        If the holder has changed, count and report whether this agent released the Lease or the Lease expired. A
+        Lease that its holder released is not counted.
         """
-        last = self._holder
+        last, identity = self._holder, terms.holder_identity
         if last is not None and last.identity == identity:
+            self._history.note_terms(terms)
             self._release = None
             return last
         self._holder = Holder(identity, loop_time()) if identity else None
         if last is not None and self._release is not None:
             self.released += 1
             self._announce("released", f"the holder {last.identity} is no longer running: {self._release}")
-        elif last is not None and identity and self._node.leadership().established:
-            self.ran_out[self._doubt.reason] += 1
-            self._announce(
-                "ran-out", f"raftq could not prove that the holder {last.identity} had exited: {self._doubt}"
-            )
-        self._doubt, self._release = _UNREAD, None
+        elif last is not None and self._history.expired_before(terms) and self._node.leadership().established:
+            refusal = self._history.refusal
+            self.ran_out[refusal.reason] += 1
+            self._announce("ran-out", f"raftq could not release the Lease of the holder {last.identity}: {refusal}")
+        self._history, self._release = HolderHistory(terms), None
         return self._holder
 
     # -------------------------------------------------------------------------------------------------------- reporting
@@ -253,8 +254,8 @@ class LeaseController:
         )
 
 
-def _decode_holder(lease: Any) -> str:
-    return (lease.get("spec") or {}).get("holderIdentity") or ""
+def _decode_terms(lease: Any) -> LeaseTerms:
+    return go_json.convert(lease.get("spec") or {}, LeaseTerms)
 
 
 def _decode_pod(found: Any) -> PodRecord:

@@ -197,22 +197,26 @@ def _pod_of_holder(lease: HeldLease, pod: PodRecord | None, container: str | Non
     if pod is None:
         raise Unproven(
             Refusal.NO_POD,
-            f"cannot find the pod of the Lease holder {lease.spec.holder_identity[:100]!r}. If the pod was deleted, "
-            "the Lease expires normally. If the pod is in another namespace, set the field pods in the chart value "
-            "releaseLeases. Otherwise, make the program use its pod name as the holder identity",
+            f"cannot find the pod of the Lease holder {lease.spec.holder_identity[:100]!r}. The holder identity must "
+            "be the pod's name, optionally followed by _ and a suffix. If it has another form, as in cert-manager's "
+            "controller, change the identity or remove the Lease from the chart value releaseLeases. If the pod is in "
+            "another namespace, set the field pods in releaseLeases. If the pod was deleted, the Lease expires "
+            "normally",
         )
     name, spec = pod.metadata.name, pod.spec
+    # The pods of a StatefulSet have a generateName too, although their names are not generated.
+    if not pod.metadata.generate_name or any(each.kind == "StatefulSet" for each in pod.metadata.owner_references):
+        raise Unproven(
+            Refusal.UNSUPPORTED,
+            f"cannot confirm that pod {name} holds the Lease, because a replacement pod can have the same name. Only "
+            "pods with random names are supported, such as those of a Deployment, a DaemonSet or a Job. Standalone "
+            "pods and the pods of a StatefulSet are not",
+        )
     if spec.host_network or spec.hostname or spec.hostname_override:
         raise Unproven(
             Refusal.UNSUPPORTED,
             f"cannot confirm that pod {name} holds the Lease. Holders are identified by host name. This pod sets "
             "hostNetwork, hostname or hostnameOverride, so another pod may have the same host name",
-        )
-    if not pod.metadata.generate_name:
-        raise Unproven(
-            Refusal.UNSUPPORTED,
-            f"cannot confirm that pod {name} holds the Lease, because a replacement pod can have the same name. Only "
-            "pods with generated names are supported, such as those of a Deployment, a DaemonSet or a Job",
         )
     if container is not None and container not in pod.programs:
         raise Unproven(

@@ -12,7 +12,7 @@ class HolderEnd(msgspec.Struct, frozen=True):
     at: str
     """The time at which the agent released the Lease or noticed that it had expired, in RFC 3339 format."""
     why: str
-    """The evidence that the holder had exited, or the reason why its exit could not be proven."""
+    """The evidence that the holder had exited, or the reason why the agent could not release the Lease."""
 
 
 class LeaseStatus(msgspec.Struct, frozen=True):

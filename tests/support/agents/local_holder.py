@@ -34,9 +34,9 @@ class LocalHolder:
         found: dict[str, Any] = self.kube.leases["operator"]["spec"]
         return found
 
-    def hold(self, holder: str) -> None:
-        """Take the Lease, or give it up with an empty name."""
-        now, lease = datetime.now(UTC).isoformat(), self.kube.leases["operator"]
+    def hold(self, holder: str, *, after_s: float = 0.0) -> None:
+        """Take the Lease, or give it up with an empty name. The recorded time is `after_s` seconds from now."""
+        now, lease = (datetime.now(UTC) + timedelta(seconds=after_s)).isoformat(), self.kube.leases["operator"]
         self.kube._version += 1
         self.kube.leases["operator"] = {
             "metadata": lease["metadata"] | {"resourceVersion": str(self.kube._version)},
@@ -53,6 +53,10 @@ class LocalHolder:
 
     async def lose_in_turn(self) -> None:
         """Until cancelled, the Lease runs out again and again, and nothing shows why."""
-        for number in count(2):
-            self.hold(identity(number))
-            await asyncio.sleep(1.5)
+        duration_s, self.terms["leaseDurationSeconds"] = self.terms["leaseDurationSeconds"], 1
+        try:
+            for number in count(2):
+                self.hold(identity(number))
+                await asyncio.sleep(1.5)
+        finally:
+            self.terms["leaseDurationSeconds"] = duration_s

@@ -26,6 +26,12 @@ def test_newest_instance_counts():
     assert doubt(pod) is Doubt.RUNS
 
 
+def test_refusal_for_a_restarted_container_shows_the_previous_exit():
+    pod = recorded_pod({"manager": restarted(ended(10, 20), running(21, "c2"))})
+    with pytest.raises(Unproven, match=r"137.*2026-03-01T12:00:20Z"):
+        recorded_end(pod, "manager")
+
+
 def test_instance_is_known_by_its_termination_message():
     pod = recorded_pod({"manager": restarted(ended(10, 20, message="start 5"), running(21, "c2"))})
     assert recorded_end(pod, "manager", by_message("start 5")).container_id == "containerd://c1"

@@ -4,18 +4,18 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
-from raftq_k8s.kube.container_end import PodRecord
 from raftq_k8s.leases import lease_controller, proof
 from raftq_k8s.leases.controller import ReleasedLeases
 from raftq_k8s.leases.definition import ReleasedLease
 from tests.support.agents.local_holder import LocalHolder, identity
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.fake_leadership import FakeNode
-from tests.support.kube.recorded_pod import POD
+from tests.support.kube.recorded_pod import POD, restarted, running
 
 FIRST, SECOND = identity(1), identity(2)
+EXPIRED_S = 16
+"""Seconds after the last renewal at which the next holder acquires an expired Lease."""
 
 
 class Watches:
@@ -26,7 +26,7 @@ class Watches:
 
     def __call__(self, config, kinds, on_event):
         (kind,) = kinds
-        self.listeners[kind.plural, kind.name] = on_event
+        self.listeners[kind.plural, kind.name] = lambda found, deleted: on_event(kind.decode(found), deleted)
         return self
 
     async def run(self):
@@ -38,19 +38,32 @@ class WatchedHolder(LocalHolder):
         self.watches = watches
         super().__init__(api)
 
-    def hold(self, holder):
-        super().hold(holder)
-        self.show("leases", "operator", holder)
+    def hold(self, holder, *, after_s=0.0):
+        super().hold(holder, after_s=after_s)
+        self.show_lease()
+
+    def renew(self, *, after_s):
+        self.terms["renewTime"] = (datetime.now(UTC) + timedelta(seconds=after_s)).isoformat()
+        self.show_lease()
+
+    def show_lease(self):
+        self.show("leases", "operator", self.kube.leases["operator"])
+
+    def restart(self):
+        """Start the next container after a crash."""
+        statuses = self.kube.pods[POD]["status"]["containerStatuses"]
+        statuses[0] |= restarted(statuses[0]["lastState"], running(0, "c2"))
+        self.show_pod()
 
     def crash(self, **fields):
         super().crash(**fields)
         self.show_pod()
 
     def show_pod(self):
-        self.show("pods", POD, go_json.convert(self.kube.pods[POD], PodRecord))
+        self.show("pods", POD, self.kube.pods[POD])
 
     def delete_pod(self):
-        self.show("pods", POD, go_json.convert(self.kube.pods.pop(POD), PodRecord), deleted=True)
+        self.show("pods", POD, self.kube.pods.pop(POD), deleted=True)
 
     def show(self, plural, name, found, deleted=False):
         if (plural, name) in self.watches.listeners:
@@ -169,7 +182,7 @@ async def test_pod_that_was_deleted_by_force_releases_nothing(api, holder, lease
     await leases._node.lead(5)
     holder.delete_pod()
     await api.until(lambda: 404 in api.statuses("GET"))
-    holder.hold(SECOND)
+    holder.hold(SECOND, after_s=EXPIRED_S)
     await api.until(lambda: leases.ran_out()["test/operator", "runs"] == 1)
     assert not api.patches
 
@@ -177,9 +190,9 @@ async def test_pod_that_was_deleted_by_force_releases_nothing(api, holder, lease
 async def test_people_are_told_why_a_lease_ran_out(api, holder, leases):
     await leases._node.lead(5)
     holder.crash(exitCode=255)
-    await api.until(lambda: leases.controller._doubt.reason == "unseen-end")
-    doubt = leases.controller._doubt
-    holder.hold(SECOND)
+    await api.until(lambda: leases.controller._history.refusal.reason == "unseen-end")
+    doubt = leases.controller._history.refusal
+    holder.hold(SECOND, after_s=EXPIRED_S)
     await api.until(lambda: api.events)
     (event,) = api.events.values()
     assert (event["reason"], event["type"]) == ("RanOut", "Warning")
@@ -188,6 +201,46 @@ async def test_people_are_told_why_a_lease_ran_out(api, holder, leases):
     assert leases.ran_out()["test/operator", "unseen-end"] == 1
     assert sum(leases.ran_out().values()) == 1
     assert shown(leases).last.result == "ran-out"
+
+
+async def test_restart_does_not_hide_why_the_exit_was_refused(api, holder, leases, caplog):
+    caplog.set_level("INFO", lease_controller.__name__)
+    await leases._node.lead(5)
+    leases.controller._holder.witnessed.clear()  # as for a holder that has only just acquired the Lease
+    holder.crash()
+    history = leases.controller._history
+    await api.until(lambda: history.refusal.reason == "held-briefly")
+    refusal = history.refusal
+    holder.restart()
+    await api.until(lambda: history._last_refusal.reason == "runs")
+    holder.hold(SECOND, after_s=EXPIRED_S)
+    await api.until(lambda: shown(leases).last)
+    assert [key for key, count in leases.ran_out().items() if count] == [("test/operator", "held-briefly")]
+    assert str(refusal) in shown(leases).last.why
+    assert str(refusal) in caplog.text
+    assert not api.patches
+
+
+async def test_expiry_after_a_failed_write_shows_the_exit(api, holder, leases):
+    await leases._node.lead(5)
+    api.refuse = lambda request: 403 if request.method == "PATCH" else None
+    holder.crash(reason="OOMKilled")
+    await api.until(lambda: api.statuses("PATCH"))
+    holder.hold(SECOND, after_s=EXPIRED_S)
+    await api.until(lambda: shown(leases).last)
+    assert shown(leases).last.result == "ran-out"
+    assert "OOMKilled" in shown(leases).last.why
+
+
+async def test_handover_between_two_reads_is_not_counted(api, holder, leases):
+    """The agent last read the Lease 25 s ago. Only the watch has shown the renewals since then."""
+    await leases._node.lead(5)
+    holder.renew(after_s=24)
+    holder.hold("", after_s=25)
+    holder.hold(SECOND, after_s=25)
+    await api.until(lambda: shown(leases).holder == SECOND)
+    assert not any(leases.ran_out().values())
+    assert shown(leases).last is None
 
 
 async def test_lease_that_its_holder_gives_up_is_not_counted(api, holder, leases):
@@ -222,12 +275,12 @@ async def test_holder_without_a_pod_is_a_problem(api, holder, leases, snapshot):
 
 
 async def test_missing_lease_and_missing_right_are_problems(api, holder, leases, snapshot):
-    del api.leases["operator"]
-    holder.show("leases", "operator", "", deleted=True)
+    deleted = api.leases.pop("operator")
+    holder.show("leases", "operator", deleted, deleted=True)
     await api.until(lambda: shown(leases).problem)
     snapshot(shown(leases).problem)
     api.refuse = lambda request: 403
-    holder.show("leases", "operator", "", deleted=True)
+    holder.show("leases", "operator", deleted, deleted=True)
     await api.until(lambda: "releaseLeases" in (shown(leases).problem or ""))
 
 

@@ -179,6 +179,35 @@ def test_pod_of_a_stateful_set_may_live_on_beside_the_next_one_of_its_name():
     assert refusal(held(f"orders-0_{FIRST}"), pod) is Refusal.UNSUPPORTED
 
 
+def test_pod_of_a_stateful_set_is_refused_although_it_has_a_generate_name():
+    def owned_by(kind):
+        owner = {"kind": kind, "name": "orders", "controller": True}
+        metadata = {"name": "orders-0", "generateName": "orders-", "ownerReferences": [owner]}
+        return recorded_pod({"manager": stopped(10, 28.7)}, over=True, metadata=metadata)
+
+    assert prove_end(held("orders-0"), owned_by("ReplicaSet"), None, ()).container == "manager"
+    assert refusal(held("orders-0"), owned_by("StatefulSet")) is Refusal.UNSUPPORTED
+
+
+def test_identity_of_the_cert_manager_controller_is_refused_with_the_required_form():
+    lease = held(f"{POD}-external-cert-manager-controller")
+    assert lease.pod != POD
+    with pytest.raises(Unproven, match=r" _ .*cert-manager.*releaseLeases") as raised:
+        prove_end(lease, None, None, ())
+    assert raised.value.reason is Refusal.NO_POD
+
+
+@pytest.mark.parametrize("over", [False, True], ids=["crash", "terminated pod"])
+def test_exit_code_255_is_refused_and_klog_fatal_is_given_as_a_cause(over):
+    def exited_with(code):
+        return recorded_pod({"manager": stopped(10, 28.7, exitCode=code)}, over=over)
+
+    assert prove_end(held(), exited_with(2), None, {C1}).container == "manager"
+    with pytest.raises(Unproven, match=r"255.*klog\.Fatal") as raised:
+        prove_end(held(), exited_with(255), None, {C1})
+    assert raised.value.reason is Doubt.UNSEEN_END
+
+
 @pytest.mark.parametrize("spec", [{"hostNetwork": True}, {"hostname": "orders"}, {"hostnameOverride": "orders"}])
 def test_several_pods_may_have_the_host_name(spec):
     assert refusal(held(), dead(**spec)) is Refusal.UNSUPPORTED
