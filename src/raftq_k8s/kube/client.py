@@ -5,13 +5,14 @@ account token was rejected, and retries a read after its first timeout (see `bus
 the callers. Reads are sent without `resourceVersion`, so the API answers them from its latest state, not from a cache.
 """
 
+import asyncio
 import copy
 import os
 import socket
 import sys
 import time
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
@@ -20,7 +21,15 @@ import msgspec
 
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.api_certificate import api_tls
-from raftq_k8s.kube.busy_api import CONNECT_LIMIT_S, FIRST_LIMIT_S, TimeLimits, request_key, requested_delay_s
+from raftq_k8s.kube.busy_api import (
+    CONNECT_LIMIT_S,
+    FIRST_LIMIT_S,
+    LONGEST_LIMIT_S,
+    TimeLimits,
+    request_key,
+    requested_delay_s,
+)
+from raftq_k8s.kube.watch_events import WatchEvent, WatchFailed, read_events
 from raftq_k8s.reloading_file import ReloadingFile, UnusableFile
 from raftq_k8s.timestamp import rfc3339
 from raftq_k8s.uvloop_workaround import create_client_socket
@@ -39,6 +48,10 @@ _METADATA: Final = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1
 _METADATA_LIST: Final = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
 
 _REVIEW: Final = {"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview"}
+_TOKEN_REVIEW: Final = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview"}
+
+_WATCH_S: Final = 30
+"""Seconds after which the API server ends a watch. A watch that lasts much longer is on a frozen server."""
 
 KEEP_ALIVE_S: Final = 80.0
 """Seconds after which the client closes an idle connection.
@@ -89,8 +102,13 @@ class PartialObjectMetadata(msgspec.Struct, frozen=True, rename="camel"):
     metadata: ObjectMeta
 
 
+class ListMeta(msgspec.Struct, frozen=True, rename="camel"):
+    resource_version: ResourceVersion = ""
+
+
 class PartialObjectMetadataList(msgspec.Struct, frozen=True, rename="camel"):
     items: tuple[PartialObjectMetadata, ...] = ()
+    metadata: ListMeta = ListMeta()
 
 
 class PodCondition(msgspec.Struct, frozen=True):
@@ -258,6 +276,14 @@ class AccessReview(msgspec.Struct, frozen=True):
     status: AccessDecision
 
 
+class TokenStatus(msgspec.Struct, frozen=True):
+    authenticated: bool = False
+
+
+class TokenReview(msgspec.Struct, frozen=True):
+    status: TokenStatus
+
+
 class TokenKeys(msgspec.Struct, frozen=True):
     keys: tuple[dict[str, Any], ...] = ()
 
@@ -317,12 +343,17 @@ class KubeInvalid(KubeRejected):
     """The Kubernetes API rejected the request as invalid, for example with status 400 or 422."""
 
 
+class KubeExpired(KubeInvalid):
+    """The Kubernetes API no longer has the changes since the requested resourceVersion (status 410)."""
+
+
 _ERRORS_BY_STATUS: dict[int, type[KubeError]] = {
     401: KubeUnauthorized,
     403: KubeForbidden,
     404: KubeNotFound,
     408: KubeUnreachable,
     409: KubeConflict,
+    410: KubeExpired,
     429: KubeBusy,
 }
 """Exception types by HTTP status. An unlisted 4xx status raises `KubeInvalid`, and any other unlisted error status
@@ -440,6 +471,40 @@ class KubeClient:
     async def list_pods_with_status(self, selector: str) -> tuple[Pod, ...]:
         return (await self._call("GET", self._pods, _OBJECT, PodList, query={"labelSelector": selector})).items
 
+    async def get_pods_version(self, name: str) -> ResourceVersion:
+        """Return the current resourceVersion of all pods, from which a watch can start.
+
+        To keep the request cheap, it lists only the pod `name`, which need not exist.
+        """
+        query = {"fieldSelector": f"metadata.name={name}"}
+        found = await self._call("GET", self._pods, _METADATA_LIST, PartialObjectMetadataList, query=query)
+        return found.metadata.resource_version
+
+    async def watch_pods(self, since: ResourceVersion, on_event: Callable[[WatchEvent], None]) -> None:
+        """Call `on_event` for each change of a pod after the version `since`, until the API server ends the watch.
+
+        That happens after 30 seconds. Raises `KubeExpired` if `since` is too old.
+        """
+        query = {
+            "watch": "true",
+            "resourceVersion": since,
+            "allowWatchBookmarks": "true",
+            "timeoutSeconds": str(_WATCH_S),
+        }
+
+        async def follow(body: aiohttp.StreamReader) -> None:
+            async for event in read_events(body.iter_any()):
+                on_event(event)
+
+        try:
+            response = await self._send("GET", self._pods, _OBJECT, query, None, _OBJECT, follow)
+        except WatchFailed as error:
+            response = _Response(error.status, error.body)
+        if response.status == 401 and self._token is not None:
+            self._token.invalidate()
+        if response.status != 200:
+            raise _error(f"GET {self._pods}", response)
+
     async def patch_pod(self, name: str, patch: Mapping[str, Any]) -> ObjectMeta:
         """Apply a merge patch (RFC 7396) and return the new metadata."""
         written = await self._patch(f"{self._pods}/{name}", patch, _METADATA, PartialObjectMetadata)
@@ -524,6 +589,12 @@ class KubeClient:
         """Fetch the public keys (RFC 7517) that verify service account tokens. By default, any pod may read them."""
         return (await self._call("GET", f"{self.config.url}/openid/v1/jwks", "*/*", TokenKeys)).keys
 
+    async def is_token_valid(self, token: str, audience: str) -> bool:
+        """Return whether the Kubernetes API accepts a service account token for `audience`, by a TokenReview."""
+        url = f"{self.config.url}/apis/authentication.k8s.io/v1/tokenreviews"
+        body = msgspec.json.encode({**_TOKEN_REVIEW, "spec": {"token": token, "audiences": [audience]}})
+        return (await self._call("POST", url, _OBJECT, TokenReview, body=body)).status.authenticated
+
     async def is_allowed(self, verb: str, resource: str, name: str = "") -> bool:
         """Return whether the ServiceAccount may perform `verb` on a resource in this client's namespace.
 
@@ -578,8 +649,16 @@ class KubeClient:
         self.time_limits.succeeded(request_key(method, url, query))
 
     async def _send(
-        self, method: str, url: str, accept: str, query: Mapping[str, str] | None, body: bytes | None, content: str
+        self,
+        method: str,
+        url: str,
+        accept: str,
+        query: Mapping[str, str] | None,
+        body: bytes | None,
+        content: str,
+        follow: Callable[[aiohttp.StreamReader], Awaitable[None]] | None = None,
     ) -> _Response:
+        """Send one request. For a watch, `follow` consumes the body of a successful response as it arrives."""
         headers = {"Accept": accept}
         if self._token is not None:
             try:
@@ -593,7 +672,9 @@ class KubeClient:
             # aiohttp's own total timeout is not used, because it swallows a cancellation that arrives in the same
             # iteration of the event loop.
             async with (
-                self.time_limits.apply(request_key(method, url, query)),
+                self.time_limits.apply(request_key(method, url, query))
+                if follow is None
+                else asyncio.timeout(_WATCH_S + LONGEST_LIMIT_S),
                 self._session.request(
                     method,
                     url,
@@ -604,6 +685,10 @@ class KubeClient:
                     ssl=self._tls.get_last_valid(),
                 ) as response,
             ):
+                if follow is not None and response.status == 200:
+                    code = "200"
+                    await follow(response.content)
+                    return _Response(200, b"")
                 answer = await response.read()
                 code = str(response.status)
                 return _Response(response.status, answer, requested_delay_s(response.status, response.headers))

@@ -71,6 +71,12 @@ class FakeKubeApi:
         """Called before a request is carried out: for concurrent changes."""
         self.allowed: set[tuple[str, str, str]] = set()
         """Verb, resource and name of the granted rights."""
+        self.token_keys: list[dict[str, Any]] | None = None
+        """The public keys that verify service account tokens. With `None`, the API does not publish them."""
+        self.revoked: set[str] = set()
+        """The service account tokens that a TokenReview rejects."""
+        self.reviewed: list[str] = []
+        """The token of each TokenReview that was answered."""
         self.lose_answers = False
         """Process requests, but close the connection instead of responding."""
         self._thawed = asyncio.Event()
@@ -115,6 +121,8 @@ class FakeKubeApi:
         application.router.add_patch(lease, self._guarded(partial(self._merge, self.leases)))
         reviews = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
         application.router.add_post(reviews, self._guarded(self._review))
+        application.router.add_post("/apis/authentication.k8s.io/v1/tokenreviews", self._guarded(self._review_token))
+        application.router.add_get("/openid/v1/jwks", self._get_token_keys)
         for path, found in DISCOVERY.items():
             application.router.add_get(path, self._guarded(lambda request, body, found=found: web.json_response(found)))
         await self._listen(application)
@@ -200,7 +208,9 @@ class FakeKubeApi:
 
     def delete(self, name: str) -> None:
         self._version += 1
-        self._remember("DELETED", self.pods.pop(name))
+        last = copy.deepcopy(self.pods.pop(name))
+        last["metadata"]["resourceVersion"] = str(self._version)
+        self._remember("DELETED", last)
 
     def end_watches(self, status: int | None = None) -> None:
         """Close the connections, after an error event if there is a `status`. With 410, later watches must begin with a
@@ -267,6 +277,18 @@ class FakeKubeApi:
         resource = ".".join(filter(None, (asked["resource"], asked["group"])))
         allowed = (asked["verb"], resource, asked["name"]) in self.allowed and asked["namespace"] == "test"
         return web.json_response(review | {"status": {"allowed": allowed}}, status=201)
+
+    def _review_token(self, request: Request, review: Any) -> web.Response:
+        token = review["spec"]["token"]
+        self.reviewed.append(token)
+        is_valid = token not in self.revoked and review["spec"].get("audiences") == ["raftq"]
+        status = {"authenticated": True} if is_valid else {"user": {}, "error": "the token has been invalidated"}
+        return web.json_response(review | {"status": status}, status=201)
+
+    async def _get_token_keys(self, request: Request) -> web.StreamResponse:
+        if self.token_keys is None:
+            raise web.HTTPNotFound
+        return await self._guarded(lambda request, body: web.json_response({"keys": self.token_keys}))(request)
 
     def _create_event(self, request: Request, event: Any) -> web.Response:
         name = event["metadata"]["name"]
