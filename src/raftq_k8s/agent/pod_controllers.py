@@ -107,7 +107,7 @@ class PodControllers:
         )
         self.leases = ReleasedLeases(client, raftq, resolved.released_leases) if resolved.released_leases else None
         self._auth_secret = _auth_secret(resolved, client) if config.auth_secret else None
-        self.tokens = PodTokens(client)
+        self.tokens = PodTokens(client, Path(config.data), review=config.pod_token_review == "on")
         self._election_events = EventQueue("the start of a singleton")
 
     async def run(self) -> None:
@@ -234,7 +234,8 @@ def _create_client(resolved: ResolvedConfig) -> KubeClient:
 
 def _auth_secret(resolved: ResolvedConfig, client: KubeClient) -> AuthSecret:
     config = resolved.config
-    return AuthSecret(client, _pod_set(resolved), Path(config.auth_secret), Path(config.data))
+    token_files = [Path(file) for file in (config.admin_token_file, config.metrics_token_file) if file]
+    return AuthSecret(client, _pod_set(resolved), Path(config.auth_secret), Path(config.data), token_files=token_files)
 
 
 def _pod_set(resolved: ResolvedConfig) -> PodSet:

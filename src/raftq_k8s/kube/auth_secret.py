@@ -1,6 +1,7 @@
 """Generates the credentials in the Secret `NAME-auth`, and copies them to the agent's volume.
 
-The Secret holds the members' shared secret and the clients' API token.
+The Secret holds the members' shared secret and the clients' API token. It also holds an admin token and a metrics token
+if the agents are configured to use them.
 
 The chart renders the Secret without data, so that rendering is reproducible and upgrades keep the values. The first
 agent generates the values. Every write is conditional on the resourceVersion that the agent read, so the Kubernetes API
@@ -9,7 +10,8 @@ accepts only one of several competing writes, and agents that start together end
 Each agent copies the values to files on its volume, where the transport, the HTTP API and commands in the pod read
 them. An agent that has a copy can start without the Kubernetes API. If `kubectl replace` or `helm upgrade --force`
 empties the Secret, an agent restores the values from its copy. If a cluster already exists, an agent without a copy
-waits for that to happen.
+waits for that to happen. It does not wait if it lacks only the admin token or the metrics token: a member restores all
+values in one write, so these tokens are missing on their own when they have just been enabled.
 
 The Secret is also mounted in the pod. The kubelet updates the mount within a minute or two, which is too slow for the
 first start but needs no requests from the agents. The agents therefore query the Kubernetes API only while a value is
@@ -19,8 +21,9 @@ missing from the mount.
 import asyncio
 import contextlib
 import logging
+import os
 import secrets
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final, TypeAlias
 
@@ -35,8 +38,15 @@ from raftq_k8s.storage.permissions import check_access
 from raftq_k8s.storage.schema import DATABASE_FILE, replace_file
 from raftq_k8s.storage.volume import VolumeUnusable
 
-COPIES: Final = {"secret": "raftq.secret", "token": "raftq.token"}
+COPIES: Final = {
+    "secret": "raftq.secret",
+    "token": "raftq.token",
+    "admin-token": "raftq.admin-token",
+    "metrics-token": "raftq.metrics-token",
+}
 """Maps each key of the Secret to the name of the file on the volume that holds a copy of its value."""
+_ALWAYS: Final = frozenset({"secret", "token"})
+"""The keys that every installation has. Each other key is generated and copied only if a setting uses its copy."""
 
 _RANDOM_BYTES: Final = 32
 
@@ -78,11 +88,19 @@ class AuthSecret:
         mount: Path,
         data: Path,
         timings: AuthTimings = AuthTimings(),  # noqa: B008 (it is frozen)
+        *,
+        token_files: Iterable[Path] = (),
     ) -> None:
         """Prepare to copy the Secret from its mount directory `mount` to the data directory `data`.
 
-        The mount directory need not contain any files yet.
+        The mount directory need not contain any files yet. `token_files` are the files from which the agent reads its
+        admin and metrics tokens.
         """
+        used = {os.path.realpath(file) for file in token_files}
+        self._copies = {
+            key: data / file for key, file in COPIES.items() if key in _ALWAYS or os.path.realpath(data / file) in used
+        }
+        """The keys of the Secret that this agent needs, each with the path of its copy."""
         self._client = client
         self._pods = pods
         self._name = object_names.auth_secret(pods.statefulset)
@@ -106,14 +124,14 @@ class AuthSecret:
         while True:
             values = self._mounted()
             requested_s = 0.0
-            if not _is_complete(values):
+            if not self._is_complete(values):
                 try:
                     values = await self._fill()
                 except (KubeError, ValuesKnownElsewhere) as error:
                     self._report(error)
                     values = self._copied()
                     requested_s = error.retry_after_s if isinstance(error, KubeError) else 0.0
-            if _is_complete(values):
+            if self._is_complete(values):
                 self._save(values)
                 return
             await asyncio.sleep(max(requested_s, self._loop.retry_delay(self._timings.retry, self._timings.poll)))
@@ -129,13 +147,13 @@ class AuthSecret:
             await asyncio.sleep(self._timings.poll)
             values = self._mounted()
             try:
-                if _is_complete(values):
+                if self._is_complete(values):
                     self._loop.succeeded()
                     next_check = loop_time()
                 elif loop_time() >= next_check:
                     next_check = loop_time() + self._loop.retry_delay(self._timings.check, self._timings.rare_check)
                     values = await self._fill()
-                if _is_complete(values):
+                if self._is_complete(values):
                     if values != saved:
                         await asyncio.to_thread(self._save, values)
                         saved = values
@@ -153,14 +171,15 @@ class AuthSecret:
         """
         while True:
             found = await self._client.get_secret(self._name)
-            values = _without_empty(found.data or {})
-            missing = COPIES.keys() - values.keys()
+            values = _without_empty({key: value for key, value in (found.data or {}).items() if key in self._copies})
+            missing = self._copies.keys() - values.keys()
             if not missing:
                 return values
             copied = await asyncio.to_thread(self._copied)
-            may_draw = not missing - copied.keys() or loop_time() >= self._may_draw_at or self._is_older(copied)
+            unknown = missing - copied.keys()
+            may_draw = not unknown & _ALWAYS or loop_time() >= self._may_draw_at or self._is_older(copied)
             if not may_draw and await self._cluster_exists():
-                raise ValuesKnownElsewhere(" and ".join(sorted(missing - copied.keys())))
+                raise ValuesKnownElsewhere(" and ".join(sorted(unknown)))
             added = {key: copied.get(key) or _draw() for key in sorted(missing)}
             state = {"uid": found.metadata.uid, "resourceVersion": found.metadata.resource_version}
             try:
@@ -180,19 +199,22 @@ class AuthSecret:
         return not copied and (self._data / DATABASE_FILE).exists()
 
     def _mounted(self) -> Values:
-        return _read({key: self._mount / key for key in COPIES})
+        return _read({key: self._mount / key for key in self._copies})
 
     def _copied(self) -> Values:
-        return _read({key: self._data / file for key, file in COPIES.items()})
+        return _read(self._copies)
+
+    def _is_complete(self, values: Values) -> bool:
+        return self._copies.keys() <= values.keys()
 
     def _save(self, values: Values) -> None:
         copied = self._copied()
-        for key, file in COPIES.items():
+        for key, file in self._copies.items():
             if values[key] != copied.get(key):
                 try:
-                    replace_file(self._data / file, values[key])
+                    replace_file(file, values[key])
                 except OSError as error:
-                    raise VolumeUnusable(f"cannot write {self._data / file}: {error.strerror}") from error
+                    raise VolumeUnusable(f"cannot write {file}: {error.strerror}") from error
 
     def _report(self, error: Exception) -> None:
         match error:
@@ -211,10 +233,6 @@ class AuthSecret:
             case _:
                 problem = "could not be read, updated or copied to the volume (will retry)"
         self._loop.report(f"Secret {self._name} {problem}", error)
-
-
-def _is_complete(values: Values) -> bool:
-    return COPIES.keys() <= values.keys()
 
 
 def _without_empty(values: Values) -> Values:

@@ -179,3 +179,22 @@ async def test_only_ready_pods_with_the_leader_label_are_ready_leaders(api, cont
 async def test_service_that_leads_here_is_found(api, controllers, service, pod, is_routed):
     api.create_slice(service, pod)
     assert await controllers.is_routed_here() is is_routed
+
+
+async def test_settings_enable_token_reviews_and_the_generated_tokens(api, controllers, tmp_path):
+    api.create_secret("raftq-auth")
+    config = AgentConfig(
+        name="raftq-0",
+        peers=PEERS,
+        data=str(tmp_path),
+        kubernetes="on",
+        auth_secret=str(tmp_path / "mount"),
+        token_file=str(tmp_path / "raftq.token"),
+        admin_token_file=str(tmp_path / "raftq.admin-token"),
+        metrics_token_file=str(tmp_path / "raftq.metrics-token"),
+        pod_token_review="on",
+    )
+    created = PodControllers(resolve(config), FakeNode(), None, SimpleNamespace(join_recovered=None))
+    assert (controllers.tokens._reviews is None, created.tokens._reviews is None) == (True, False)
+    await pod_controllers.obtain_auth_secret(resolve(config))
+    assert api.secrets["raftq-auth"]["data"].keys() == {"secret", "token", "admin-token", "metrics-token"}

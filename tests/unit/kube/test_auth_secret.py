@@ -14,6 +14,7 @@ from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.label_protocol import PodSet
 from raftq_k8s.storage.schema import DATABASE_FILE
 from raftq_k8s.storage.volume import VolumeUnusable
+from tests.support import timeouts
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.logged import logged
 from tests.support.kube.overload import Overload
@@ -32,6 +33,12 @@ class Member:
         self.data.mkdir()
         self.client = KubeClient(KubeClientConfig(api.url, "test"), first_limit_s=1)
         self.secret = AuthSecret(self.client, PodSet("raftq", "app=raftq"), self.mount, self.data, timings)
+
+    def use_tokens(self, *files: Path) -> None:
+        """Restart the agent with settings that name these token files. By default, they name both copies."""
+        files = files or (self.data / "raftq.admin-token", self.data / "raftq.metrics-token")
+        pods = PodSet("raftq", "app=raftq")
+        self.secret = AuthSecret(self.client, pods, self.mount, self.data, FAST, token_files=files)
 
     async def obtain(self) -> dict[str, str]:
         await self.secret.obtain()
@@ -155,8 +162,8 @@ async def test_member_that_is_older_than_the_secret_waits_for_nobody(api: FakeKu
     """After an upgrade from the first 0.1.0 release, which had no such Secret."""
     api.create("raftq-1", term=7)
     (member.data / DATABASE_FILE).touch()
-    await member.secret.obtain()
-    assert {key: (member.data / file).read_text() for key, file in COPIES.items()} == written(api)
+    assert await member.obtain() == written(api)
+    assert written(api).keys() == {"secret", "token"}
 
 
 async def test_replaced_values_are_copied_while_the_agent_runs(api: FakeKubeApi, member: Member) -> None:
@@ -202,3 +209,45 @@ async def test_blank_member_waits_as_a_busy_api_asks(member: Member, overload: O
     overload.begin("GET", NAME)
     await member.obtain()
     assert await overload.is_obeyed()
+
+
+async def test_only_the_tokens_whose_copies_are_used_are_generated(api: FakeKubeApi, member: Member) -> None:
+    member.use_tokens(member.mount / ".." / "data" / "raftq.admin-token", member.mount / "raftq.metrics-token")
+    assert await member.obtain() == written(api)
+    assert written(api).keys() == {"secret", "token", "admin-token"}
+
+
+@pytest.mark.parametrize("is_emptied", [False, True], ids=["helm upgrade", "helm upgrade --force"])
+async def test_tokens_are_enabled_in_a_running_cluster_without_waiting(
+    api: FakeKubeApi, members: list[Member], is_emptied: bool
+) -> None:
+    api.create("raftq-1", term=7)
+    api.create_secret(NAME, **({} if is_emptied else {"secret": "s", "token": "t"}))
+    for member in members:
+        member.copy(secret="s", token="t")
+        member.use_tokens()
+    copies = await asyncio.wait_for(asyncio.gather(*(each.obtain() for each in members)), timeouts.CONDITION_S)
+    assert copies == 3 * [written(api)]
+    assert (written(api)["secret"], written(api)["token"], len(set(written(api).values()))) == ("s", "t", 4)
+
+
+async def test_emptied_secret_gets_the_same_admin_and_metrics_tokens(api: FakeKubeApi, members: list[Member]) -> None:
+    blank, old, _ = members
+    blank.use_tokens()
+    old.use_tokens()
+    before = await old.obtain()
+    api.create("raftq-1", term=7)
+    api.create_secret(NAME)
+    api.requests.clear()
+    task = asyncio.create_task(blank.obtain())
+    await api.until(lambda: len(api.requests) > 4)
+    with old.running():
+        assert await task == before == written(api)
+
+
+async def test_agent_that_does_not_use_the_tokens_leaves_them_alone(api: FakeKubeApi, member: Member) -> None:
+    """This happens during the rollout that enables them, and after a rollback."""
+    values = {"secret": "s", "token": "t", "admin-token": "a", "metrics-token": "m"}
+    api.create_secret(NAME, **values)
+    assert await member.obtain() == {"secret": "s", "token": "t"}
+    assert written(api) == values
