@@ -8,8 +8,13 @@ stopped renewing, until it finds proof of the exit or no longer needs one.
 Silence alone proves nothing. A program that is renewing its lease is alive whatever its pod's status says, so no pods
 are read while all programs are healthy. A lost node can silence hundreds of programs without recording any termination,
 so each pod is read at increasing intervals, and at most 10 pods are read in each check.
+
+Reading can miss the record of a pod that is being deleted. For most singletons, that only means waiting for the lease
+to expire. A singleton with `--on-outage keep` would wait for an operator, so its pod is also watched
+(`pod_watches.py`).
 """
 
+import asyncio
 import contextlib
 import logging
 from typing import Final
@@ -18,8 +23,9 @@ import msgspec
 
 from raftq_k8s.control_loop import ControlLoop, loop_time
 from raftq_k8s.kube.client import KubeClient, KubeError, KubeForbidden, KubeNotFound
-from raftq_k8s.kube.container_end import PodRecord, Unproven
+from raftq_k8s.kube.container_end import PodRecord, Terminated, Unproven
 from raftq_k8s.programs.election_controller import Elections, NotServing
+from raftq_k8s.programs.pod_watches import PodWatches
 from raftq_k8s.programs.program_end import prove_end
 from raftq_k8s.programs.program_record import COMMIT_ERRORS
 from raftq_k8s.state.commands import ElectionStarting
@@ -64,6 +70,11 @@ class CrashedPrograms:
 
     async def run(self) -> None:
         """Look for crashed singletons and record their exits, until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(PodWatches(self._client, self._elections, self._record_end).run())
+            tasks.create_task(self._poll())
+
+    async def _poll(self) -> None:
         while True:
             await self._loop.rest(await self._round())
 
@@ -104,6 +115,10 @@ class CrashedPrograms:
                 )
             self._forbidden[namespace] = loop_time() + _FORBIDDEN_S
             return
+        await self._record_end(start, end)
+
+    async def _record_end(self, start: ElectionStarting, end: Terminated) -> None:
+        """Record a proven exit in the Raft log, unless the singleton is renewing its lease."""
         if start not in self._elections.silent_starts():
             return
         log.info(

@@ -18,7 +18,8 @@ from raftq_k8s.state.commands import ElectionStarting
 def prove_end(start: ElectionStarting, pod: PodRecord) -> Terminated:
     """Return the `terminated` state of the container in which a singleton ran, taken from the pod's status.
 
-    `pod` is the pod that currently has the name `start.pod`. Raise `Unproven` if the program may still be running.
+    `pod` is any state of a pod with the name `start.pod`, such as the last state before its deletion. Raise `Unproven`
+    if the program may still be running.
     """
 
     def is_of_start(instance: Running | Terminated) -> bool:
