@@ -49,6 +49,8 @@ class Access(Enum):
     METRICS = "metrics"
     """The route needs a token only if a metrics token is configured."""
     READ = "read"
+    NAMESPACE_READ = "namespace-read"
+    """The route is a read, of which a service account may see its own namespace. Its handler checks the caller."""
     WRITE = "write"
     """The route changes the replicated JSON document, or opens or closes a write session."""
     CANDIDATE = "candidate"
@@ -59,9 +61,10 @@ class Access(Enum):
     @property
     def category(self) -> str:
         """The label value under which the metrics count such requests. Scrapes count as probes."""
-        return "probe" if self is Access.METRICS else self.value
+        return _CATEGORIES.get(self, self.value)
 
 
+_CATEGORIES = {Access.METRICS: "probe", Access.NAMESPACE_READ: "read"}
 _TokenFile = ReloadingFile[tuple[bytes, ...]]
 
 
@@ -97,7 +100,7 @@ class Authorizer:
         """For each category of route, the name of the token that it needs and the files of the tokens it accepts."""
         self._trusts_clients = token_file is None and _is_loopback(host)
         self._advertised = advertised
-        self._open = {Access.PROBE, Access.CANDIDATE}
+        self._open = {Access.PROBE, Access.CANDIDATE, Access.NAMESPACE_READ}
         if not metrics:
             self._open.add(Access.METRICS)
         if not protect_reads:
@@ -106,6 +109,7 @@ class Authorizer:
             self._open.add(Access.WRITE)
 
     def needs_token(self, access: Access) -> bool:
+        access = Access.READ if access is Access.NAMESPACE_READ else access
         return access not in self._open and (bool(self._accepted[access][1]) or not self._trusts_clients)
 
     def check(self, request: web.BaseRequest, access: Access) -> None:

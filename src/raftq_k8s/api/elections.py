@@ -1,11 +1,11 @@
-"""HTTP routes for singletons. The wrapper (`raftq run --election`) calls them on the Raft leader.
+"""HTTP routes for singletons. The wrapper (`raftq run --election`) calls them on any agent.
 
-Successful responses to a wrapper list the members' IP addresses, so that it needs no DNS afterwards.
+`callers.py` authenticates the wrapper, and a follower forwards its requests to the Raft leader
+(`programs/election_relay.py`).
 
-A pod authenticates with a projected service account token when it joins an election, and when it reports that an
-earlier instance of its container has exited. The election belongs to the pod's namespace. All other requests
-authenticate with the candidate's random key, because tokens expire while the Kubernetes API is unavailable. A client
-without a projected token is subject to the access rules for writes (see `auth.py`).
+Successful responses to a wrapper list the members' IP addresses, so that it needs no DNS afterwards. A remembered
+address may later belong to an agent of another cluster. Each response to a wrapper therefore names the cluster, and a
+request that names another cluster is refused.
 
 Wrappers are copied into application images and are upgraded independently of the agents, so unknown fields in their
 requests are ignored.
@@ -13,7 +13,7 @@ requests are ignored.
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from hashlib import sha256
 from typing import Annotated, Final, Protocol
@@ -22,28 +22,31 @@ import msgspec
 from aiohttp import hdrs, web
 
 from raftq_k8s.api.auth import Access, Authorizer
+from raftq_k8s.api.callers import Callers
 from raftq_k8s.api.connections import Connection
 from raftq_k8s.api.http import JsonReader, Route, find_namespace, json_response, path_parameter, redirect_to_leader
-from raftq_k8s.api.problems import RETRY_AFTER, Problem, too_many_connections
-from raftq_k8s.kube.pod_tokens import InvalidPodToken, PodIdentity, PodTokens
+from raftq_k8s.api.problems import RETRY_AFTER, Problem, from_error, too_many_connections
+from raftq_k8s.api.request_limits import RequestLimits
+from raftq_k8s.kube.pod_tokens import PodTokens
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.programs.desk import Candidate, Invitation, NotLeading, PreviousStart, Refused, Renewed
+from raftq_k8s.programs.desk import Candidate, Refused, namespace_of
+from raftq_k8s.programs.election_calls import Call, JoinCall, RenewCall, Reply, StopCall
 from raftq_k8s.programs.election_controller import Elections, NotServing
+from raftq_k8s.programs.election_relay import ElectionRelay, Peers
 from raftq_k8s.programs.election_status import ElectionList, full_name
 from raftq_k8s.programs.lease import LONGEST_LEASE
+from raftq_k8s.programs.limits import LimitReached
+from raftq_k8s.programs.program_record import COMMIT_ERRORS
 from raftq_k8s.raft.types import MemberId, Milliseconds
 from raftq_k8s.run.wrapper import ELECTION_NAME, KEEPS_MS
 
 SHORTEST_LEASE: Final = 5000
-_ABOUT_POD_TOKEN: Final = {"token_kind": "pod"}
-"""Extra JSON field for errors about a pod's service account token. It distinguishes these errors from errors about the
-API token.
-
-The wrapper (`raftq run`) reads this field.
-
-Wrappers of the second 0.2.0 release ignore this field and look for the word "pod" in `detail` instead, so the
-`detail` of these problems must contain that word.
+CLUSTER_HEADER: Final = "Raftq-Cluster"
+"""The header that holds the cluster ID. It is not a JSON field, because the first 0.2.0 release rejects those that it
+does not know.
 """
+_MAX_VERSION: Final = 40
+"""Maximum length of a stored `raftq run` version. The version comes from the untrusted `User-Agent` header."""
 _MAX_HOLD: Final = LONGEST_LEASE / 2
 _PLAIN: Final = r"^[A-Za-z0-9_./-]*\Z"
 
@@ -142,7 +145,7 @@ class ReleaseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Namespace of the election. It may be `None` if only one namespace has an election with this name."""
 
 
-class PeerAddresses(Protocol):
+class PeerAddresses(Peers, Protocol):
     def remote_host(self, peer: MemberId) -> str | None:
         """Return the IP address of a member, or `None` if it is not connected."""
 
@@ -159,12 +162,16 @@ class ElectionApi:
         client_requests_per_s: int = 0,
         refusals: Counter[tuple[str, str]] | None = None,
     ) -> None:
-        """Create the handlers. `tokens` verifies projected tokens, and is `None` outside of Kubernetes."""
+        """Create the handlers. `tokens` verifies projected tokens, and is `None` outside of Kubernetes.
+
+        Requests that exceed a limit are counted in `refusals`, by the name of the setting and the namespace.
+        """
         self._raftq = raftq
         self._elections = elections
-        self._auth = auth
-        self._tokens = tokens
+        self._relay = ElectionRelay(raftq, elections, peers)
+        self._callers = Callers(auth, tokens)
         self._peers = peers
+        self._limits = RequestLimits(client_requests_per_s, Counter() if refusals is None else refusals)
         self._joins = JsonReader(JoinRequest)
         self._renewals = JsonReader(RenewRequest)
         self._stops = JsonReader(StopReport)
@@ -172,18 +179,61 @@ class ElectionApi:
         self._releases = JsonReader(ReleaseRequest)
 
     def routes(self) -> Iterator[Route]:
-        yield Route("GET", "/v1/elections", Access.READ, self.get_elections)
-        yield Route("POST", "/v1/elections/{name}/join", Access.CANDIDATE, self.join)
-        yield Route("POST", "/v1/elections/{name}/renew", Access.CANDIDATE, self.renew)
-        yield Route("POST", "/v1/elections/{name}/stopped", Access.CANDIDATE, self.report_stopped)
+        yield Route("GET", "/v1/elections", Access.NAMESPACE_READ, self.get_elections)
+        for action, handler in (("join", self.join), ("renew", self.renew), ("stopped", self.report_stopped)):
+            path = f"/v1/elections/{{name}}/{action}"
+            yield Route("POST", path, Access.CANDIDATE, partial(self._serve_candidate, handler))
         yield Route("POST", "/v1/elections/{name}/move", Access.ADMINISTER, self.move)
         yield Route("POST", "/v1/elections/{name}/release", Access.ADMINISTER, self.release)
 
+    def close(self) -> None:
+        """Answer the requests that are waiting for another member, so that their wrappers turn to another agent."""
+        self._relay.close()
+
     async def get_elections(self, request: web.BaseRequest) -> web.StreamResponse:
+        """List the elections. If reads need a token, a service account token shows only its own namespace."""
+        self._limits.check_client(request)
+        namespace = await self._callers.find_visible_namespace(request)
         redirect_to_leader(self._raftq, request)
-        return json_response(ElectionList(self._elections.list()))
+        return json_response(ElectionList(self._elections.list(namespace)))
 
     # ------------------------------------------------------------------------------------------------------- candidates
+
+    async def _serve_candidate(
+        self, handler: Callable[[web.BaseRequest], Awaitable[web.StreamResponse]], request: web.BaseRequest
+    ) -> web.StreamResponse:
+        """Call `handler` unless the request is meant for another cluster, and name this cluster in the response."""
+        try:
+            self._limits.check_client(request)
+            own = self._cluster_header().get(CLUSTER_HEADER)
+            if own is not None and request.headers.get(CLUSTER_HEADER, own) != own:
+                detail = (
+                    f"this agent belongs to the cluster {own}, but the request is for another cluster; nothing was done"
+                )
+                raise Problem(421, "wrong-cluster", "Wrong cluster", detail)
+            response = await handler(request)
+        except Problem as problem:
+            problem.headers = {**problem.headers, **self._cluster_header()}
+            raise
+        response.headers.update(self._cluster_header())
+        return response
+
+    def _cluster_header(self) -> dict[str, str]:
+        record = self._raftq.bootstrap_record
+        return {} if record is None else {CLUSTER_HEADER: record.cluster}
+
+    async def _call(self, request: web.BaseRequest, call: Call) -> Reply:
+        """Serve a candidate's call on the Raft leader, which may be another member. Raise `Problem` on failure."""
+        try:
+            return await self._relay.serve(call)
+        except NotServing:
+            raise self._not_serving(request) from None
+        except Refused as error:
+            raise _refused(error) from None
+        except LimitReached as error:
+            raise self._limits.refuse(error, namespace_of(call.election)) from None
+        except COMMIT_ERRORS as error:
+            raise from_error(error) from None
 
     async def join(self, request: web.BaseRequest) -> web.StreamResponse:
         """Add a candidate to a singleton's election. Wait up to `hold_ms` for the candidate to be chosen, and then
@@ -196,26 +246,17 @@ class ElectionApi:
                 f"exceeds the maximum of {LONGEST_LEASE} ms; nothing was done"
             )
             raise Problem(422, "bad-lease", "Invalid lease duration", detail)
-        pod = await self._identify(request, asked)
-        digest = _digest(asked.key)
-        candidate = Candidate(digest, self._container(asked, pod), pod.name, asked.stops_within_ms)
+        pod, container = await self._callers.identify(request, asked.namespace, asked.pod, asked.container)
+        candidate = Candidate(_digest(asked.key), container, pod.name, asked.stops_within_ms, _version(request))
         _end_with_connection(request)
-        self._elections.note_wrapper(digest, request.headers.get(hdrs.USER_AGENT))
         is_crowded = isinstance(request.protocol, Connection) and request.protocol.connections.is_crowded
-        hold_s = 0.0 if is_crowded else asked.hold_ms / 1000
-        name = _named(request, pod.namespace)
-        try:
-            answer = await self._elections.join(name, candidate, began_at=asked.began_at, hold_s=hold_s)
-        except NotServing:
-            raise self._not_serving(request) from None
-        except Refused as error:
-            raise _refused(error) from None
-        if answer is None and is_crowded:  # waiting candidates must not use up the connections that renewals need
+        hold_ms = 0.0 if is_crowded else asked.hold_ms
+        reply = await self._call(request, JoinCall(_named(request, pod.namespace), candidate, asked.began_at, hold_ms))
+        if is_crowded and reply.token is None and reply.previous is None:
+            # Waiting candidates must not use up the connections that renewals need.
             raise too_many_connections({"members": self._members(request), "leader": None})
-        token = answer.token if isinstance(answer, Invitation) else None
-        previous = answer.token if isinstance(answer, PreviousStart) else None
-        problem = self._elections.find_conflict(name) if answer is None else None
-        return json_response(JoinAnswer(self._members(request), pod.namespace, token, previous, problem))
+        members = self._members(request)
+        return json_response(JoinAnswer(members, pod.namespace, reply.token, reply.previous, reply.problem))
 
     async def renew(self, request: web.BaseRequest) -> web.StreamResponse:
         """Renew a singleton's lease. The response may be delayed for up to `hold_ms` (long polling). If the program
@@ -224,17 +265,8 @@ class ElectionApi:
         asked = await self._renewals.read(request)
         name, digest = _named(request, asked.namespace), _digest(asked.key)
         _end_with_connection(request)
-        try:
-            renewal = await self._elections.renew(name, asked.token, digest, asked.hold_ms / 1000)
-        except NotServing:
-            raise self._not_serving(request) from None
-        if isinstance(renewal, NotLeading):
-            raise self._not_serving(request)
-        if not isinstance(renewal, Renewed):
-            return json_response(RenewAnswer(self._members(request), None, stop=False))
-        # Record the wrapper only after a successful renewal, because anyone can send a request with any key.
-        self._elections.note_wrapper(digest, request.headers.get(hdrs.USER_AGENT))
-        return json_response(RenewAnswer(self._members(request), renewal.lease_ms, renewal.stop))
+        reply = await self._call(request, RenewCall(name, asked.token, digest, _version(request), asked.hold_ms))
+        return json_response(RenewAnswer(self._members(request), reply.lease_ms, reply.stop))
 
     async def report_stopped(self, request: web.BaseRequest) -> web.StreamResponse:
         """Record in the Raft log that a singleton's program has exited.
@@ -245,62 +277,10 @@ class ElectionApi:
         namespace, digest = report.namespace, None if report.key is None else _digest(report.key)
         container = ""
         if report.key is None:
-            pod = await self._identify(request, report)
-            namespace, container = pod.namespace, self._container(report, pod)
-        name = _named(request, namespace)
-        try:
-            await self._elections.report_stopped(name, report.token, key_digest=digest, container=container)
-        except NotServing:
-            raise self._not_serving(request) from None
-        except Refused as error:
-            raise _refused(error) from None
+            pod, container = await self._callers.identify(request, report.namespace, report.pod, report.container)
+            namespace = pod.namespace
+        await self._call(request, StopCall(_named(request, namespace), report.token, digest, container))
         return json_response({"members": self._members(request)})
-
-    async def _identify(self, request: web.BaseRequest, claimed: _Whereabouts) -> PodIdentity:
-        """Identify the calling pod by its service account token.
-
-        If the request has no such token, trust the names in `claimed`, provided that the client is allowed to write.
-        Raise `Problem` if the token is invalid or the client is not authorized.
-        """
-        scheme, _, token = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")
-        if self._tokens is None or scheme.lower() != "bearer" or token.count(".") != 2:
-            self._check_client(request)
-            return PodIdentity(claimed.namespace, claimed.pod, "")
-        try:
-            pod = await self._tokens.verify(token.strip())
-        except InvalidPodToken as error:
-            detail = f"this pod's service account token was rejected: {error}; nothing was done"
-            raise Problem(403, "invalid-token", "Invalid token", detail, members=_ABOUT_POD_TOKEN) from None
-        if claimed.container and claimed.container.partition("/")[0] != pod.uid:
-            detail = (
-                f"the service account token belongs to the pod {pod.name}, but the container in the request belongs "
-                "to another pod; nothing was done"
-            )
-            raise Problem(403, "invalid-token", "Invalid token", detail, members=_ABOUT_POD_TOKEN)
-        return pod
-
-    def _container(self, claimed: _Whereabouts, pod: PodIdentity) -> str:
-        """Return the request's `container` field (`POD-UID/NAME`). If the field cannot be trusted, return an empty
-        string.
-
-        A later restart of this container is taken as proof that the program has exited. In Kubernetes, the ID is
-        therefore trusted only if the request has a service account token. The ID alone is ambiguous, because static
-        pods have the same UID on every node.
-        """
-        return claimed.container if pod.uid or self._tokens is None else ""
-
-    def _check_client(self, request: web.BaseRequest) -> None:
-        """Authorize a client that sent no service account token. Raise `Problem` unless it has write access."""
-        try:
-            self._auth.check(request, Access.WRITE)
-        except Problem as problem:
-            if self._tokens is None:
-                raise
-            detail = (
-                "this pod sent no service account token: mount a projected token with the audience raftq at "
-                "/var/run/secrets/raftq/token; nothing was done"
-            )
-            raise Problem(problem.status, "token-missing", "Token missing", detail, members=_ABOUT_POD_TOKEN) from None
 
     # ---------------------------------------------------------------------------------------------------------- members
 
@@ -319,7 +299,7 @@ class ElectionApi:
         return tuple(found[name] for name in sorted(found, key=lambda name: (name != status.leader, name)))
 
     def _not_serving(self, request: web.BaseRequest) -> Problem:
-        detail = "this member is not serving as the leader: send the request to another member; nothing was done"
+        detail = "this member cannot reach a leader that serves this request: try again, or send it to another member"
         members, status = self._members(request), self._raftq.status()
         leader = members[0] if members and status.leader not in (None, status.member) else None
         known = {"members": members, "leader": leader}
@@ -399,6 +379,13 @@ def _named(request: web.BaseRequest, namespace: str) -> str:
         )
         raise Problem(422, "bad-name", "Invalid election name", detail)
     return full_name(namespace, name)
+
+
+def _version(request: web.BaseRequest) -> str:
+    """Return the version of raftq that the wrapper runs. It is empty for the first 0.2.0 release, which sends none."""
+    return (
+        request.headers.get(hdrs.USER_AGENT, "").removeprefix("raftq/")[:_MAX_VERSION].encode(errors="replace").decode()
+    )
 
 
 def _digest(key: str) -> bytes:

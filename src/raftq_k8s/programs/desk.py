@@ -25,12 +25,13 @@ candidates. The simulator and the tests drive the same coordinator with simulate
 """
 
 import math
-from collections.abc import Iterable, Mapping
-from typing import Final, TypeAlias
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final, TypeAlias, TypeVar
 
 import msgspec
 
 from raftq_k8s.programs.lease import LONGEST_LEASE, RaftView, ends_at, forgotten_until, granted_until
+from raftq_k8s.programs.limits import LimitReached, NamespaceLimits
 from raftq_k8s.raft.types import NEVER, NO_TERM, Instant, Milliseconds, Term
 from raftq_k8s.state.commands import ElectionCommand, ElectionStarting, ElectionStopped
 from raftq_k8s.state.elections import MAX_ELECTIONS, ElectionTable
@@ -49,6 +50,8 @@ USUAL_LEASE: Final[Milliseconds] = 10_000.0
 
 `raftq elections release` is refused until the holder has not renewed its lease for this long.
 """
+
+_T = TypeVar("_T")
 
 
 class Refused(Exception):
@@ -74,6 +77,8 @@ class Candidate(msgspec.Struct, frozen=True):
     """
     pod: str
     stops_within_ms: int
+    version: str = ""
+    """Version of raftq that the wrapper runs. Empty for the first 0.2.0 release, which does not send it."""
 
 
 class Waiting(msgspec.Struct, frozen=True):
@@ -193,12 +198,13 @@ class Desk:
     Call `look` before each decision. The argument `table` contains the holders that the Raft log records.
     """
 
-    def __init__(self, vote_refusal_period: Milliseconds) -> None:
+    def __init__(self, vote_refusal_period: Milliseconds, limits: NamespaceLimits = NamespaceLimits()) -> None:  # noqa: B008
         """Create the coordinator.
 
         `vote_refusal_period` is how long a voter may refuse to elect a new leader after hearing from the current one.
         """
         self._vote_refusal_period = vote_refusal_period
+        self._limits = limits
         self.leadership = Leadership()
         self.elections: dict[str, Election] = {}
 
@@ -224,13 +230,23 @@ class Desk:
 
         Return an `Invitation` if the candidate has been chosen, or a `PreviousStart` if its container was the holder
         before it restarted. Otherwise add the candidate to the waiting list and return `None`. Raise `Refused` if there
-        are too many candidates or elections.
+        are too many candidates or elections, and `LimitReached` if the namespace has too many.
         """
         if (known := self._find_start(table, name, candidate)) is not None:
             self._note_invitation(raft, name, known)
             return known
-        others = tuple(each for each in self._of(name).waiting if each.candidate.key_digest != candidate.key_digest)
-        if len(others) >= MAX_WAITING:
+        waiting = self._of(name).waiting
+        earlier = next((each for each in waiting if each.candidate.key_digest == candidate.key_digest), None)
+        if earlier is None:
+            self._check_room(table, name)
+        others = tuple(each for each in waiting if each is not earlier)
+        since = raft.now if earlier is None else earlier.since
+        self._change(name, waiting=(*others, Waiting(candidate, began_at, since)))
+        return None
+
+    def _check_room(self, table: ElectionTable, name: str) -> None:
+        """Raise `Refused` or `LimitReached` if there is no room for a further candidate in the election `name`."""
+        if len(self._of(name).waiting) >= MAX_WAITING:
             raise Refused(
                 f"cannot join the election, because it already has the maximum of {MAX_WAITING} waiting candidates: "
                 "run fewer replicas"
@@ -240,10 +256,24 @@ class Desk:
                 f"cannot add a singleton, because this raftq cluster already has the maximum of {MAX_ELECTIONS}: use a "
                 "second raftq cluster"
             )
-        earlier = next((each for each in self._of(name).waiting if each not in others), None)
-        since = raft.now if earlier is None else earlier.since
-        self._change(name, waiting=(*others, Waiting(candidate, began_at, since)))
-        return None
+        limits, namespace = self._limits, namespace_of(name)
+        if not limits.elections and not limits.candidates:
+            return
+        waiting = {key: len(each.waiting) for key, each in _in_namespace(self.elections, namespace) if each.waiting}
+        if 0 < limits.candidates <= sum(waiting.values()):
+            raise LimitReached(
+                "namespace_candidate_limit",
+                f"cannot join the election, because this namespace already has the maximum of {limits.candidates} "
+                "standbys: run fewer replicas, or ask an administrator to raise the limit",
+            )
+        if limits.elections and name not in table.holders and name not in waiting:
+            in_use = {key for key, _ in _in_namespace(table.holders, namespace)} | waiting.keys()
+            if len(in_use) >= limits.elections:
+                raise LimitReached(
+                    "namespace_election_limit",
+                    f"cannot add a singleton, because this namespace already has the maximum of {limits.elections}: "
+                    "remove singletons that you no longer need, or ask an administrator to raise the limit",
+                )
 
     def leave(self, name: str, key_digest: bytes) -> None:
         """Remove a candidate from the waiting list."""
@@ -489,6 +519,15 @@ class Desk:
 
     def _change(self, name: str, **changes: object) -> None:
         self.elections[name] = msgspec.structs.replace(self._of(name), **changes)
+
+
+def namespace_of(name: str) -> str:
+    """Return the namespace of the election `name`. It is empty outside Kubernetes."""
+    return name.rpartition("/")[0]
+
+
+def _in_namespace(by_election: Mapping[str, _T], namespace: str) -> Iterator[tuple[str, _T]]:
+    return ((name, each) for name, each in by_election.items() if name.rpartition("/")[0] == namespace)
 
 
 def next_candidate(waiting: Iterable[Waiting], last_pod: str | None, wanted_pod: str | None = None) -> Waiting | None:

@@ -31,13 +31,14 @@ from raftq_k8s.programs.desk import (
     Refused,
     Renewal,
     Renewed,
+    namespace_of,
 )
 from raftq_k8s.programs.election_status import ElectionStatus
 from raftq_k8s.programs.election_summary import describe, find_conflict
 from raftq_k8s.programs.lease import RaftView, view_raft
-from raftq_k8s.programs.limits import NamespaceLimits
+from raftq_k8s.programs.limits import LimitReached, NamespaceLimits, RateLimit
 from raftq_k8s.raft.config import ELECTION_VERSION
-from raftq_k8s.raft.types import Instant, Milliseconds, Term
+from raftq_k8s.raft.types import NEVER, Instant, Milliseconds, Term
 from raftq_k8s.state.commands import ElectionStarting
 from raftq_k8s.state.elections import MAX_ELECTIONS, ElectionTable
 
@@ -52,11 +53,14 @@ _ASKS_AGAIN_S: Final = 1.0
 
 This bridges the gap until its next request, which also tells it whether it was chosen in the meantime.
 """
-_MAX_RELEASE: Final = 40
-"""Maximum length of a stored `raftq run` version. The version comes from the untrusted `User-Agent` header."""
+_SWEEP_INTERVAL: Final[Milliseconds] = 5000.0
+"""Minimum milliseconds between two clean-ups that candidates cause.
+
+A clean-up visits every election. If each refused candidate caused one, the leader would miss its heartbeats.
+"""
 _RECONNECTED: Final[Milliseconds] = 2000.0
 """Milliseconds that singletons get to reconnect after a change of Raft leader. No crash is suspected meanwhile."""
-_ELECTION_S: Final = 0.5
+ELECTION_S: Final = 0.5
 """Maximum seconds that a request waits for a Raft election to finish. After that, the request fails."""
 
 log = logging.getLogger(__name__)
@@ -100,13 +104,14 @@ class Elections:
         self.may_watch_pods: dict[str, bool] = {}
         """Whether the agents have the RBAC permission to watch pods, by namespace. `crashed_programs.py` fills it."""
         self._node = node
-        self._limits = limits
-        self._desk = Desk(vote_refusal_period)
+        self._joins = RateLimit(limits.joins_per_s)
+        self._desk = Desk(vote_refusal_period, limits)
+        self._swept_at = NEVER
         self._on_started = on_started
         self._clock = clock
         self._requests: dict[str, _Requests] = {}
-        self._wrappers: dict[bytes, str] = {}
-        """Version of raftq that each candidate runs, by the digest of the candidate's key."""
+        self._wrappers: dict[str, tuple[bytes, str]] = {}
+        """For each election, the digest of its holder's key and the version of raftq that the holder runs."""
         self._renewals: dict[object, bytes] = {}
         """The lease renewal requests in progress, each with the digest of its sender's key."""
 
@@ -140,18 +145,19 @@ class Elections:
 
         Record the exit of each holder whose lease has expired, and discard in-memory state that is no longer needed.
         """
-        for name in {*self._table.holders, *self._desk.elections, *self.starts, *self._requests}:
-            proposal = self._desk.forget(self._look(), self._table, name)
+        raft = self._look()
+        self._swept_at = raft.now
+        for name in {*self._table.holders, *self._desk.elections, *self.starts, *self._requests, *self._wrappers}:
+            proposal = self._desk.forget(raft, self._table, name)
             if proposal is not None:
                 with contextlib.suppress(*_COMMIT_ERRORS):
                     await self._commit(proposal)
+                raft = self._look()
             elif name not in self._table.holders and name not in self._desk.elections:
                 self.starts.pop(name, None)
+                self._wrappers.pop(name, None)
                 if (requests := self._requests.get(name)) is not None and not requests.candidates and not requests.held:
                     del self._requests[name]
-        known = {each.key_digest for each in self._table.holders.values()}
-        known |= {each.candidate.key_digest for one in self._desk.elections.values() for each in one.waiting}
-        self._wrappers = {key: release for key, release in self._wrappers.items() if key in known}
 
     async def _commit(self, proposal: Proposal) -> None:
         """Commit a proposal, but only if this member still leads in its term. May raise one of `_COMMIT_ERRORS`."""
@@ -171,7 +177,7 @@ class Elections:
         """
         leadership = self._node.leadership()
         with contextlib.suppress(TimeoutError, NotStarted):
-            async with asyncio.timeout(_ELECTION_S):
+            async with asyncio.timeout(ELECTION_S):
                 while not (raft := self._look()).leads and (leadership.leader is None or leadership.role == "leader"):
                     leadership = await self._node.next_leadership(leadership)
         if not raft.leads:
@@ -180,13 +186,6 @@ class Elections:
 
     # ------------------------------------------------------------------------------------------------------- candidates
 
-    def note_wrapper(self, key_digest: bytes, user_agent: str | None) -> None:
-        """Record which version of raftq a candidate runs.
-
-        `user_agent` is `raftq/VERSION`. It is `None` for the first 0.2.0 release, which does not send the header.
-        """
-        self._wrappers[key_digest] = (user_agent or "").removeprefix("raftq/")[:_MAX_RELEASE]
-
     async def join(
         self, name: str, candidate: Candidate, *, began_at: float, hold_s: float
     ) -> Invitation | PreviousStart | None:
@@ -194,13 +193,17 @@ class Elections:
 
         Return an `Invitation` if it is chosen, a `PreviousStart` if its container was the holder before it restarted,
         and `None` on timeout. `began_at` is the candidate's start time in seconds since the epoch. May raise
-        `NotServing` or `Refused`.
+        `NotServing`, `Refused` or `LimitReached`.
         """
-        await self._look_as_leader()
+        now = (await self._look_as_leader()).now
+        if not self._joins.admits(namespace_of(name), now):
+            raise LimitReached(
+                "namespace_join_limit",
+                f"cannot join the election now, because this namespace sends more than {self._joins.per_s} such "
+                "requests per second: run fewer replicas, or ask an administrator to raise the limit",
+            )
         await self._allow_elections()
-        if name not in self._table.holders and len(self._table.holders) >= MAX_ELECTIONS:
-            await self._forget()
-        known = self._desk.join(await self._look_as_leader(), self._table, name, candidate, began_at)
+        known = await self._admit(name, candidate, began_at)
         if known is not None:
             return known
         requests = self._requests.setdefault(name, _Requests())
@@ -218,6 +221,19 @@ class Elections:
             self._leave(name, key, answer)
             raise
         return known
+
+    async def _admit(self, name: str, candidate: Candidate, began_at: float) -> Invitation | PreviousStart | None:
+        """Pass a candidate to the coordinator. If there is no room, first clean up, unless that was done recently."""
+        raft = await self._look_as_leader()
+        may_sweep = raft.now >= self._swept_at + _SWEEP_INTERVAL
+        if not may_sweep or len(self._requests) < 2 * MAX_ELECTIONS:  # most of so many entries are no longer in use
+            try:
+                return self._desk.join(raft, self._table, name, candidate, began_at)
+            except (Refused, LimitReached):
+                if not may_sweep:
+                    raise
+        await self._forget()
+        return self._desk.join(await self._look_as_leader(), self._table, name, candidate, began_at)
 
     def _leave(self, name: str, key: bytes, answer: "asyncio.Future[Invitation | PreviousStart]") -> None:
         """Remove a candidate whose `join` request has finished. If it has sent a newer request, keep it waiting."""
@@ -303,18 +319,21 @@ class Elections:
 
     # ---------------------------------------------------------------------------------------------------------- holders
 
-    async def renew(self, name: str, token: int, key_digest: bytes, hold_s: float) -> Renewal:
+    async def renew(self, name: str, token: int, key_digest: bytes, hold_s: float, version: str = "") -> Renewal:
         """Wait up to `hold_s` seconds (a long poll), and then renew the singleton's lease.
 
-        The wait is cut short if the singleton must move or the Raft leadership changes. Raise `NotServing` if this
-        member is not the leader.
+        The wait is cut short if the singleton must move or the Raft leadership changes. `version` is the version of
+        raftq that the wrapper runs. Raise `NotServing` if this member is not the leader.
         """
         request = object()
         self._renewals[request] = key_digest
         try:
-            return await self._renew(name, token, key_digest, hold_s)
+            renewal = await self._renew(name, token, key_digest, hold_s)
         finally:
             del self._renewals[request]
+        if isinstance(renewal, Renewed):  # anyone can send a request with any key
+            self._wrappers[name] = key_digest, version
+        return renewal
 
     async def _renew(self, name: str, token: int, key_digest: bytes, hold_s: float) -> Renewal:
         if hold_s > 0 and self._look().leads and self._desk.may_wait(self._table, name, token):
@@ -403,11 +422,17 @@ class Elections:
         self._wake(name)
         return pod
 
-    def list(self) -> tuple[ElectionStatus, ...]:
-        """Return the status of all elections, sorted by `NAMESPACE/NAME`. Only the Raft leader knows the standbys."""
+    def list(self, namespace: str | None = None) -> tuple[ElectionStatus, ...]:
+        """Return the status of all elections, or of those in `namespace`, sorted by `NAMESPACE/NAME`.
+
+        Only the Raft leader knows the standbys.
+        """
         raft, waiting = self._look(), (name for name, each in self._desk.elections.items() if each.waiting)
-        names = sorted({*self._table.holders, *waiting})
-        described = (describe(self._desk, raft, self._table, name, self._wrappers) for name in names)
+        names = sorted(name for name in {*self._table.holders, *waiting} if namespace in (None, namespace_of(name)))
+        versions = dict(self._wrappers.values())
+        for election in self._desk.elections.values():
+            versions |= {each.candidate.key_digest: each.candidate.version for each in election.waiting}
+        described = (describe(self._desk, raft, self._table, name, versions) for name in names)
         return tuple(replace(each, may_watch_pods=self.may_watch_pods.get(each.namespace)) for each in described)
 
     def find_conflict(self, name: str) -> str | None:

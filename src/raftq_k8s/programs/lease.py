@@ -27,6 +27,10 @@ wrapper. A *start* is one run of the program. The following rules apply to both 
  6. *The log may lack the start of a program that is still running* (`forgotten_until`). This can happen if the cluster
     was recovered from a lost quorum, restored from a backup, or reinstalled after the loss of all volumes. Until such a
     cluster has recorded a start of its own, its leader waits for any such program to stop, counting from its election.
+ 7. *A singleton's lease is counted from before its wrapper sent the request.* The leader grants the time after it has
+    received that request, and the reply states a duration. Any delay on the way there or back therefore shortens the
+    lease. This includes a follower that forwards the request (`election_relay.py`): it passes on one leader's reply to
+    this very request, and never grants time or repeats a reply itself.
 
 Proof that two starts never run at the same time. Let a and b be consecutive starts of one program in the log. The
 leader of term u wrote b when rule 4 allowed it. If the exit of a was recorded, then a had exited (rule 5) and does not
@@ -39,6 +43,8 @@ run again. Otherwise, let v be the term of the leader that last granted time to 
 
 If the log has lost a, the holder of a was cut off before this cluster's first election, and the wait of rule 6 is
 sufficient for the same reasons.
+
+The proof concerns one cluster. A wrapper ignores the replies of any other cluster (see the package `run`).
 
 The proof makes two assumptions. First, clock rates differ by at most 10%. Second, something stops the program in time:
 either the watchdog of `raftq run`, which fails only if the kernel freezes, or an application that checks `valid_until`.

@@ -23,13 +23,19 @@ class VersionRange(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self.oldest <= other.newest and other.oldest <= self.newest
 
 
-SUPPORTED_VERSIONS = VersionRange(1, 3)
+SUPPORTED_VERSIONS = VersionRange(1, 4)
 
 UPLOAD_VERSION = 2
 """Lowest cluster version at which the log may contain uploads of large documents."""
 
 ELECTION_VERSION = 3
 """Lowest cluster version at which the log may contain commands for singletons."""
+
+RELAY_VERSION = 4
+"""Lowest protocol version with which a member accepts the requests of singletons that a follower forwards.
+
+This depends only on the two members and stores nothing, so the cluster version is never raised to it.
+"""
 
 
 class RaftConfig(msgspec.Struct, frozen=True):

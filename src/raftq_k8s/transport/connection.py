@@ -21,6 +21,7 @@ from raftq_k8s.transport import frames
 from raftq_k8s.transport.authentication import Certificate
 from raftq_k8s.transport.earlier_frames import is_from_legacy_release, shows_release, with_earlier_tags
 from raftq_k8s.transport.frames import CloseCode, Frame, InvalidFrame, SendQueue
+from raftq_k8s.transport.relay import RelayMessage
 
 WebSocket: TypeAlias = ClientWebSocketResponse | WebSocketResponse
 
@@ -92,6 +93,11 @@ class PeerWebSocket:
         dropped = self._outgoing.put(with_earlier_tags(messages) if self._is_legacy else messages)
         self._write_requested.set()
         return dropped
+
+    def relay(self, message: RelayMessage) -> bool:
+        """Queue a relayed message without waiting. Return `False` if it was dropped."""
+        self._write_requested.set()
+        return not self._outgoing.put([message])
 
     def send_hello(self, hello: Hello) -> None:
         self._outgoing.put_hello_frame([hello])

@@ -16,6 +16,7 @@ import msgspec
 from raftq_k8s.node.transport import PeerMessage
 from raftq_k8s.raft.membership import Hello, Rejection
 from raftq_k8s.transport.earlier_frames import EarlierForwardResponse, with_todays_tags
+from raftq_k8s.transport.relay import RelayMessage
 
 MAX_MESSAGE_BYTES = 4 << 20
 TARGET_FRAME_BYTES = 256 << 10
@@ -28,7 +29,8 @@ MAX_FRAME_BYTES = MAX_MESSAGE_BYTES + TARGET_FRAME_BYTES + 1024
 MAX_QUEUE_BYTES = 16 << 20
 MAX_QUEUE_MESSAGES = 1 << 14
 
-Frame: TypeAlias = list[Hello | PeerMessage]
+Frame: TypeAlias = list[Hello | PeerMessage | RelayMessage]
+_Outgoing: TypeAlias = PeerMessage | EarlierForwardResponse | RelayMessage
 
 _HEADER = struct.Struct(">BI")
 _ARRAY_32 = 0xDD
@@ -92,7 +94,7 @@ class SendQueue:
         self._bytes = 0
         self._messages = 0
 
-    def put(self, messages: Sequence[PeerMessage | EarlierForwardResponse]) -> int:
+    def put(self, messages: Sequence[_Outgoing]) -> int:
         """Queue the messages, and return how many were dropped.
 
         A message is dropped if it is too large or the queue is full.
@@ -118,7 +120,7 @@ class SendQueue:
         self._messages -= count
         return frame
 
-    def _put(self, message: PeerMessage | EarlierForwardResponse) -> bool:
+    def _put(self, message: _Outgoing) -> bool:
         if self._messages + self._open_messages >= self._max_messages or self._bytes >= self._max_bytes:
             return False
         start = len(self._open)

@@ -34,6 +34,8 @@ class PeerConnection:
         self.dialed_by = dialed_by
         self.confirmed = False
         """Whether the peer has confirmed that it also accepts this connection."""
+        self.relays = False
+        """Whether the peer's version accepts a `RelayMessage`."""
 
 
 class PeerState:

@@ -13,7 +13,7 @@ import contextlib
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, TypeVar
 
 import aiohttp
 import msgspec
@@ -22,6 +22,7 @@ from aiohttp.abc import AbstractResolver
 from yarl import URL
 
 from raftq_k8s.node.transport import PeerMessage, Receiver
+from raftq_k8s.raft.config import RELAY_VERSION
 from raftq_k8s.raft.membership import Hello, Identity, Rejection
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.transport import authentication, frames
@@ -45,6 +46,7 @@ from raftq_k8s.transport.dialer import (
 from raftq_k8s.transport.frames import CloseCode, Frame, InvalidFrame
 from raftq_k8s.transport.listener import HANDSHAKE_TIMEOUT_S, PeerListener
 from raftq_k8s.transport.peer_connections import PeerConnection, PeerState
+from raftq_k8s.transport.relay import RelayMessage, RelayReceiver
 from raftq_k8s.uvloop_workaround import create_client_socket
 
 PATH = "/raft"
@@ -121,6 +123,8 @@ class WebsocketTransport:
         The reason is `unconnected` if the peer had no connection, or `full` if the message did not fit in the send
         queue.
         """
+        self.relay_receiver: RelayReceiver | None = None
+        """The receiver of the messages that other members send with `relay`. Without it, they are dropped."""
         self._member = member
         self._host = host
         self.port = port
@@ -187,6 +191,16 @@ class WebsocketTransport:
             self.dropped_messages["unconnected"] += len(messages)
         elif dropped := peer.preferred.websocket.send(messages):
             self.dropped_messages["full"] += dropped
+
+    def relay(self, destination: MemberId, payload: bytes) -> bool:
+        """Queue `payload` for a peer's `relay_receiver`.
+
+        Return `False` if the peer is not connected, its version is too old, or its queue is full.
+        """
+        connection = self._peers[destination].preferred if destination in self._peers else None
+        if connection is None or not connection.relays:
+            return False
+        return connection.websocket.relay(RelayMessage(self._member, destination, payload))
 
     def connected(self, peer: MemberId) -> bool:
         return peer in self._peers and self._peers[peer].preferred is not None
@@ -479,6 +493,7 @@ class WebsocketTransport:
             if peer.crash_check is not None:
                 peer.crash_check.cancel()
         connection = PeerConnection(websocket, hello.identity, dialed_by)
+        connection.relays = hello.protocol_max >= RELAY_VERSION
         peer.connections.append(connection)
         websocket.send_accepted()
         self._choose_connection(peer)
@@ -498,17 +513,29 @@ class WebsocketTransport:
             case _:
                 pass
         sender = connection.identity.member
+        for_node: list[PeerMessage] = []
         for message in frame:
             if isinstance(message, Hello) or message.source != sender or message.destination != self._member:
                 raise InvalidFrame(
                     "misaddressed",
                     f"received a misaddressed message: expected sender {sender} and recipient {self._member}",
                 )
+            if isinstance(message, RelayMessage):
+                self._deliver(message)
+            else:
+                for_node.append(message)
         if not connection.confirmed:
             connection.confirmed = True
             self._choose_connection(self._peers[sender])
-        if frame:
-            self._node.receive(connection.identity, cast("list[PeerMessage]", frame))
+        if for_node:
+            self._node.receive(connection.identity, for_node)
+
+    def _deliver(self, message: RelayMessage) -> None:
+        try:
+            if self.relay_receiver is not None:
+                self.relay_receiver.receive(message.source, message.payload)
+        except (ValueError, RecursionError) as error:
+            raise InvalidFrame("undecodable", f"cannot decode a relayed message: {error}") from error
 
     def _choose_connection(self, peer: PeerState) -> None:
         """Choose one connection for sending to `peer`, and close redundant connections to it.
@@ -534,6 +561,8 @@ class WebsocketTransport:
         if asyncio.get_running_loop().time() - peer.connected_since >= STABLE_CONNECTION_S:
             peer.dials = 0
         peer.dial_needed.set()
+        if self.relay_receiver is not None:
+            self.relay_receiver.peer_lost(member)
         if self._closing:
             return
         self._node.peer_lost(member)

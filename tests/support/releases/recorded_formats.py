@@ -28,9 +28,12 @@ from raftq_k8s.leader_services.candidates import Candidate
 from raftq_k8s.leader_services.decision import Reason
 from raftq_k8s.node.status import Failover, TransferCause
 from raftq_k8s.node.transport import ForwardResponse, PeerMessage, ProposalOutcome
+from raftq_k8s.programs import desk
+from raftq_k8s.programs import election_calls as calls
+from raftq_k8s.programs import election_relay as relay
 from raftq_k8s.programs.program_claim import Program
 from raftq_k8s.programs.program_record import _holder
-from raftq_k8s.raft.config import ELECTION_VERSION, UPLOAD_VERSION
+from raftq_k8s.raft.config import ELECTION_VERSION, RELAY_VERSION, UPLOAD_VERSION
 from raftq_k8s.raft.membership import BootstrapRecord, Hello, Identity, Member, Membership
 from raftq_k8s.raft.messages import Entry, EntryKind, SnapshotMetadata
 from raftq_k8s.raft.persistence import Compaction, HardState, KnownProcess, ReceivedChunk, Write
@@ -39,6 +42,7 @@ from raftq_k8s.state.machine import SNAPSHOT_FORMAT, StateMachine
 from raftq_k8s.storage import schema
 from raftq_k8s.storage.database import Database
 from raftq_k8s.transport.authentication import DIALER, LEGACY_DIALER, LISTENER, _proof
+from raftq_k8s.transport.relay import RelayMessage
 from tests.support.paths import REPOSITORY
 
 FOLDER = REPOSITORY / "tests" / "compatibility" / "formats"
@@ -177,6 +181,21 @@ def elections() -> Iterator[str]:
     yield f"snapshot: {b''.join(machine.freeze().chunks(1 << 16)).hex()}"
 
 
+def relayed() -> Iterator[str]:
+    """What members send in addition if both support `RELAY_VERSION`: the calls of candidates, and their outcomes."""
+    candidate = desk.Candidate(b"digest", "uid/main", "orders-a", 10_000, "0.3.0")
+    payloads = {
+        "join": relay.Forwarded(77, calls.JoinCall("shop/orders", candidate, 12.5, 5000.0)),
+        "renew": relay.Forwarded(77, calls.RenewCall("shop/orders", 5, b"digest", "0.3.0", 1000.0)),
+        "stopped": relay.Forwarded(77, calls.StopCall("shop/orders", 5, b"digest", "uid/main")),
+        "cancel": relay.Cancelled(77),
+        "reply": relay.Answered(77, calls.Reply(5, 4, "why", 9000.0, stop=True)),
+        "failure": relay.Answered(77, relay.Failure("why", "namespace_join_limit")),
+    }
+    for name, payload in payloads.items():
+        yield _line(name, RelayMessage("m-1", "m-0", msgspec.msgpack.encode(payload)))
+
+
 def volume() -> Iterator[str]:
     """What a volume holds: its tables and their rows."""
     with TemporaryDirectory() as folder, patch("secrets.token_hex", lambda _: "i0"):
@@ -261,6 +280,7 @@ FORMATS = {
     "messages-1.txt": messages,
     f"uploads-{UPLOAD_VERSION}.txt": uploads,
     f"elections-{ELECTION_VERSION}.txt": elections,
+    f"relayed-{RELAY_VERSION}.txt": relayed,
     f"state-{SNAPSHOT_FORMAT}.txt": state,
     f"volume-{schema.FORMAT_VERSION}.txt": volume,
     "notes-1.txt": notes,

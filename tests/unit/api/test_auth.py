@@ -226,21 +226,16 @@ def test_unusable_token_file_is_an_error_at_start(tmp_path: Path, text: str | No
 
 ACCESS = {
     Access.PROBE: {
-        *("GET /livez", "GET /startupz", "GET /readyz", "GET /is-leader", "GET /is-follower", "GET /metrics"),
+        *("GET /livez", "GET /startupz", "GET /readyz", "GET /is-leader", "GET /is-follower", "GET /v1/tls"),
         *("GET /", "GET /ui", "GET /ui/files/{name}", "GET /is-application-healthy"),
     },
+    Access.METRICS: {"GET /metrics"},
+    Access.NAMESPACE_READ: {"GET /v1/elections"},
     Access.READ: {
         *("GET /v1/data", "GET /v1/data/{key}", "GET /v1/events"),
         *("GET /leader", "GET /v1/leader", "GET /v1/leader/events", "GET /v1/status", "GET /v1/members"),
         *("GET /v1/history", "GET /v1/snapshot", "GET /v1/pause", "GET /v1/application", "GET /v1/openapi.json"),
-        *(
-            "GET /ui/events",
-            "GET /v1/cluster",
-            "GET /v1/services",
-            "GET /v1/elections",
-            "GET /v1/leases",
-            "GET /ui/workloads",
-        ),
+        *("GET /ui/events", "GET /v1/cluster", "GET /v1/services", "GET /v1/leases", "GET /ui/workloads"),
     },
     Access.WRITE: {
         *("PUT /v1/data", "PATCH /v1/data", "PUT /v1/data/{key}", "DELETE /v1/data/{key}"),
@@ -282,6 +277,31 @@ async def test_every_protected_route_needs_the_token(
     finally:
         await api.close()
     assert raftq.submitted == operations.calls == sidecar.calls == []
+
+
+@pytest.mark.parametrize(
+    ("files", "token", "allowed"),
+    [
+        (["admin"], "open-sesame", {Access.READ, Access.WRITE, Access.METRICS}),
+        (["admin"], "admin", {Access.READ, Access.WRITE, Access.METRICS, Access.ADMINISTER}),
+        (["metrics"], "open-sesame", {Access.READ, Access.WRITE, Access.METRICS, Access.ADMINISTER}),
+        (["metrics"], "metrics", {Access.METRICS}),
+        (["admin", "metrics"], "open-sesame", {Access.READ, Access.WRITE}),
+        (["admin", "metrics"], "wrong", set()),
+    ],
+)
+def test_each_token_has_only_its_own_access(path: Path, files: list[str], token: str, allowed: set[Access]) -> None:
+    for name in files:
+        path.with_name(name).write_text(name)
+    auth = Authorizer("", path, protect_reads=True, **{f"{name}_token_file": path.with_name(name) for name in files})
+    checked = (Access.READ, Access.METRICS, *CHANGES)
+    assert {each for each in checked if status(auth, each, FakeRequest(token=f"Bearer {token}")) == 200} == allowed
+
+
+@pytest.mark.parametrize("setting", ["admin_token_file", "metrics_token_file"])
+def test_missing_token_file_is_named_by_its_setting(path: Path, setting: str) -> None:
+    with pytest.raises(UnusableFile, match=f"^{setting}: "):
+        Authorizer("", path, **{setting: path.with_name("missing")})
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])

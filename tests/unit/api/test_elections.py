@@ -11,7 +11,6 @@ from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.boottime import boottime
-from raftq_k8s.kube.pod_tokens import InvalidPodToken, PodIdentity
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.programs import desk
@@ -22,20 +21,12 @@ from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import VERSION
 from raftq_k8s.run.wrapper import KEEPS_MS
 from raftq_k8s.storage.volume import MemoryVolume
+from tests.support.api.election_members import FakeTokens
 from tests.support.api.fake_raftq import fake_pods, problem
 from tests.support.waiting import until
 
 ME = MemberId("raftq-0")
 ANNA, BERT = "anna" * 8, "bert" * 8
-
-
-class FakeTokens:
-    """Tokens are `NAMESPACE.POD.UID`."""
-
-    async def verify(self, token):
-        if token == "no.valid.token":
-            raise InvalidPodToken("it has expired")
-        return PodIdentity(*token.split("."))
 
 
 class Clock:

@@ -1,0 +1,71 @@
+"""The requests of candidates after authentication, and the Raft leader's replies.
+
+The agent that receives a candidate's HTTP request turns it into one of these calls. A follower sends the call to the
+leader (`election_relay.py`), so the types are part of the format of the members' messages. A call contains the digest
+of the candidate's key, but neither the key nor a token.
+"""
+
+from typing import TypeAlias
+
+import msgspec
+
+from raftq_k8s.programs.desk import Candidate, Invitation, NotLeading, PreviousStart, Renewed
+from raftq_k8s.programs.election_controller import Elections, NotServing
+from raftq_k8s.raft.types import Milliseconds
+
+
+class JoinCall(msgspec.Struct, frozen=True, tag="join"):
+    election: str
+    candidate: Candidate
+    began_at: float
+    hold_ms: Milliseconds
+
+
+class RenewCall(msgspec.Struct, frozen=True, tag="renew"):
+    election: str
+    token: int
+    key_digest: bytes
+    version: str
+    """Version of raftq that the wrapper runs."""
+    hold_ms: Milliseconds
+
+
+class StopCall(msgspec.Struct, frozen=True, tag="stopped"):
+    election: str
+    token: int
+    key_digest: bytes | None
+    container: str
+
+
+Call: TypeAlias = JoinCall | RenewCall | StopCall
+
+
+class Reply(msgspec.Struct, frozen=True, omit_defaults=True, tag="reply"):
+    """The leader's reply to a call. The fields mean the same as in the HTTP responses (`api/elections.py`)."""
+
+    token: int | None = None
+    previous: int | None = None
+    problem: str | None = None
+    lease_ms: Milliseconds | None = None
+    stop: bool = False
+
+
+async def carry_out(elections: Elections, call: Call) -> Reply:
+    """Serve `call` on this member. May raise `NotServing`, `Refused`, `LimitReached` or one of `COMMIT_ERRORS`."""
+    match call:
+        case JoinCall(name, candidate, began_at, hold_ms):
+            match await elections.join(name, candidate, began_at=began_at, hold_s=hold_ms / 1000):
+                case Invitation(token):
+                    return Reply(token=token)
+                case PreviousStart(token):
+                    return Reply(previous=token)
+                case None:
+                    return Reply(problem=elections.find_conflict(name))
+        case RenewCall(name, token, key_digest, version, hold_ms):
+            renewal = await elections.renew(name, token, key_digest, hold_ms / 1000, version)
+            if isinstance(renewal, NotLeading):
+                raise NotServing
+            return Reply(lease_ms=renewal.lease_ms, stop=renewal.stop) if isinstance(renewal, Renewed) else Reply()
+        case StopCall(name, token, key_digest, container):
+            await elections.report_stopped(name, token, key_digest=key_digest, container=container)
+            return Reply()

@@ -1,0 +1,168 @@
+"""What a client of one namespace or one cluster can do to the singletons of another, over HTTP."""
+
+import asyncio
+
+import pytest
+
+from raftq_k8s.api.auth import Authorizer
+from raftq_k8s.api.callers import SERVICE_ACCOUNT_HEADER
+from raftq_k8s.programs import desk, election_controller
+from raftq_k8s.programs.limits import NamespaceLimits
+from raftq_k8s.run.wrapper import KEEPS_MS
+from tests.support.api.election_members import election_members
+
+ANNA, BERT = "anna" * 8, "bert" * 8
+SHOP, PREVIEW = "shop.jobs-1.uid-1", "preview.worker-1.uid-2"
+
+
+@pytest.fixture
+async def agent():
+    async with election_members(1) as cluster:
+        yield cluster.leader
+
+
+@pytest.fixture
+async def hardened(tmp_path):
+    files = {name: tmp_path / name for name in ("token_file", "admin_token_file", "metrics_token_file")}
+    for name, file in files.items():
+        file.write_text(name.removesuffix("_file"))
+    async with election_members(1, auth=Authorizer("", protect_reads=True, **files)) as cluster:
+        await cluster.leader.start_program(ANNA, "jobs", token=SHOP)
+        await cluster.leader.start_program(BERT, "worker", token=PREVIEW)
+        yield cluster.leader
+
+
+# ------------------------------------------------------------------------------------------------------- other clusters
+
+
+async def test_every_response_to_a_wrapper_names_the_cluster(agent):
+    held = await agent.start_program(ANNA)
+    answers = [
+        await agent.ask("join", {"key": BERT}),
+        await agent.ask("join", {"key": BERT}, token="no.valid.token"),
+        await agent.ask("join", {}),
+        await agent.ask("renew", held),
+        await agent.ask("stopped", held | {"key": BERT}),
+        await agent.ask("stopped", held),
+    ]
+    assert [each.status for each in answers] == [200, 403, 422, 200, 409, 200]
+    assert {each.headers.get("Raftq-Cluster") for each in answers} == {agent.node.status().cluster}
+
+
+async def test_request_for_another_cluster_has_no_effect(agent):
+    held = await agent.start_program(ANNA, pod="orders-a")
+    for action, body in ("join", {"key": BERT}), ("renew", held), ("stopped", held):
+        answer = await agent.ask(action, body, headers={"Raftq-Cluster": "another"})
+        assert (answer.status, answer.body["type"]) == (421, "urn:raftq:problem:wrong-cluster")
+        assert "members" not in answer.body
+    assert [(each.holder, each.waiting) for each in agent.elections.list()] == [("orders-a", ())]
+    assert (await agent.ask("renew", held, headers={"Raftq-Cluster": agent.node.status().cluster})).body["lease_ms"] > 0
+
+
+# --------------------------------------------------------------------------------------------------------------- limits
+
+
+async def test_full_namespace_leaves_room_for_the_others(snapshot):
+    async with election_members(1, limits=NamespaceLimits(elections=2)) as cluster:
+        agent = cluster.leader
+        for name in "first", "second":
+            await agent.start_program(ANNA, name, token=PREVIEW, stops_within_ms=KEEPS_MS)
+        refused = await agent.ask("join", {"key": BERT}, "third", token=PREVIEW)
+        assert (refused.status, refused.headers["Retry-After"]) == (429, "10")
+        snapshot(refused.body["detail"])
+        await agent.start_program(BERT, "third", token=SHOP)
+        series = 'raftq_limit_refusals_total{limit="namespace_election_limit",limited_namespace="preview"} 1.0'
+        assert series in (await agent.send("GET", "/metrics")).body
+
+
+async def test_expired_singleton_makes_room_in_its_namespace():
+    async with election_members(1, limits=NamespaceLimits(elections=1)) as cluster:
+        await cluster.leader.start_program(ANNA, "first", token=PREVIEW)
+        cluster.ahead += desk.USUAL_LEASE
+        await cluster.leader.start_program(BERT, "second", token=PREVIEW)
+
+
+async def test_namespace_that_joins_too_often_keeps_its_running_singletons():
+    async with election_members(1, limits=NamespaceLimits(joins_per_s=1)) as cluster:
+        agent = cluster.leader
+        held = await agent.start_program(ANNA, token=PREVIEW)
+        answers = await asyncio.gather(*(agent.ask("join", {"key": BERT}, token=PREVIEW) for _ in range(50)))
+        assert {each.body.get("limit") for each in answers} == {None, "namespace_join_limit"}
+        assert (await agent.ask("renew", held)).body["lease_ms"] > 0
+        await agent.start_program(ANNA, token=SHOP)
+
+
+async def test_refusals_share_one_sweep_of_a_full_table(monkeypatch):
+    monkeypatch.setattr(desk, "MAX_ELECTIONS", 2)
+    monkeypatch.setattr(election_controller, "_SWEEP_INTERVAL", 1e6)
+    async with election_members(1) as cluster:
+        agent, visited = cluster.leader, []
+        for name in "first", "second":
+            await agent.start_program(ANNA, name, stops_within_ms=KEEPS_MS)
+        monkeypatch.setattr(desk.Desk, "forget", lambda self, raft, table, name: visited.append(name))
+        for number in range(10):
+            assert (await agent.ask("join", {"key": BERT}, f"late-{number}")).status == 409
+        assert sorted(visited) == ["first", "second"]
+        cluster.ahead += 1e6
+        await agent.ask("join", {"key": BERT}, "late")
+        assert len(visited) == 4
+
+
+async def test_keys_of_standbys_are_not_kept(agent, monkeypatch):
+    monkeypatch.setattr(desk, "MAX_WAITING", 2)
+    await agent.start_program(ANNA)
+    for number in range(10):
+        await agent.ask("join", {"key": f"{number:016}"})
+    assert len(agent.elections._wrappers) == 1
+
+
+async def test_short_lived_elections_are_swept_before_the_hour_is_over(agent, monkeypatch):
+    monkeypatch.setattr(election_controller, "MAX_ELECTIONS", 2)
+    monkeypatch.setattr(election_controller, "_SWEEP_INTERVAL", 0.0)
+    for number in range(12):
+        await agent.ask("stopped", await agent.start_program(ANNA, f"job-{number}"), f"job-{number}")
+    assert len(agent.elections._requests) <= 4
+    assert len(agent.elections.starts) <= 4
+
+
+# --------------------------------------------------------------------------------------------------------------- tokens
+
+
+@pytest.mark.parametrize(
+    ("credentials", "visible"),
+    [
+        ({"token": SHOP}, ["shop"]),
+        ({"headers": {SERVICE_ACCOUNT_HEADER: PREVIEW}}, ["preview"]),
+        ({"token": "empty.pod.uid"}, []),
+        ({"token": "token"}, ["preview", "shop"]),
+        ({"token": "admin_token"}, ["preview", "shop"]),
+    ],
+)
+async def test_service_account_sees_only_its_namespace(hardened, credentials, visible):
+    listed = await hardened.send("GET", "/v1/elections", **credentials)
+    assert [each["namespace"] for each in listed.body["elections"]] == visible
+
+
+@pytest.mark.parametrize(("token", "status"), [(None, 401), ("no.valid.token", 403), ("metrics_token", 403)])
+async def test_others_see_no_elections(hardened, token, status):
+    assert (await hardened.send("GET", "/v1/elections", token=token)).status == status
+
+
+async def test_service_account_reads_nothing_else(hardened):
+    for path in "/v1/data", "/v1/snapshot", "/v1/status", "/ui/workloads", "/metrics":
+        assert (await hardened.send("GET", path, token=SHOP)).status == 403, path
+
+
+async def test_data_token_has_no_power_over_elections(hardened):
+    joining = {"key": "carl" * 8, "namespace": "shop"}
+    assert (await hardened.send("PUT", "/v1/data/key", 1, token="token")).status == 201
+    for action, body in ("join", joining), ("stopped", {"token": 1}), ("move", {}), ("release", {}):
+        assert (await hardened.ask(action, body, "jobs", token="token")).status == 403, action
+    assert (await hardened.ask("join", joining, "jobs", token="admin_token")).status == 200
+
+
+@pytest.mark.parametrize(
+    ("token", "status"), [(None, 401), ("token", 403), ("metrics_token", 200), ("admin_token", 200)]
+)
+async def test_metrics_need_their_token(hardened, token, status):
+    assert (await hardened.send("GET", "/metrics", token=token)).status == status
