@@ -197,3 +197,24 @@ async def test_changes_need_the_token_that_the_first_agent_wrote_to_the_secret(c
                 assert response.status == 201
     finally:
         await agent.close()
+
+
+async def test_agent_starts_with_the_admin_and_metrics_tokens_that_it_has_just_generated(config, api, tmp_path):
+    api.create_secret("raftq-auth")
+    files = {
+        f"{key.replace('-', '_')}_file": str(tmp_path / f"raftq.{key}")
+        for key in ("token", "admin-token", "metrics-token")
+    }
+    resolved = resolve(msgspec.structs.replace(config, auth_secret=str(tmp_path / "mount"), **files))
+    await pod_controllers.obtain_auth_secret(resolved)
+    agent = Agent(resolved)
+    try:
+        await agent.start(MemberLogFilter(POD))
+        async with ClientSession(f"http://127.0.0.1:{config.http_port}") as http:
+            for path, key in ("/metrics", "metrics-token"), ("/v1/diagnostics", "admin-token"):
+                for sent, status in ("token", 403), (key, 200):
+                    token = b64decode(api.secrets["raftq-auth"]["data"][sent]).decode()
+                    async with http.get(path, headers={"Authorization": f"Bearer {token}"}) as response:
+                        assert response.status == status
+    finally:
+        await agent.close()

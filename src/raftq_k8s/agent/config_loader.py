@@ -36,7 +36,8 @@ _HELP_WIDTH = 100
 _OTHER_VARIABLES = frozenset(
     {
         CONFIG,
-        "RAFTQ_SERVER",  # this variable and the next are for CLI commands that call an agent
+        "RAFTQ_SERVER",  # this variable and the next two are for CLI commands that call an agent
+        "RAFTQ_CA_FILE",
         "RAFTQ_TOKEN",
         "RAFTQ_ROLE",  # raftq sets this variable and the following ones for hooks and for the program of `raftq run`
         "RAFTQ_TERM",

@@ -26,6 +26,7 @@ class ClientConnections(Generic[_C]):
         self._limit = limit
         self._is_exempt = is_exempt
         self._refusals = refusals
+        refusals[SETTING, ""] += 0  # Prometheus sees the first increase only if the series existed before
         self._counts: Counter[str] = Counter()
         self._addresses: dict[_C, str] = {}
         self._refused: dict[_C, None] = {}

@@ -229,8 +229,7 @@ METRICS: Mapping[str, MetricInfo] = {
         MetricInfo(
             "raftq_limit_refusals_total",
             "counter",
-            "Number of requests and connections that exceeded a limit, by the limit's setting and by namespace; the "
-            "namespace is empty for a limit per client",
+            "Number of requests and connections that exceeded a limit, by setting and namespace (empty for a client)",
             ("limit", "limited_namespace"),
         ),
         # Kubernetes
@@ -505,7 +504,8 @@ class Metrics(Collector):
             {(category,): durations for category, durations in self._requests.durations.items()},
         )
         yield _metrics("raftq_http_problems_total", self._http_problems())
-        yield _metrics("raftq_limit_refusals_total", self._requests.limit_refusals)
+        if self._requests.limit_refusals:
+            yield _metrics("raftq_limit_refusals_total", self._requests.limit_refusals)
         if self._parts.pods is not None:
             yield from _label_metrics(self._parts.pods.label)
             if self._parts.pods.leader_services is not None:

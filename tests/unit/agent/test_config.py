@@ -224,3 +224,19 @@ def test_address_may_be_written_as_people_write_it():
     )
     assert resolved.peers == {"raftq-0": HostPort("::1", 7400)}
     assert (resolved.config.raft_host, resolved.config.http_host) == ("::1", "::1")
+
+
+@pytest.mark.parametrize(
+    ("settings", "named"),
+    [
+        (in_a_pod(http_tls_cert="a"), "http_tls_key"),
+        (in_a_pod(http_tls_key="a"), "http_tls_cert"),
+        (in_a_pod(http_tls_ca="a"), "http_tls_cert"),
+        (in_a_pod(http_tls_only="on"), "http_tls_cert"),
+        (in_a_pod(http_tls_cert="a", http_tls_key="b", http_tls_server_name="https://raftq"), "http_tls_server_name"),
+        (in_a_pod(http_tls_cert="a", http_tls_key="b", http_tls_server_name="raftq..svc"), "http_tls_server_name"),
+    ],
+)
+def test_invalid_http_tls_settings_are_rejected_with_the_setting_to_change(settings, named):
+    with pytest.raises(ConfigError, match=rf"\b{named}\b"):
+        resolve(settings)

@@ -69,6 +69,7 @@ def test_namespace_of_the_service_account(monkeypatch, tmp_path):
 
 def test_variable_of_client_commands_is_ignored():
     assert load_config([], {"RAFTQ_SERVER": "http://raftq:7480"}) == load_config([], {})
+    assert load_config([], {"RAFTQ_CA_FILE": "/etc/raftq/http-tls/ca.crt"}) == load_config([], {})
 
 
 def test_service_link_variables_are_ignored():

@@ -20,6 +20,7 @@ from raftq_k8s.api.auth import Access
 from raftq_k8s.api.metrics import METRICS
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
+from raftq_k8s.api.tls import TlsReport
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.raft.types import Term
 from tests.support import processes
@@ -94,6 +95,7 @@ EXPECTED = {
     "raftq_label_pending": 1,
     "raftq_direct_route_pending": 1,
     "raftq_labelled_leaders": 1,
+    "raftq_http_certificate_expiry_timestamp_seconds": 1_800_000_000,
     "raftq_api_last_success_timestamp_seconds": 1_700_000_000.5,
     "raftq_label_lag_seconds_count": 2,
     "raftq_label_lag_seconds_bucket{le=0.1}": 1,
@@ -115,7 +117,12 @@ EXPECTED = {
 
 
 @pytest.fixture
-async def parts(tmp_path: Path, leader_services: FakeLeaderServices) -> AgentParts:
+def http_tls() -> object:
+    return SimpleNamespace(only=False, expires_at=1_800_000_000.0, server_context=None, report=TlsReport)
+
+
+@pytest.fixture
+async def parts(tmp_path: Path, leader_services: FakeLeaderServices, http_tls: object) -> AgentParts:
     (tmp_path / "raftq.db").write_bytes(bytes(10_000))
     return AgentParts(
         volume=tmp_path,
@@ -126,6 +133,7 @@ async def parts(tmp_path: Path, leader_services: FakeLeaderServices) -> AgentPar
         application=FakeSidecar(),
         loop=FakeLoopMonitor(),
         elections=FakeElections(),
+        http_tls=http_tls,
     )
 
 
@@ -156,7 +164,8 @@ async def test_values_of_the_node_and_its_parts(http: ClientSession) -> None:
     assert {name: samples.get(name) for name in EXPECTED} == EXPECTED
 
 
-async def test_every_declared_metric_is_exported(http: ClientSession) -> None:
+async def test_every_declared_metric_is_exported(http: ClientSession, api: HttpApi) -> None:
+    api._requests.limit_refusals["namespace_join_limit", "shop"] += 1
     for path in "/v1/snapshot", "/v1/data/a":
         await http.get(path)
     exported = {name.partition("{")[0] for name in await scrape(http)}
@@ -202,6 +211,7 @@ async def test_promtool_finds_nothing_to_improve(http: ClientSession, api: HttpA
     assert (checked.returncode, checked.stdout + checked.stderr) == (0, b"")
 
 
+@pytest.mark.parametrize("http_tls", [None])
 async def test_page_of_five_members_has_at_most_25_kilobytes(
     http: ClientSession, api: HttpApi, raftq: FakeRaftq
 ) -> None:
