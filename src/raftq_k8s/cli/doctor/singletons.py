@@ -1,0 +1,170 @@
+"""Checks of singletons: outdated wrappers, and what `--on-outage keep` needs to survive the deletion of a pod.
+
+With `keep`, a standby starts only after proof that the program has exited. Normally the wrapper reports the exit. It
+cannot if the kubelet kills it first, or if a service mesh's proxy has already stopped. The agents then take the proof
+from the pod's status (`programs/program_end.py`), so hooks and proxies matter only where that status is no proof.
+
+All findings are warnings, because the singletons work at present.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final, TypeAlias
+
+import msgspec
+
+from raftq_k8s.api.cluster_view import ClusterView
+from raftq_k8s.cli.doctor.workloads import check_feature
+from raftq_k8s.cli.findings import Finding
+from raftq_k8s.cli.pod_shutdown import DEFAULT_GRACE_S, find_early_proxy, pre_stop_s, time_to_stop_s
+from raftq_k8s.cli.stuck_release.trouble import Place, with_commands
+from raftq_k8s.cli.wrapper_options import find_wrapped, read_options
+from raftq_k8s.kube.container_end import PodRecord, Unproven, check_isolation
+from raftq_k8s.programs.election_status import ElectionList, ElectionStatus, full_name
+
+SINGLETONS: Final = "singletons"
+_FIRST_PROTECTED: Final = "0.3.0"
+"""First version whose wrappers and agents exchange the cluster's identity."""
+_UNKNOWN_ACCOUNT: Final = "AGENTS_NAMESPACE:AGENTS_SERVICE_ACCOUNT"
+_READ_TIMEOUT_S: Final = 5.0
+_STUCK: Final = "no standby starts until you run raftq elections release"
+
+Pod: TypeAlias = Mapping[str, Any]
+ReadPod: TypeAlias = Callable[[str, str], Awaitable[Pod | None]]
+"""Type of a function that reads a pod by namespace and name. It returns `None` if the pod cannot be read."""
+
+
+async def check_singletons(
+    fetch: Callable[[], Awaitable[ElectionList]], view: ClusterView, place: Place, read_pod: ReadPod | None
+) -> list[Finding]:
+    """Check the singletons that `fetch` lists. Without a kubeconfig, `read_pod` is `None`, and no pod is checked."""
+    pods: dict[tuple[str, str], Pod] = {}
+
+    async def read(namespace: str, name: str) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_READ_TIMEOUT_S):
+                if read_pod is not None and (pod := await read_pod(namespace, name)) is not None:
+                    pods[namespace, name] = pod
+
+    async def fetch_with_pods() -> ElectionList:
+        found = await fetch()
+        if holders := [(each.namespace, each.holder or "") for each in found.elections if _keeps(each)]:
+            await asyncio.gather(*(read(*each) for each in [(place.namespace, view.asked), *holders]))
+        return found
+
+    def check(found: ElectionList) -> Iterator[Finding]:
+        version = next((each.version for each in view.members if each.name == view.leader), None)
+        yield from check_wrappers(found.elections, version, place)
+        account = pods.get((place.namespace, view.asked), {}).get("spec", {}).get("serviceAccountName")
+        yield from check_keep(found.elections, pods, account and f"{place.namespace}:{account}", place)
+
+    return await check_feature(SINGLETONS, fetch_with_pods, check)
+
+
+def check_wrappers(elections: Sequence[ElectionStatus], leader_version: str | None, place: Place) -> Iterator[Finding]:
+    """List the pods whose wrappers are older than the leader, and may therefore join another raftq cluster."""
+    pods = sorted({full_name(each.namespace, pod) for each in elections for pod in each.earlier_wrappers})
+    if not pods:
+        return
+    risk = (
+        "is not protected against joining another raftq cluster that has taken over an agent's IP address, so two "
+        "instances of the program could run"
+    )
+    if leader_version == _FIRST_PROTECTED:
+        found = f"raftq run has version 0.2.0 in these pods: {', '.join(pods)}. That version {risk}"
+    else:
+        found = f"raftq run is older than the agents in these pods: {', '.join(pods)}. Version 0.2.0 {risk}"
+    command = Place("NAMESPACE", place.context).kubectl("set image deployment/DEPLOYMENT raftq=AGENTS_IMAGE")
+    advice = (
+        f"update raftq run to version {_FIRST_PROTECTED} or later. If your own image contains it, rebuild that image. "
+        "If the init container raftq copies it, as after raftq adopt, give that container the agents' image:"
+    )
+    yield Finding.warning(SINGLETONS, found, with_commands(advice, [command]))
+
+
+def check_keep(
+    elections: Sequence[ElectionStatus], pods: Mapping[tuple[str, str], Pod], account: str | None, place: Place
+) -> Iterator[Finding]:
+    """Check that the singletons with `--on-outage keep` survive the deletion of their pods.
+
+    `pods` has the holders' pods that could be read, by namespace and name. `account` is the agents' service account as
+    `NAMESPACE:NAME`, if it is known.
+    """
+    keeping = [each for each in elections if _keeps(each)]
+    for namespace in sorted({each.namespace for each in keeping if each.may_watch_pods is False}):
+        names = ", ".join(each.full_name for each in keeping if each.namespace == namespace)
+        yield Finding.warning(
+            SINGLETONS,
+            f"the agents lack the permission to watch pods in the namespace {namespace}, which --on-outage keep needs "
+            f"({names}). If a pod is deleted and its raftq run cannot report the program's exit, {_STUCK}",
+            describe_permission(namespace, account, place.context),
+        )
+    if unknown := [each.full_name for each in keeping if each.may_watch_pods is None]:
+        yield Finding.skipped(
+            SINGLETONS,
+            f"the agents have not reported whether they may watch pods, which --on-outage keep needs "
+            f"({', '.join(unknown)})",
+            f"try again in a minute. Agents before version {_FIRST_PROTECTED} do not watch pods",
+        )
+    for each in keeping:
+        if (pod := pods.get((each.namespace, each.holder or ""))) is not None:
+            yield from _check_pod(each, pod)
+
+
+def describe_permission(namespace: str, account: str | None, context: str = "") -> str:
+    """Return the advice and the commands that let the agents watch pods. `account` is `NAMESPACE:NAME`, if known."""
+    kubectl = Place(namespace, context).kubectl
+    objects = (
+        "role raftq-programs --verb=get,list,watch --resource=pods",
+        f"rolebinding raftq-programs --role=raftq-programs --serviceaccount={account or _UNKNOWN_ACCOUNT}",
+    )
+    return with_commands(
+        "create or update the Role raftq-programs and its RoleBinding, which let the agents read every pod in that "
+        "namespace:",
+        # The Role may exist with fewer verbs, and `kubectl create` alone would then fail.
+        (f"{kubectl(f'create {each} --dry-run=client --output=yaml')} | {kubectl('apply -f -')}" for each in objects),
+    )
+
+
+def _keeps(election: ElectionStatus) -> bool:
+    """Return whether the election's holder is a pod that uses `--on-outage keep`."""
+    return bool(election.namespace) and election.holder is not None and election.stops_within_ms is None
+
+
+def _check_pod(election: ElectionStatus, pod: Pod) -> Iterator[Finding]:
+    """Report what keeps the wrapper from reporting the program's exit, unless the pod's status can prove the exit."""
+    try:
+        check_isolation(msgspec.convert(pod, PodRecord))
+    except Unproven as error:
+        for obstacle, remedy in _obstacles(pod["spec"]):
+            yield Finding.warning(
+                SINGLETONS,
+                f"{election.full_name} uses --on-outage keep. If its pod is deleted, raftq run may be unable to report "
+                f"the program's exit, because {obstacle}. The pod's status is no proof either: {error}. In that case, "
+                f"{_STUCK}",
+                remedy,
+            )
+
+
+def _obstacles(pod: Pod) -> Iterator[tuple[str, str]]:
+    """Yield each reason why the wrapper may be unable to report an exit, with its remedy. `pod` is the pod's `spec`."""
+    if (proxy := find_early_proxy(pod)) is not None:
+        yield f"the proxy {proxy} stops at the same time", "configure the service mesh to use native sidecars"
+    if (container := find_wrapped(pod)) is None:
+        return
+    try:
+        timeout_s = float(dict(read_options(container)).get("--stop-timeout", str(DEFAULT_GRACE_S)).strip().rstrip("s"))
+    except ValueError:  # for example, a reference to an environment variable
+        return
+    left_s = time_to_stop_s(pod, container)
+    if timeout_s > left_s:
+        yield (
+            f"the kubelet kills the container {left_s} s after the stop signal, but --stop-timeout is {timeout_s:g} s",
+            f"set --stop-timeout to at most {left_s}, or raise terminationGracePeriodSeconds",
+        )
+    elif timeout_s == left_s and pre_stop_s(container) is None:
+        yield (
+            "--stop-timeout leaves no time for the container's preStop hook",
+            "lower --stop-timeout by the time that the hook takes, or raise terminationGracePeriodSeconds",
+        )

@@ -1,0 +1,103 @@
+"""Outdated wrappers are listed, and so is what keeps `--on-outage keep` from surviving a pod's deletion."""
+
+import json
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from raftq_k8s.cli.doctor.singletons import check_keep, check_singletons, check_wrappers
+from raftq_k8s.cli.findings import Severity
+from raftq_k8s.cli.stuck_release.trouble import Place
+from raftq_k8s.client import Client
+from raftq_k8s.programs.election_status import ElectionList, ElectionStatus
+
+JOBS = ElectionStatus("shop", "jobs", "jobs-a", True, 7, None, ("jobs-b",), 10_000, None)
+KEEPS = replace(JOBS, stops_within_ms=None, may_watch_pods=True)
+PLACE = Place("raftq", "prod")
+SLEEPS = {"lifecycle": {"preStop": {"sleep": {"seconds": 5}}}}
+DRAINS = {"lifecycle": {"preStop": {"exec": {"command": ["/drain"]}}}}
+PROXY = {"name": "linkerd-proxy"}
+
+
+def pod(*options, container=None, beside=(), **spec):
+    wrapped = {"name": "jobs", "command": ["raftq", "run", *options, "--", "jobs"], **(container or {})}
+    metadata = {"name": "jobs-a", "uid": "u-1", "resourceVersion": "1"}
+    return {"metadata": metadata, "spec": {"containers": [wrapped, *beside], **spec}}
+
+
+@pytest.mark.parametrize(("leader_version", "is_certain"), [("0.3.0", True), ("0.4.0", False), (None, False)])
+def test_earlier_wrappers_are_called_unprotected_only_where_that_is_certain(leader_version, is_certain):
+    [finding] = check_wrappers([replace(JOBS, earlier_wrappers=("jobs-b",))], leader_version, PLACE)
+    assert (finding.state, "shop/jobs-b" in finding.found, "jobs-a" in finding.found) == (Severity.WARNING, True, False)
+    assert ("has version 0.2.0" in finding.found, "set image" in finding.advice) == (is_certain, True)
+
+
+@pytest.mark.parametrize(
+    "election",
+    [
+        KEEPS,
+        replace(JOBS, may_watch_pods=False),
+        replace(KEEPS, holder=None, may_watch_pods=False),
+        replace(KEEPS, namespace="", may_watch_pods=None),
+    ],
+    ids=["permitted", "no keep", "no holder", "outside Kubernetes"],
+)
+def test_singleton_that_lacks_nothing_is_not_mentioned(election):
+    assert [*check_wrappers([election], "0.3.0", PLACE), *check_keep([election], {}, None, PLACE)] == []
+
+
+def test_unchecked_permission_is_not_reported_as_missing():
+    [finding] = check_keep([replace(KEEPS, may_watch_pods=None)], {}, None, PLACE)
+    assert finding.state is Severity.SKIPPED
+
+
+@pytest.mark.parametrize("has_kubeconfig", [True, False])
+async def test_missing_permission_is_reported_once_for_a_namespace_with_its_commands(has_kubeconfig):
+    lacks = replace(KEEPS, may_watch_pods=False)
+
+    async def fetch():
+        return ElectionList((lacks, replace(lacks, name="mail", holder="mail-a")))
+
+    async def read_pod(namespace, name):
+        return {("raftq", "raftq-0"): {"spec": {"serviceAccountName": "agents"}}}.get((namespace, name))
+
+    view = SimpleNamespace(asked="raftq-0", leader=None, members=())
+    [finding] = await check_singletons(fetch, view, PLACE, read_pod if has_kubeconfig else None)
+    _, role, binding = finding.advice.splitlines()
+    assert (finding.state, "shop/jobs, shop/mail" in finding.found) == (Severity.WARNING, True)
+    assert "kubectl --context prod --namespace shop create role raftq-programs --verb=get,list,watch" in role
+    assert f"--serviceaccount={'raftq:agents' if has_kubeconfig else 'AGENTS_NAMESPACE:'}" in binding
+
+
+@pytest.mark.parametrize(
+    ("options", "fields", "named"),
+    [
+        ([], {"container": SLEEPS}, ["25 s"]),
+        ([], {"terminationGracePeriodSeconds": 10}, ["10 s"]),
+        ([], {"container": DRAINS}, ["preStop"]),
+        ([], {"beside": [PROXY]}, ["linkerd-proxy"]),
+        ([], {}, []),
+        (["--stop-timeout=25s"], {"container": SLEEPS}, []),
+        (["--stop-timeout", "20"], {"container": DRAINS}, []),
+        (["--stop-timeout", "$(TIMEOUT)"], {"container": SLEEPS}, []),
+        ([], {"initContainers": [PROXY | {"restartPolicy": "Always"}]}, []),
+    ],
+)
+def test_hooks_and_proxies_matter_only_where_the_pods_status_is_no_proof(options, fields, named):
+    def check(**more):
+        return [*check_keep([KEEPS], {("shop", "jobs-a"): pod(*options, **fields, **more)}, None, PLACE)]
+
+    assert check() == []
+    found = [each.found for each in check(runtimeClassName="gvisor")]
+    assert all(value in text and "runtimeClassName" in text for value, text in zip(named, found, strict=True))
+
+
+def test_doctor_lists_an_earlier_wrapper_and_still_succeeds(raftq, monkeypatch):
+    async def elections(self):
+        return ElectionList((replace(JOBS, earlier_wrappers=("jobs-b",)),))
+
+    monkeypatch.setattr(Client, "elections", elections)
+    code, out, _ = raftq("doctor", "--json")
+    [finding] = [each for each in json.loads(out)["findings"] if each["check"] == "singletons"]
+    assert (code, finding["state"], "shop/jobs-b" in finding["found"]) == (0, "warning", True)
