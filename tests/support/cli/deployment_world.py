@@ -41,6 +41,8 @@ class DeploymentWorld:
         """Time that a pod runs after it was deleted."""
         self.program_works = True
         """Whether it goes on when it was started with a guard."""
+        self.may_watch_pods = None
+        """What the agents report about their permission."""
         self.container_status = {"containerStatuses": [{"name": "jobs", "state": {"running": {}}}]}
         """Of the pods that start from now on."""
         self._version = 1000
@@ -79,6 +81,7 @@ class DeploymentWorld:
             waiting=tuple(waiting),
             stops_within_ms=10_000,
             problem=None,
+            may_watch_pods=self.may_watch_pods,
         )
         return ElectionList((status,))
 

@@ -7,6 +7,7 @@ import msgspec
 from aiohttp import web
 
 from raftq_k8s.cli.kubernetes_api import RequestRefused
+from raftq_k8s.client.http import SERVICE_ACCOUNT_HEADER
 from tests.support.cli.deployment_world import FOLDER, DeploymentWorld
 from tests.support.cli.fake_pods_api import NAMESPACE, FakePodsApi
 from tests.support.cli.listed_deployments import service
@@ -24,16 +25,29 @@ class FakeShop(FakePodsApi):
         self.beside = {"services": [], "horizontalpodautoscalers": [], "poddisruptionbudgets": []}
         self.beside["persistentvolumeclaims"] = []
         self.agents = [service("raftq", AGENTS, AGENTS)]
-        """Services of their releases."""
+        """Services of their releases, or `None` if the account may not list them."""
         self.agents[0]["spec"]["ports"] = [{"name": "http", "port": 7480}]
         self.process = b"/bin/sh\0/start.sh\0serve\0"
         """Command line of process 1 in each pod."""
+        self.ca = None
+        """CA certificate of the agents after `harden`."""
+        self.config_maps = {}
         super().__init__(None)
         self._http_port = self.port
         for pod in self.pods:
             pod["spec"]["containers"][0] |= {"name": "agent", "image": "localhost/raftq:0.2.0"}
 
+    def harden(self, ca):
+        """Make the agents require TLS and a token, and leave the account only the chart's Role for the CLI."""
+        self.ca, self.secret, self.allowed = ca, None, {("get", "proxy")}
+        self.account_namespaces.add("shop")
+        for pod in self.pods:
+            pod["spec"]["containers"][0]["env"] = [{"name": "RAFTQ_HTTP_TLS_CERT", "value": "tls.crt"}]
+
     def _more_routes(self):
+        yield web.get("/v1/tls", self._read_tls)
+        yield web.get(NAMESPACE + "/pods/https:{pod}:7480/proxy/v1/{resource}", self._read_with_tls)
+        yield web.get(NAMESPACE + "/configmaps/{name}", self._read_config_map)
         yield web.get("/v1/status", self._read_status)
         yield web.get("/v1/elections", self._list_elections)
         yield web.get("/api/v1/services", self._list_agents)
@@ -79,7 +93,29 @@ class FakeShop(FakePodsApi):
         )
         return web.json_response({"status": {"allowed": allowed}}, status=201)
 
+    async def _read_tls(self, request):
+        return web.json_response({"enabled": True, "only": True, "server_name": "raftq.shop.svc", "ca": self.ca})
+
+    async def _read_with_tls(self, request):
+        token = request.headers.get(SERVICE_ACCOUNT_HEADER)
+        if (request.match_info["resource"], token) == ("elections", "of.shop.default"):
+            return await self._list_elections(request)
+        problem = {
+            "type": "urn:raftq:problem:token-missing",
+            "title": "Unauthorized",
+            "status": 401,
+            "detail": "no token",
+        }
+        return web.json_response(problem, status=401, content_type="application/problem+json")
+
+    async def _read_config_map(self, request):
+        if (data := self.config_maps.get(request.match_info["name"])) is None:
+            return await self._miss(request)
+        return web.json_response({"data": data})
+
     async def _list_beside(self, request):
+        if "labelSelector" in request.query:  # asks for the agents' Services
+            return await (self._refuse if self.agents is None else self._list_agents)(request)
         return web.json_response({"items": self.beside[request.path.rpartition("/")[2]] or None})
 
     async def _list_agents(self, request):

@@ -117,6 +117,14 @@ class Changeover:
         self._report("applying the final configuration and replica count")
         await self._write(target, target["spec"].get("replicas", 1), read_record(target), is_last=True)
 
+    async def roll_out(self, target: Manifest) -> None:
+        """Change the Deployment to the manifest `target` by an ordinary rollout, and do not wait for it.
+
+        The old and the new pods must use the same election. Raises `StepFailed`, `ChangedMeanwhile` or
+        `KubernetesError`.
+        """
+        await self._write(target, None, read_record(self.current), is_last=True)
+
     async def strangers(self, target: Manifest) -> list[Manifest]:
         """Return the Deployment's ReplicaSets that do not use the same singleton election as the manifest `target`.
 
@@ -217,7 +225,7 @@ class Changeover:
                 self.has_begun = True
                 await self._sleep(POLL_S)
             found = await self._read()
-            if _record_text(found) == _record_text(wanted):
+            if self._is_written(found, wanted):
                 self.current = found
                 self.has_begun = True
                 return
@@ -226,6 +234,12 @@ class Changeover:
             "cannot update the Deployment: the Kubernetes API kept failing or reporting conflicts, although no "
             "other client has changed the Deployment"
         )
+
+    def _is_written(self, found: Manifest, wanted: Manifest) -> bool:
+        """Return whether the newly read Deployment `found` shows that the write of `wanted` has succeeded."""
+        if read_record(wanted) != read_record(self.current):
+            return _record_text(found) == _record_text(wanted)
+        return bool(found["spec"]["template"] == wanted["spec"]["template"])  # a rollout has no step ID
 
     def _written(self, target: Manifest, replicas: int | None, record: Record | None) -> Manifest:
         spec = target["spec"] if replicas is None else target["spec"] | {"replicas": replicas}

@@ -7,13 +7,16 @@ from typing import Annotated
 
 import typer
 
+from raftq_k8s.cli.adopt.agents_ca import ConfigMapKey
 from raftq_k8s.cli.client_options import AsJson, run_work
 from raftq_k8s.cli.output import Panel
+from raftq_k8s.cli.wrapper_options import stop_signal_name
 from raftq_k8s.text_input import trim
 
 commands = typer.Typer()
 
 _DEPLOYMENT = re.compile(r"(?:([a-z0-9-]+)/)?([a-z0-9][a-z0-9.-]*)")
+_CONFIG_MAP = re.compile(r"([A-Za-z0-9][A-Za-z0-9.-]*)(?:/([\w.-]+))?", re.ASCII)
 
 
 def _parse_deployment(text: str) -> tuple[str, str]:
@@ -22,6 +25,28 @@ def _parse_deployment(text: str) -> tuple[str, str]:
     if found is None:
         raise typer.BadParameter(f"{text!r} is not a valid Deployment name: use NAMESPACE/NAME, such as shop/jobs")
     return found[1] or "", found[2]
+
+
+def _parse_signal(text: str) -> str:
+    """Return the name of the signal that `--stop-signal` specifies, or an empty string if its value is blank."""
+    if (name := stop_signal_name(text) if trim(text) else "") is None:
+        raise typer.BadParameter(
+            f"{text!r} is not a signal with which raftq run can stop a program: use the image's STOPSIGNAL, such as "
+            "SIGQUIT",
+            param_hint="'--stop-signal'",
+        )
+    return name
+
+
+def _parse_config_map(text: str) -> ConfigMapKey | None:
+    """Parse `NAME[/KEY]`, the value of `--ca-configmap`. Return `None` if it is blank."""
+    if not trim(text):
+        return None
+    if (found := _CONFIG_MAP.fullmatch(trim(text))) is None:
+        raise typer.BadParameter(
+            f"{text!r} is neither NAME nor NAME/KEY, such as raftq-ca/ca.crt", param_hint="'--ca-configmap'"
+        )
+    return ConfigMapKey(found[1].lower(), *filter(None, [found[2]]))
 
 
 @commands.command(
@@ -47,6 +72,22 @@ def adopt(
     container: Annotated[
         str | None, typer.Option(metavar="NAME", help="The container to adopt. Required if the pod has several.")
     ] = None,
+    stop_signal: Annotated[
+        str | None,
+        typer.Option(
+            metavar="NAME",
+            help="The signal that stops the program, such as SIGQUIT. Use it if the image has a STOPSIGNAL. The "
+            "default is the container's lifecycle.stopSignal, or else SIGTERM.",
+        ),
+    ] = None,
+    ca_configmap: Annotated[
+        str | None,
+        typer.Option(
+            metavar="NAME[/KEY]",
+            help="A ConfigMap in the Deployment's namespace with the agents' CA certificate (default key: ca.crt). "
+            "Without it, the certificate is copied into an annotation of the pods.",
+        ),
+    ] = None,
     remove: Annotated[
         bool, typer.Option("--remove", help="Undo the adoption, so that the program runs without raftq run again.")
     ] = False,
@@ -66,21 +107,28 @@ def adopt(
     the program, and the other is a standby. If the program does not start, the
     original Deployment is restored. Use --namespace and --release to select the
     Helm release of the agents.
+
+    If the agents serve TLS, the singleton uses it. To switch an adopted Deployment
+    to TLS or to a new CA, run the command again. That is an ordinary rollout.
     """
-    from raftq_k8s.cli.adopt.conversation import Conversation, converse  # slow to import
+    from raftq_k8s.cli.adopt.conversation import Choices, Conversation, converse  # slow to import
     from raftq_k8s.cli.kubeconfig import ClusterOptions
 
     namespace, name = _parse_deployment(deployment)
     container = trim(container or "").lower() or None
-    if remove and (only_print or container or command):
-        raise typer.BadParameter("cannot be combined with --print, --container or a command", param_hint="'--remove'")
+    signal_name, config_map = _parse_signal(stop_signal or ""), _parse_config_map(ca_configmap or "")
+    if remove and (only_print or container or command or signal_name or config_map):
+        raise typer.BadParameter(
+            "cannot be combined with --print, --container, --stop-signal, --ca-configmap or a command",
+            param_hint="'--remove'",
+        )
     options, release = ClusterOptions(**(context.obj or {})), context.find_root().params.get("release")
 
     async def work(conversation: Conversation) -> int:
         if remove:
             return await conversation.remove()
         answer = conversation.print_manifest if only_print else conversation.adopt
-        return await answer(options, release, container, command or ())
+        return await answer(Choices(options, release, container, command or (), signal_name, config_map))
 
     if code := run_work(
         nullcontext(), partial(converse, options, namespace, name, work, is_confirmed=yes, as_json=json)

@@ -2,13 +2,12 @@
 
 import asyncio
 import json
-import os
 import shlex
 import sys
 import textwrap
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 import yaml
@@ -17,27 +16,31 @@ from rich.padding import Padding
 from rich.table import Table
 from rich.text import Text
 
-from raftq_k8s.cli import client_options
+from raftq_k8s.cli.adopt.agents_ca import ConfigMapKey
 from raftq_k8s.cli.adopt.changeover import ChangedMeanwhile, Changeover, PodsRemain, StepFailed
+from raftq_k8s.cli.adopt.connection import Connection, connect
 from raftq_k8s.cli.adopt.decision import (
-    Adoption,
     Advice,
     CannotAdopt,
     CommandMissing,
+    Surroundings,
     decide,
     decide_again,
     decide_removal,
+    decide_update,
     guarded_source,
     has_unguarded_file,
 )
 from raftq_k8s.cli.adopt.guard import InvalidRecord, guard_of
 from raftq_k8s.cli.adopt.patches import Manifest, changes
-from raftq_k8s.cli.adopt.running import GuardRemoved, guard_program
-from raftq_k8s.cli.adopt.surroundings import Release, find_release, read_command, read_surroundings
+from raftq_k8s.cli.adopt.running import GuardRemoved, UpdateUndone, guard_program, update_program
+from raftq_k8s.cli.adopt.surroundings import read_command, read_surroundings
+from raftq_k8s.cli.adopt.update import Update
+from raftq_k8s.cli.doctor.singletons import describe_permission
 from raftq_k8s.cli.kubeconfig import ClusterOptions, KubernetesError
 from raftq_k8s.cli.kubernetes_api import KubernetesApi
 from raftq_k8s.cli.output import Exit, confirm, fail, print_result, show
-from raftq_k8s.client import Client
+from raftq_k8s.client import ClientError
 
 _SHORT = 80
 """Maximum number of characters of a value in the table of planned changes."""
@@ -45,10 +48,26 @@ _NO_WAY_BACK = (
     "The Deployment's earlier revisions will be deleted. Otherwise, kubectl rollout undo could start the program "
     "without raftq run."
 )
+_UPDATE_FILE = (
+    "If you keep this Deployment in a manifest file, make the same changes there. Otherwise the next kubectl apply may "
+    "revert them."
+)
 
 
 class Unfinished(Exception):
     """The command failed after it may have changed the Deployment, so the program may be stopped."""
+
+
+class Choices(NamedTuple):
+    """What the user has chosen on the command line of `raftq adopt`."""
+
+    cluster: ClusterOptions
+    release: str | None
+    """Together with `cluster`, this selects the Helm release of raftq that will run the singleton's election."""
+    container: str | None
+    command: Sequence[str]
+    stop_signal: str
+    ca_config_map: ConfigMapKey | None
 
 
 class Conversation:
@@ -62,33 +81,27 @@ class Conversation:
         self._is_confirmed = is_confirmed
         self._as_json = as_json
 
-    async def adopt(
-        self, options: ClusterOptions, release_name: str | None, container: str | None, command: Sequence[str]
-    ) -> int:
-        """Adopt the Deployment, and return the exit code.
-
-        `options` and `release_name` select the Helm release of raftq that will run the singleton's election.
-        """
+    async def adopt(self, choices: Choices) -> int:
+        """Adopt the Deployment, or update it if it is already adopted. Return the exit code."""
         found = await read_surroundings(self._api, self._namespace, self._name)
-        release = await find_release(self._api, options.namespace or None, release_name)
         changeover = Changeover(self._api, found.deployment, self._report)
-        async with self._hinted(changeover):
-            plan = decide(found, release.agents, container, command)
-        if plan is None:
-            return await self._clean(changeover)
-        if isinstance(plan, Advice):
-            return self._advise(plan)
-        async with _connected(options, release) as client:
+        async with connect(self._api, choices.cluster, choices.release, choices.ca_config_map) as connection:
+            async with self._hinted(changeover):
+                plan = decide(found, connection.agents, choices.container, choices.command, choices.stop_signal)
+            if plan is None:
+                return await self._revisit(found, changeover, connection, choices)
+            if isinstance(plan, Advice):
+                return self._advise(plan)
             pods = {pod["metadata"]["name"] for pod in await changeover.pods()}
-            for each in (await client.elections()).elections:
+            for each in (await connection.elections()).elections:
                 if each.full_name == self._title and each.runs and each.holder not in pods:
                     raise CannotAdopt(
                         f"the election {self._title} is already in use by {each.holder}, which is not a pod of this "
                         "Deployment: stop that singleton first"
                     )
             await changeover.check(plan.guarded)
-            if not self._as_json:
-                show(self._draw(plan))
+            heading = f"Planned changes to run {self._title} as a singleton with a standby pod:"
+            self._show_plan(heading, plan.original, plan.patch, (_NO_WAY_BACK, *plan.notes))
             facts = [f"{self._title} will stop now, and restart after all of its current pods have terminated."]
             if (
                 refused := confirm(
@@ -96,30 +109,30 @@ class Conversation:
                 )
             ) is not None:
                 return refused
-            with self._continued(changeover):
-                started = await guard_program(changeover, plan, client.elections)
+            with self._continued(changeover, self._how_to_resume):
+                started = await guard_program(changeover, plan, connection.elections)
+            later = await self._check_keep(connection, choices) if started.stops_within_ms is None else []
         others = f", with {', '.join(started.waiting)} on standby" if started.waiting else ""
         text = f"{self._title} now runs as a singleton in {started.holder}{others}"
-        notes = [*plan.notes]
         if has_unguarded_file(plan.original):
-            notes.append(
+            later.append(
                 "Your manifest file does not use raftq run yet, so the next kubectl apply could run two instances of "
                 "the program. In that file, replace the Deployment with the output of the following command (add any "
                 f"--namespace, --release or --context that you just used): raftq adopt {self._title} --print"
             )
-            text += f"\n{notes[-1]}"
+        notes = [*plan.notes, *later]
         result = {"deployment": self._title, "pod": started.holder, "waiting": started.waiting, "notes": notes}
-        print_result(self._as_json, result, text)
+        print_result(self._as_json, result, "\n".join([text, *later]))
         return 0
 
-    async def print_manifest(
-        self, options: ClusterOptions, release_name: str | None, container: str | None, command: Sequence[str]
-    ) -> int:
+    async def print_manifest(self, choices: Choices) -> int:
         """Print the Deployment's manifest with the `raftq run` wrapper added (`--print`), and return the exit code."""
         found = await read_surroundings(self._api, self._namespace, self._name)
-        release = await find_release(self._api, options.namespace or None, release_name)
-        async with self._hinted(Changeover(self._api, found.deployment)):
-            plan = decide_again(found, release.agents, container, command)
+        async with (
+            connect(self._api, choices.cluster, choices.release, choices.ca_config_map) as connection,
+            self._hinted(Changeover(self._api, found.deployment)),
+        ):
+            plan = decide_again(found, connection.agents, choices.container, choices.command, choices.stop_signal)
         if isinstance(plan, Advice):
             return self._advise(plan)
         manifest = guarded_source(plan)
@@ -170,7 +183,7 @@ class Conversation:
             text = f"{self._title} is no longer adopted, and is scaled to 0"
         if (refused := confirm([fact], consequence, is_confirmed=self._is_confirmed)) is not None:
             return refused
-        with self._continued(changeover):
+        with self._continued(changeover, self._how_to_resume):
             await changeover.change(plan.original, plan.record)
         print_result(self._as_json, {"deployment": self._title, "notes": plan.notes}, text)
         return 0
@@ -200,12 +213,15 @@ class Conversation:
         print_result(self._as_json, advice._asdict() | {"steps": steps}, self._draw_advice(advice))
         return Exit.FAILURE
 
-    async def _clean(self, changeover: Changeover) -> int:
-        """Delete an adopted Deployment's ReplicaSets that do not use its singleton election.
+    async def _revisit(
+        self, found: Surroundings, changeover: Changeover, connection: Connection, choices: Choices
+    ) -> int:
+        """Clean up, check and update a Deployment that is already adopted. Return the exit code.
 
-        A rollback to such a ReplicaSet could start a second instance of the program. Asks for confirmation first, and
-        returns the exit code.
+        Cleaning up deletes the ReplicaSets that do not use the singleton's election, because a rollback to one of them
+        could start a second instance of the program. Each change needs a confirmation.
         """
+        update, advice = decide_update(found, connection.agents, choices.stop_signal)
         strangers = [each["metadata"]["name"] for each in await changeover.strangers(changeover.current)]
         text = f"{self._title} is already adopted"
         if strangers:
@@ -218,16 +234,62 @@ class Conversation:
                 ". Deleted these ReplicaSets, so that a rollback cannot start a second instance of the program: "
                 f"{', '.join(strangers)}"
             )
-        print_result(self._as_json, {"deployment": self._title, "deleted": strangers}, text)
+        later = await self._check_keep(connection, choices) if update.keeps else []
+        notes = [*update.notes, *later]
+        result = {"deployment": self._title, "deleted": strangers, "updated": bool(update.patch), "notes": notes}
+        if not update.patch:
+            print_result(self._as_json, result, "\n".join([text, *notes]))
+            return 0
+        self._report(text)
+        if advice is not None:
+            return self._advise(advice._replace(notes=tuple(notes)))
+        return await self._update(changeover, connection, update, result, later)
+
+    async def _update(
+        self, changeover: Changeover, connection: Connection, update: Update, result: object, later: Sequence[str]
+    ) -> int:
+        """Roll out an update after a confirmation, and return the exit code. `later` are notes to print at the end."""
+        await connection.elections()  # without this list, even a working update would be undone
+        self._show_plan(f"Planned changes to update {self._title}:", changeover.current, update.patch, update.notes)
+        facts = [f"The pods of {self._title} will be replaced by an ordinary rollout."]
+        consequence = "If the program does not start in a new pod, it will be down until the change has been undone."
+        if (refused := confirm(facts, consequence, is_confirmed=self._is_confirmed)) is not None:
+            return refused
+        advice = (
+            f"The Deployment {self._title} may have been updated. Check with raftq elections that its program runs. "
+            f"To undo an update, run: kubectl --namespace {self._namespace} rollout undo deployment {self._name}"
+        )
+        with self._continued(changeover, advice):
+            started = await update_program(changeover, update, connection.elections)
+        text = f"{self._title} was updated, and " + (f"now runs in {started.holder}" if started else "is scaled to 0")
+        print_result(self._as_json, result, "\n".join([text, _UPDATE_FILE, *later]))
         return 0
 
-    @contextmanager
-    def _continued(self, changeover: Changeover) -> Iterator[None]:
-        """Wrap a change of the Deployment. If the change stops partway, tell the user how to recover."""
-        advice = (
+    async def _check_keep(self, connection: Connection, choices: Choices) -> list[str]:
+        """Return a note if the agents lack the permission that `--on-outage keep` needs, or if that is unknown."""
+        need = f"--on-outage keep needs the agents to watch the pods in the namespace {self._namespace}"
+        try:
+            listed = (await connection.elections()).elections
+        except ClientError as error:
+            return [f"{need}. Their permission could not be checked: {error}"]
+        if not any(each.namespace == self._namespace and each.may_watch_pods is False for each in listed):
+            return []
+        remedy = describe_permission(self._namespace, connection.agents.account, choices.cluster.context or "")
+        return [
+            f"{need}, but they lack that permission. After a pod is deleted, the program may stay down until you run "
+            f"raftq elections release. To fix this, {remedy}"
+        ]
+
+    @property
+    def _how_to_resume(self) -> str:
+        return (
             f"The Deployment {self._title} may be stopped. Run the same command again to resume. To restore the "
             f"original Deployment, run this with the same kubeconfig context: raftq adopt {self._title} --remove"
         )
+
+    @contextmanager
+    def _continued(self, changeover: Changeover, advice: str) -> Iterator[None]:
+        """Wrap a change of the Deployment. If the change stops partway, tell the user how to recover with `advice`."""
         try:
             yield
         except (KubernetesError, PodsRemain, ChangedMeanwhile, StepFailed) as error:
@@ -244,31 +306,27 @@ class Conversation:
 
     # ------------------------------------------------------------------------------------------------------------ texts
 
-    def _draw(self, plan: Adoption) -> RenderableType:
+    def _show_plan(self, heading: str, manifest: Manifest, patch: Manifest, notes: Sequence[str]) -> None:
+        if self._as_json:
+            return
         grid = Table.grid(padding=(0, 2, 0, 0))
-        for field, before, after in changes(plan.original, plan.patch):
+        for field, before, after in changes(manifest, patch):
             short = field.removeprefix("spec.").removeprefix("template.spec.")
             grid.add_row(short, _describe_change(before, after))
-        notes = [Text(f"· {note}") for note in (_NO_WAY_BACK, *plan.notes)]
-        parts: list[RenderableType] = [
-            Text(f"Planned changes to run {self._title} as a singleton with a standby pod:"),
-            Text(),
-            grid,
-            Text(),
-            *notes,
-        ]
-        return Padding(Group(*parts), (1, 1), expand=False)
+        parts: list[RenderableType] = [Text(heading), Text(), grid, Text(), *(Text(f"· {note}") for note in notes)]
+        show(Padding(Group(*parts), (1, 1), expand=False))
 
     def _draw_advice(self, advice: Advice) -> str:
-        lines = [
-            f"{self._title} is managed by {advice.writer}, which would interfere with the adoption, so nothing was "
-            "changed."
-        ]
-        lines += [
-            "Make these changes in the source of the Deployment, and deploy each step separately.",
-            "If you combine the steps, two instances of the program will run at the same time.",
-            "",
-        ]
+        if len(advice.steps) == 1:
+            lines = [f"{self._title} is managed by {advice.writer}, so make this change in its source.", ""]
+        else:
+            lines = [
+                f"{self._title} is managed by {advice.writer}, which would interfere with the adoption, so nothing was "
+                "changed.",
+                "Make these changes in the source of the Deployment, and deploy each step separately.",
+                "If you combine the steps, two instances of the program will run at the same time.",
+                "",
+            ]
         for number, step in enumerate(advice.steps, 1):
             lines.append(f"{number}. {step.text}")
             if step.patch is not None:
@@ -281,6 +339,12 @@ def _describe_change(before: Any, after: Any) -> str:
         return "removed"
     if before is None:
         return _as_text(after)
+    if isinstance(after, list) and not all(isinstance(each, str) for each in after):
+        # Omit the unchanged objects, which would fill the line.
+        added, removed = (
+            [each for each in one if each not in other] for one, other in ((after, before), (before, after))
+        )
+        return ", ".join(f"{verb} {_as_text(each)}" for verb, each in (("removes", removed), ("adds", added)) if each)
     if isinstance(after, list) and after[-len(before) :] == before:
         return f"{shlex.join(after[: -len(before)])} {_as_text(before)}"
     return f"{_as_text(before)}  →  {_as_text(after)}"
@@ -296,19 +360,14 @@ def _as_text(value: Any) -> str:
 
 
 def _as_yaml(manifest: Manifest) -> str:
-    return yaml.safe_dump(manifest, sort_keys=False, width=100).rstrip()
+    return yaml.dump(manifest, Dumper=_Dumper, sort_keys=False, width=100).rstrip()
 
 
-@asynccontextmanager
-async def _connected(options: ClusterOptions, release: Release) -> AsyncIterator[Client]:
-    """Yield a client that is connected, through the kubeconfig, to the agents of a Helm release."""
-    chosen = msgspec.structs.replace(options, namespace=release.namespace)
-    await asyncio.to_thread(client_options.use_cluster, chosen, release.name)
-    try:
-        async with client_options.make_client(os.environ["RAFTQ_SERVER"].split(), None) as client:
-            yield client
-    finally:
-        await asyncio.to_thread(client_options.leave_cluster)
+class _Dumper(yaml.SafeDumper):
+    """Writes a string of several lines, such as a certificate, as a block."""
+
+    def represent_scalar(self, tag: str, value: Any, style: str | None = None) -> yaml.ScalarNode:
+        return super().represent_scalar(tag, value, "|" if "\n" in value else style)
 
 
 async def converse(
@@ -331,5 +390,7 @@ async def converse(
         return fail(f"adopt failed for {name}, and nothing was changed: {error}", Exit.FAILURE)
     except GuardRemoved as error:
         return fail(f"could not adopt {name}, so the original Deployment was restored: {error}", Exit.FAILURE)
+    except UpdateUndone as error:
+        return fail(f"could not update {name}, so its previous pod template was restored: {error}", Exit.FAILURE)
     except Unfinished as error:
         return fail(str(error), Exit.OUTCOME_UNKNOWN)

@@ -2,7 +2,8 @@
 
 There are three outcomes. Normally, the result is the manifest of the adopted Deployment. If a tool such as Helm manages
 the Deployment, the result is a list of steps for the user. If an adoption is unsafe or impossible, `CannotAdopt` is
-raised. This module performs no I/O, and takes objects as the Kubernetes API returns them.
+raised. A Deployment that is already adopted may get an update instead (`update.py`). This module performs no I/O, and
+takes objects as the Kubernetes API returns them.
 """
 
 import shlex
@@ -11,12 +12,14 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from raftq_k8s.cli.adopt.agents_ca import choose_ca
 from raftq_k8s.cli.adopt.guard import (
     RECORD,
     Agents,
     Program,
     Record,
     add_guard,
+    chosen_options,
     find_container,
     given_command,
     guard_of,
@@ -24,8 +27,9 @@ from raftq_k8s.cli.adopt.guard import (
     read_record,
     remove_guard,
 )
-from raftq_k8s.cli.adopt.notes import describe_effects, describe_removal, selects
+from raftq_k8s.cli.adopt.notes import describe_effects, describe_limitations, describe_removal, selects
 from raftq_k8s.cli.adopt.patches import Manifest, merge
+from raftq_k8s.cli.adopt.update import Update, plan_update
 from raftq_k8s.cli.adopt.writers import find_scaler, find_writer
 from raftq_k8s.leader_services.definition import SOURCE_LABEL
 
@@ -99,7 +103,11 @@ class Advice(NamedTuple):
 
 
 def decide(
-    found: Surroundings, agents: Agents, container: str | None = None, command: Sequence[str] = ()
+    found: Surroundings,
+    agents: Agents,
+    container: str | None = None,
+    command: Sequence[str] = (),
+    stop_signal: str = "",
 ) -> Adoption | Advice | None:
     """Plan the adoption of a Deployment, or return `None` if it already runs under `raftq run`.
 
@@ -112,14 +120,35 @@ def decide(
                 "the Deployment is already adopted: to change its command, edit the part after `--` in the manifest"
             )
         return None
-    return decide_again(found, agents, container, command)
+    return decide_again(found, agents, container, command, stop_signal)
+
+
+def decide_update(found: Surroundings, agents: Agents, stop_signal: str = "") -> tuple[Update, Advice | None]:
+    """Plan the update of a Deployment that already runs under `raftq run`. Raises `CannotAdopt`.
+
+    If another tool manages the Deployment and an update is due, also returns the step that the user must take.
+    """
+    _check_stop_signal(agents, stop_signal)
+    update = plan_update(found.deployment, agents, stop_signal)
+    if not update.patch:
+        return update, None
+    if (writer := find_writer(found.deployment, update.container)) is not None:
+        step = Step("Update raftq run. An ordinary rollout is safe, because the election stays the same:", update.patch)
+        return update, Advice(writer, (step,), update.notes)
+    _check_not_paused(found.deployment)
+    return update, None
 
 
 def decide_again(
-    found: Surroundings, agents: Agents, container: str | None = None, command: Sequence[str] = ()
+    found: Surroundings,
+    agents: Agents,
+    container: str | None = None,
+    command: Sequence[str] = (),
+    stop_signal: str = "",
 ) -> Adoption | Advice:
     """Plan the adoption of a Deployment. If the Deployment is already adopted, plan as if it were not.
 
+    The options that the user has added to `raftq run`, and the user's own source of the CA certificate, are kept.
     Returns `Advice` if another tool manages the Deployment. Raises `CannotAdopt` or `InvalidRecord`.
     """
     record = read_record(found.deployment)
@@ -131,10 +160,13 @@ def decide_again(
         )
     _check_pods(original, found)
     program = _choose_program(original, container, command, record)
-    patch = guard_patch(original, program, agents)
+    _check_stop_signal(agents, stop_signal)
+    agents, chosen = _with_own_ca(agents, found.deployment), chosen_options(found.deployment, stop_signal)
+    patch = guard_patch(original, program, agents, chosen)
     autoscalers = _autoscalers_of(found)
     scaler = find_scaler(autoscalers)
     notes = tuple(describe_effects(original, program, found.services, () if scaler else autoscalers, found.budgets))
+    notes += tuple(describe_limitations(find_container(original, program.container), agents, dict(chosen)))
     if (writer := _find_writer(found, program.container)) is not None:
         return Advice(writer, tuple(_steps(patch, scaler)), notes)
     return Adoption(original, patch, add_guard(original, program, patch), notes)
@@ -236,6 +268,22 @@ def _without_guard(deployment: Manifest, record: Record) -> Manifest:
             f"the annotation {RECORD} refers to the container {record.program.container}, which no longer exists: "
             "restore the container's name, or remove the annotation"
         ) from None
+
+
+def _with_own_ca(agents: Agents, deployment: Manifest) -> Agents:
+    """Return `agents` with the source of the CA certificate that the user has chosen earlier, if there is one."""
+    for volume in deployment["spec"]["template"]["spec"].get("volumes") or ():
+        if agents.has_tls and volume["name"] == "raftq" and "projected" in volume:
+            return msgspec.structs.replace(agents, ca=choose_ca(agents.ca, volume["projected"].get("sources") or ()))
+    return agents
+
+
+def _check_stop_signal(agents: Agents, stop_signal: str) -> None:
+    if stop_signal and agents.is_outdated:
+        raise CannotAdopt(
+            "--stop-signal needs raftq run of version 0.3.0 or later, which is copied from the agents' image: upgrade "
+            "the Helm release first"
+        )
 
 
 def _find_writer(found: Surroundings, container: str) -> str | None:

@@ -4,7 +4,7 @@ An adopted Deployment has two pods, and the command of one container is prefixed
 copies the wrapper from the agents' image. The init container has the same resources and security context as the
 program's container, so it passes the same policies and quotas. The standby pod does not run the program and would fail
 its probes. The container's probes are therefore removed. Where possible, the wrapper's `--health-check` replaces the
-liveness probe.
+liveness probe. If the agents serve TLS, the wrapper also gets their CA certificate (`agents_ca.py`).
 
 The original values are kept in an annotation of the Deployment. Undoing the adoption therefore needs no local file,
 ConfigMap or Secret. The values may contain a password, but only users who can read the Deployment can see the
@@ -14,13 +14,17 @@ The annotation holds a patch and not a copy of the manifest. A patch uses little
 It also preserves later changes to the image, the environment variables and the arguments when the adoption is undone.
 """
 
-import posixpath
-from collections.abc import Iterable, Iterator, Mapping
+import re
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
 
+from raftq_k8s.cli.adopt import agents_ca
 from raftq_k8s.cli.adopt.patches import Manifest, inverse, merge
+from raftq_k8s.cli.pod_shutdown import DEFAULT_GRACE_S, time_to_stop_s
+from raftq_k8s.cli.wrapper_options import Option, find_wrapped, is_wrapper, read_options, stop_signal_name
+from raftq_k8s.run.agent_address import parse_address, uses_tls
 
 RECORD: Final = "raftq.io/adopted"
 """Name of the annotation that `raftq adopt` adds to a Deployment. It stores how to undo the adoption.
@@ -29,8 +33,9 @@ The value is a `Record` as JSON.
 """
 PROBES: Final = ("livenessProbe", "readinessProbe", "startupProbe")
 _WRAPPER: Final = ("/raftq/raftq", "run")
-_STOP_TIMEOUT_S: Final = 30
-"""Default value in seconds of both `terminationGracePeriodSeconds` and `raftq run --stop-timeout`."""
+_DERIVED: Final = ("--election", "--server", "--stop-timeout", "--health-check")
+"""The options of `raftq run` that `raftq adopt` always derives from the Deployment and the Helm release."""
+_SERVICE_SUFFIX: Final = re.compile(r"\.svc(\.cluster\.local\.?)?$")
 _MIN_READY_S: Final = 5
 """Lowest `minReadySeconds` that `raftq adopt` gives a Deployment.
 
@@ -38,21 +43,27 @@ During a rollout, this gives a new pod time to join the election before an old p
 """
 _DEFAULT_STRATEGY: Final = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": "25%", "maxUnavailable": "25%"}}
 _STRATEGY: Final = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}}
-_TOKEN: Final = {
-    "name": "raftq",
-    "projected": {
-        "sources": [{"serviceAccountToken": {"audience": "raftq", "path": "token", "expirationSeconds": 86400}}]
-    },
-}
+_TOKEN: Final = {"serviceAccountToken": {"audience": "raftq", "path": "token", "expirationSeconds": 86400}}
 
 
 class Agents(msgspec.Struct, frozen=True):
-    """What the pods of an adopted Deployment need to know about the agents: their URL and their image."""
+    """What the pods of an adopted Deployment need to know about the agents, such as their URL and their image."""
 
     server: str
-    """URL of the Service that routes to all agents."""
+    """URL at which the wrapper reaches the agents."""
     image: str
     pull_policy: str | None = None
+    ca: agents_ca.Ca = None
+    service: str = ""
+    """Plain HTTP URL of the Service that routes to all agents. Without TLS, it equals `server`."""
+    account: str | None = None
+    """The agents' service account as `NAMESPACE:NAME`, if it is known."""
+    is_outdated: bool = False
+    """Whether the image's wrapper has version 0.2.0, which rejects `--stop-signal` and an https `--health-check`."""
+
+    @property
+    def has_tls(self) -> bool:
+        return uses_tls([self.server])
 
 
 class Program(msgspec.Struct, frozen=True):
@@ -98,24 +109,27 @@ def with_record(deployment: Manifest, record: Record | None) -> Manifest:
     return merge(deployment, {"metadata": {"annotations": {RECORD: text}}})
 
 
-def guard_patch(deployment: Manifest, program: Program, agents: Agents) -> Manifest:
+def guard_patch(deployment: Manifest, program: Program, agents: Agents, chosen: Sequence[Option] = ()) -> Manifest:
     """Return the Deployment patch that makes `program` run under `raftq run --election`.
 
-    The Deployment must not be adopted yet.
+    The Deployment must not be adopted yet. `chosen` are further options of `raftq run` that the user has chosen.
     """
     spec, pod = deployment["spec"], deployment["spec"]["template"]["spec"]
     container = find_container(deployment, program.container)
     options = ["--election", deployment["metadata"]["name"], "--server", agents.server]
-    if (seconds := pod.get("terminationGracePeriodSeconds", _STOP_TIMEOUT_S)) != _STOP_TIMEOUT_S:
+    if (seconds := time_to_stop_s(pod, container)) != DEFAULT_GRACE_S:
         options += ["--stop-timeout", str(seconds)]
-    if (target := health_check(container)) is not None:
+    if (target := health_check(container, allows_tls=not agents.is_outdated)) is not None:
         options += ["--health-check", target]
+    if "--stop-signal" not in dict(chosen) and (name := stop_signal(container, agents)) is not None:
+        options += ["--stop-signal", name]
+    options += [word for option in chosen for word in option]
     guarded: Manifest = {
         "name": program.container,
         "command": [*_WRAPPER, *options, "--", *(program.command or container["command"])],
         "volumeMounts": [
             {"mountPath": "/raftq", "name": "raftq-run"},
-            {"mountPath": "/var/run/secrets/raftq", "name": "raftq"},
+            {"mountPath": agents_ca.FOLDER, "name": "raftq"},
         ],
     }
     if program.command and "args" in container:
@@ -123,8 +137,7 @@ def guard_patch(deployment: Manifest, program: Program, agents: Agents) -> Manif
     guarded |= {probe: None for probe in PROBES if probe in container}
     copy = {
         "name": "raftq",
-        "image": agents.image,
-        **({"imagePullPolicy": agents.pull_policy} if agents.pull_policy else {}),
+        **image_of(agents),
         "command": ["cp", "--recursive", "/raftq/.", "/copy"],
         "volumeMounts": [{"mountPath": "/copy", "name": "raftq-run"}],
         **{field: container[field] for field in ("resources", "securityContext") if container.get(field)},
@@ -132,9 +145,35 @@ def guard_patch(deployment: Manifest, program: Program, agents: Agents) -> Manif
     patch: Manifest = {"replicas": 2, "minReadySeconds": max(spec.get("minReadySeconds", 0), _MIN_READY_S)}
     if spec.get("strategy", _DEFAULT_STRATEGY) != _DEFAULT_STRATEGY:
         patch["strategy"] = _STRATEGY
-    volumes = [{"name": "raftq-run", "emptyDir": {}}, _TOKEN]
-    patch["template"] = {"spec": {"initContainers": [copy], "containers": [guarded], "volumes": volumes}}
+    sources = [_TOKEN, *agents_ca.ca_sources(agents.ca)]
+    volumes = [{"name": "raftq-run", "emptyDir": {}}, {"name": "raftq", "projected": {"sources": sources}}]
+    patch["template"] = {
+        **agents_ca.annotation_patch(spec["template"], agents.ca),
+        "spec": {"initContainers": [copy], "containers": [guarded], "volumes": volumes},
+    }
     return {"spec": patch}
+
+
+def image_of(agents: Agents) -> Manifest:
+    """Return the fields that make a container run the agents' image."""
+    return {"image": agents.image, **({"imagePullPolicy": agents.pull_policy} if agents.pull_policy else {})}
+
+
+def chosen_options(deployment: Manifest, signal_name: str) -> list[Option]:
+    """Return the options of `raftq run` that the user has chosen, such as `--on-outage keep`.
+
+    These are the options that the user has added to the Deployment, and `signal_name` unless it is empty.
+    """
+    container = find_wrapped(deployment["spec"]["template"]["spec"])
+    given = [Option("--stop-signal", signal_name)] if signal_name else []
+    present = [] if container is None else read_options(container)
+    return [*(each for each in present if each.name not in (*_DERIVED, *dict(given))), *given]
+
+
+def stop_signal(container: Mapping[str, Any], agents: Agents) -> str | None:
+    """Return a container's `lifecycle.stopSignal`, or `None` if it has none or the wrapper would reject it."""
+    name = stop_signal_name((container.get("lifecycle") or {}).get("stopSignal") or "SIGTERM")
+    return None if name == "SIGTERM" or agents.is_outdated else name
 
 
 def add_guard(deployment: Manifest, program: Program, patch: Manifest) -> Manifest:
@@ -143,6 +182,7 @@ def add_guard(deployment: Manifest, program: Program, patch: Manifest) -> Manife
     The patch that undoes this change is stored in the annotation `raftq.io/adopted`.
     """
     back = inverse(deployment, patch)
+    back["spec"]["template"].pop("metadata", None)  # `remove_guard` needs no record to remove the CA certificate
     (container,) = back["spec"]["template"]["spec"]["containers"]
     if not program.command:
         del container["command"]
@@ -152,7 +192,7 @@ def add_guard(deployment: Manifest, program: Program, patch: Manifest) -> Manife
 def remove_guard(deployment: Manifest, record: Record) -> Manifest:
     """Return a copy of the Deployment with the adoption undone.
 
-    Both the `raftq run` wrapper and the annotation `raftq.io/adopted` are removed.
+    The `raftq run` wrapper and the annotations `raftq.io/adopted` and `raftq.io/ca` are removed.
 
     Raises `KeyError` if the adopted container no longer exists.
     """
@@ -160,7 +200,10 @@ def remove_guard(deployment: Manifest, record: Record) -> Manifest:
     patch = _container_patch(record)
     back = {field: change for field, change in patch.items() if field not in PROBES or field not in container}
     back["command"], back["args"] = _unwrapped(container, record)
-    template = {"spec": {**record.patch["spec"]["template"]["spec"], "containers": [back]}}
+    template = {
+        **agents_ca.annotation_patch(deployment["spec"]["template"], None),
+        "spec": {**record.patch["spec"]["template"]["spec"], "containers": [back]},
+    }
     return with_record(merge(deployment, {"spec": {**record.patch["spec"], "template": template}}), None)
 
 
@@ -201,36 +244,39 @@ def find_container(deployment: Manifest, name: str) -> Manifest:
     return found
 
 
-def is_wrapper(words: Iterable[str]) -> bool:
-    program, action, *rest = [*words, "", ""]
-    return posixpath.basename(program) == "raftq" and action == "run" and "--" in rest
-
-
 def guard_of(template: Mapping[str, Any]) -> tuple[str, ...] | None:
-    """Return the `--election` and `--server` options of `raftq run` in a pod template.
+    """Return the `--election` and `--server` options of `raftq run` in a pod template. Servers are normalized.
 
     Returns `None` if the template does not use `raftq run`. Pods with different options may be in different elections,
     so they could run the program at the same time.
     """
-    for container in template["spec"]["containers"]:
-        words = [*(container.get("command") or ()), *(container.get("args") or ())]
-        if is_wrapper(words):
-            return tuple(_identity(words[: words.index("--")]))
-    return None
+    if (container := find_wrapped(template["spec"])) is None:
+        return None
+    return tuple(
+        f"{name}={agents_of(value) if name == '--server' else value}"
+        for name, value in read_options(container)
+        if name in ("--election", "--server")
+    )
 
 
-def _identity(options: list[str]) -> Iterator[str]:
-    for option, value in zip(options, [*options[1:], ""], strict=True):
-        name, equals, given = option.partition("=")
-        if name in ("--election", "--server"):
-            yield f"{name}={given if equals else value}"
+def agents_of(server: str) -> str:
+    """Return a value of `--server` as `HOST:PORT`, so that it can be compared with others.
+
+    The scheme does not matter, and neither does the suffix `.svc` or `.svc.cluster.local` of a Service's name.
+    """
+    try:
+        host, port = parse_address(server)
+    except ValueError:
+        return server
+    short = _SERVICE_SUFFIX.sub("", host)
+    return f"{short if short.count('.') == 1 else host}:{port}"  # `raftq.svc` is the Service raftq in the namespace svc
 
 
-def health_check(container: Mapping[str, Any]) -> str | None:
+def health_check(container: Mapping[str, Any], *, allows_tls: bool = True) -> str | None:
     """Convert a container's liveness probe into a URL or `HOST:PORT` for `raftq run --health-check`.
 
     Returns `None` if there is no liveness probe. Also returns `None` if the probe runs a command, connects to another
-    host, or uses an undeclared port name.
+    host, or uses an undeclared port name. Unless `allows_tls` is true, an HTTPS probe becomes `HOST:PORT`.
     """
     probe = container.get("livenessProbe") or {}
     request = probe.get("httpGet") or {}
@@ -241,6 +287,7 @@ def health_check(container: Mapping[str, Any]) -> str | None:
     port = ports.get(asked["port"], asked["port"])
     if not str(port).isdecimal():
         return None
-    if not request or request.get("scheme", "HTTP") != "HTTP" or request.get("httpHeaders"):
+    scheme = request.get("scheme", "HTTP").lower()
+    if not request or request.get("httpHeaders") or (scheme != "http" and not allows_tls):
         return f"localhost:{port}"
-    return f"http://localhost:{port}/{request.get('path', '/').removeprefix('/')}"
+    return f"{scheme}://localhost:{port}/{request.get('path', '/').removeprefix('/')}"

@@ -5,8 +5,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from math import ceil
 from typing import Any, Final
 
-from raftq_k8s.cli.adopt.guard import Program, find_container, health_check
+from raftq_k8s.cli.adopt.guard import Agents, Program, find_container, health_check, stop_signal
 from raftq_k8s.cli.adopt.patches import Manifest
+from raftq_k8s.cli.pod_shutdown import pre_stop_s, time_to_stop_s
 from raftq_k8s.leader_services.definition import FOLLOW_ANNOTATION, SOURCE_LABEL
 from raftq_k8s.run.program_health import FIRST_TRIES, INTERVAL_S, TRIES
 
@@ -51,6 +52,22 @@ def describe_effects(
     yield from _describe_limits(labels, autoscalers, budgets)
 
 
+def describe_limitations(container: Manifest, agents: Agents, chosen: Mapping[str, str]) -> Iterator[str]:
+    """Yield notes on what the wrapper cannot take over. `chosen` are the wrapper's options that the user has chosen."""
+    name = (container.get("lifecycle") or {}).get("stopSignal") or "SIGTERM"
+    if name != "SIGTERM" and stop_signal(container, agents) is None and "--stop-signal" not in chosen:
+        reason = "before version 0.3.0" if agents.is_outdated else "with this signal"
+        yield (
+            f"The container's stop signal is {name}, but raftq run does not support --stop-signal {reason}. When the "
+            "program has to move to another pod, it will get SIGTERM."
+        )
+    if agents.has_tls and agents.ca is None and "--ca-file" not in chosen:
+        yield (
+            "The Helm release has no CA certificate of its own, so raftq run will verify the agents with the system's "
+            "CA certificates. If the program's image has none, use --ca-configmap."
+        )
+
+
 def describe_removal(
     original: Manifest, services: Sequence[Manifest], autoscalers: Sequence[Manifest]
 ) -> Iterator[str]:
@@ -81,8 +98,15 @@ def _describe_pod(original: Manifest, program: Program) -> Iterator[str]:
     others += [each["name"] for each in pod.get("initContainers") or ()]
     if others:
         yield f"These containers will run in both pods, including the standby: {', '.join(others)}."
-    if container.get("lifecycle"):
+    if {"postStart", "preStop"} & set(container.get("lifecycle") or ()):
         yield "The container's lifecycle hooks will run in both pods, including the standby."
+    if pre_stop_s(container) is None:
+        yield (
+            "The kubelet subtracts the time of the preStop hook from the grace period, but raftq cannot tell how long "
+            f"this hook takes. After the adoption, set the option --stop-timeout of raftq run to "
+            f"{time_to_stop_s(pod, container)} minus the hook's seconds. Otherwise the kubelet may kill raftq run "
+            "before it has reported the program's exit, which can delay the standby."
+        )
     for volume in pod.get("volumes") or ():
         if "hostPath" in volume:
             yield (

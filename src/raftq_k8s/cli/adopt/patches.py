@@ -4,8 +4,8 @@
 
 A patch contains the fields that change, and `null` removes a field. For a list of objects, a patch contains only the
 elements that change. Elements of `volumeMounts` are matched by `mountPath` and all others by `name`, and
-`$patch: delete` removes an element. Any other value is replaced. Manifests are expected as the Kubernetes API returns
-them, normally without empty lists and objects.
+`$patch: delete` removes an element. Any other value is replaced, including a list of objects without names. Manifests
+are expected as the Kubernetes API returns them, normally without empty lists and objects.
 """
 
 from collections.abc import Iterator, Mapping
@@ -30,11 +30,11 @@ def merge(manifest: Mapping[str, Any], patch: Mapping[str, Any]) -> Manifest:
         value = merged.get(field)
         if isinstance(change, dict):
             value = merge(value or {}, change)
-        elif _has_names(change):
+        elif _has_names(field, change):
             value = _merge_elements(_key_of(field), value or (), change)
         else:
             value = change
-        if value is None or (value == [] and change != []):
+        if value is None or (value in ([], {}) and change != value):
             merged.pop(field, None)
         else:
             merged[field] = value
@@ -54,7 +54,7 @@ def inverse(manifest: Mapping[str, Any], patch: Mapping[str, Any]) -> Manifest:
         value = manifest.get(field)
         if isinstance(change, dict) and value is not None:
             back[field] = inverse(value, change)
-        elif _has_names(change):
+        elif _has_names(field, change):
             key = _key_of(field)
             present = {each[key]: each for each in value or ()}
             back[field] = [
@@ -73,7 +73,7 @@ def changes(manifest: Mapping[str, Any], patch: Mapping[str, Any], path: str = "
         value = manifest.get(field)
         if isinstance(change, dict) and value is not None:
             yield from changes(value, change, f"{path}{field}.")
-        elif _has_names(change):
+        elif _has_names(field, change):
             key = _key_of(field)
             present = {each[key]: each for each in value or ()}
             for each in change:
@@ -86,8 +86,8 @@ def changes(manifest: Mapping[str, Any], patch: Mapping[str, Any], path: str = "
             yield Change(path + field, value, change)
 
 
-def _has_names(change: Any) -> bool:
-    return isinstance(change, list) and bool(change) and isinstance(change[0], dict)
+def _has_names(field: str, change: Any) -> bool:
+    return isinstance(change, list) and bool(change) and isinstance(change[0], dict) and _key_of(field) in change[0]
 
 
 def _key_of(field: str) -> str:

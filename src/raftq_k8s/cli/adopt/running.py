@@ -1,18 +1,22 @@
 """Adopts a Deployment and waits for its program to start. If the start fails, restores the original Deployment.
 
-The agents report whether the program is running. The status of the pods shows why a start has failed.
+The agents report whether the program is running. The status of the pods shows why a start has failed. An update of an
+adopted Deployment is confirmed or undone in the same way.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from typing import Any, Final
 
 import msgspec
 
 from raftq_k8s.cli.adopt.changeover import POLL_S, Changeover, StepFailed
 from raftq_k8s.cli.adopt.decision import Adoption
-from raftq_k8s.cli.adopt.guard import read_record, with_record
-from raftq_k8s.cli.adopt.patches import Manifest
+from raftq_k8s.cli.adopt.guard import find_container, read_record, with_record
+from raftq_k8s.cli.adopt.patches import Manifest, merge
+from raftq_k8s.cli.adopt.update import Update
+from raftq_k8s.cli.pod_shutdown import DEFAULT_GRACE_S
+from raftq_k8s.cli.wrapper_options import read_options
 from raftq_k8s.client import ClientError
 from raftq_k8s.programs.election_status import ElectionList, ElectionStatus
 
@@ -49,6 +53,10 @@ class GuardRemoved(Exception):
     """The adoption failed, and the original Deployment has been restored. The message gives the reason."""
 
 
+class UpdateUndone(Exception):
+    """The update of an adopted Deployment failed, and its previous pod template has been restored."""
+
+
 async def guard_program(
     changeover: Changeover,
     adoption: Adoption,
@@ -75,18 +83,49 @@ async def guard_program(
     return started
 
 
+async def update_program(
+    changeover: Changeover,
+    update: Update,
+    elections: Callable[[], Awaitable[ElectionList]],
+    sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
+) -> ElectionStatus | None:
+    """Roll out an update, and wait until the program runs in a new pod. Return `None` if the Deployment is scaled to 0.
+
+    A pod is ready even if its wrapper cannot connect to the agents, so a finished rollout proves nothing. If the
+    program does not start, the previous pod template is restored and `UpdateUndone` is raised. May also raise
+    `StepFailed`, `ChangedMeanwhile` or `KubernetesError`.
+    """
+    old_pods = [pod["metadata"]["name"] for pod in await changeover.pods()]
+    before = changeover.current
+    await changeover.roll_out(merge(before, update.patch))
+    if not before["spec"].get("replicas", 1):
+        return None
+    try:
+        return await _until_it_runs(changeover, update.container, elections, sleep, old_pods)
+    except StepFailed as error:
+        await changeover.roll_out(before)
+        raise UpdateUndone(str(error)) from error
+
+
 async def _until_it_runs(
     changeover: Changeover,
     container: str,
     elections: Callable[[], Awaitable[ElectionList]],
     sleep: Callable[[float], Awaitable[None]],
+    old_pods: Collection[str] = (),
 ) -> ElectionStatus:
-    """Wait until the Deployment's program runs in one of its pods. Raises `StepFailed` or `KubernetesError`."""
-    metadata = changeover.current["metadata"]
+    """Wait until the Deployment's program runs in one of its pods, other than the `old_pods` that a rollout replaces.
+
+    Raises `StepFailed` or `KubernetesError`.
+    """
+    metadata, template = changeover.current["metadata"], changeover.current["spec"]["template"]
+    election = dict(read_options(find_container(changeover.current, container))).get("--election", metadata["name"])
+    grace_s = template["spec"].get("terminationGracePeriodSeconds", DEFAULT_GRACE_S)
     steady, idle, token = 0, 0, None
-    for _ in range(_POLLS):
-        pods = {pod["metadata"]["name"]: pod for pod in await changeover.pods()}
-        found, problem = await _find(elections, metadata["namespace"], metadata["name"])
+    for _ in range(_POLLS + int(len(old_pods) * grace_s / POLL_S)):
+        present = {pod["metadata"]["name"]: pod for pod in await changeover.pods()}
+        pods = {name: pod for name, pod in present.items() if name not in old_pods}
+        found, problem = await _find(elections, metadata["namespace"], election)
         if found is not None and found.runs and found.holder in pods:
             steady = steady + 1 if found.token == token else 0
             token = found.token
@@ -97,7 +136,7 @@ async def _until_it_runs(
             states = {name: _describe_start(pod, container) for name, pod in pods.items()}
             if not pods and (refusal := await changeover.find_refusal()) is not None:
                 raise StepFailed(f"Kubernetes cannot create the new pods: {refusal}")
-            idle += "" in states.values()
+            idle += "" in states.values() and len(pods) == len(present)  # an old pod may still run the program
             hopeless = next(iter(states.values()), None) if all(states.values()) else None
             if hopeless or idle >= _IDLE_POLLS:
                 log = await changeover.read_log(next(iter(pods), ""), container)

@@ -4,13 +4,15 @@ from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 
-from raftq_k8s.cli.adopt.decision import Surroundings
+from raftq_k8s.cli.adopt.agents_ca import ConfigMapKey
+from raftq_k8s.cli.adopt.decision import CannotAdopt, Surroundings
 from raftq_k8s.cli.adopt.guard import Agents
 from raftq_k8s.cli.adopt.patches import Manifest
 from raftq_k8s.cli.kubeconfig import KubernetesError
 from raftq_k8s.cli.kubernetes_api import KubernetesApi, RequestRefused
 
 _RELEASE: Final = "app.kubernetes.io/instance"
+_VERSION: Final = "app.kubernetes.io/version"
 _MEMBERS: Final = "app.kubernetes.io/name=raftq,app.kubernetes.io/component=members"
 """Label selector for the Service that routes to all agents of a Helm release."""
 
@@ -33,8 +35,10 @@ async def find_release(api: KubernetesApi, namespace: str | None, name: str | No
     try:
         services = (await api.read(folder, selector)).get("items") or []
     except RequestRefused as error:
-        if namespace or error.status != HTTPStatus.FORBIDDEN:
+        if error.status != HTTPStatus.FORBIDDEN:
             raise
+        if namespace:
+            raise _lacks_role("Services", namespace, "NAME-cli (raftq-cli for a Helm release named raftq)") from error
         raise KubernetesError(
             "cannot find the agents, because your account is not allowed to list Services in all namespaces: "
             "specify the agents' namespace with --namespace"
@@ -57,8 +61,13 @@ async def find_release(api: KubernetesApi, namespace: str | None, name: str | No
 async def _describe_agents(api: KubernetesApi, service: Manifest, release: str) -> Agents:
     namespace = _namespace(service)
     selector = {"labelSelector": f"app.kubernetes.io/name=raftq,{_RELEASE}={release}"}
-    pods = (await api.read(f"/api/v1/namespaces/{namespace}/pods", selector)).get("items") or []
-    containers = [each for pod in pods for each in pod["spec"]["containers"] if each["name"] == "agent"]
+    try:
+        pods = (await api.read(f"/api/v1/namespaces/{namespace}/pods", selector)).get("items") or []
+    except RequestRefused as error:
+        if error.status != HTTPStatus.FORBIDDEN:
+            raise
+        raise _lacks_role("pods", namespace, f"{service['metadata']['name']}-cli") from error
+    containers = [(pod, each) for pod in pods for each in pod["spec"]["containers"] if each["name"] == "agent"]
     if not containers:
         raise KubernetesError(
             f"no agent pods were found for the Helm release {release} in the namespace {namespace}: to find the "
@@ -66,7 +75,47 @@ async def _describe_agents(api: KubernetesApi, service: Manifest, release: str) 
         )
     port = next(each["port"] for each in service["spec"]["ports"] if each.get("name") == "http")
     server = f"http://{service['metadata']['name']}.{namespace}:{port}"
-    return Agents(server, containers[0]["image"], containers[0].get("imagePullPolicy"))
+    pod, container = containers[0]
+    account = pod["spec"].get("serviceAccountName")
+    version = (service["metadata"]["labels"] | pod["metadata"]["labels"]).get(_VERSION, "")
+    return Agents(
+        server,
+        container["image"],
+        container.get("imagePullPolicy"),
+        service=server,
+        account=account and f"{namespace}:{account}",
+        is_outdated=version.startswith(("0.1.", "0.2.")),
+    )
+
+
+def _lacks_role(kind: str, namespace: str, role: str) -> KubernetesError:
+    return KubernetesError(
+        f"cannot find the agents, because your account is not allowed to list {kind} in the namespace {namespace}: "
+        f"ask an administrator to bind your account to the chart's Role {role}"
+    )
+
+
+async def check_config_map(api: KubernetesApi, wanted: ConfigMapKey) -> None:
+    """Check that a ConfigMap in the namespace of `api` holds a certificate, if the user may read the ConfigMap.
+
+    Raises `CannotAdopt` or `KubernetesError`.
+    """
+    try:
+        data = (await api.read(f"/api/v1/namespaces/{api.namespace}/configmaps/{wanted.name}")).get("data") or {}
+    except RequestRefused as error:
+        if error.status == HTTPStatus.FORBIDDEN:
+            return
+        if error.status != HTTPStatus.NOT_FOUND:
+            raise
+        raise CannotAdopt(
+            f"there is no ConfigMap {wanted.name} in the namespace {api.namespace}: create it, or leave out "
+            "--ca-configmap"
+        ) from None
+    if "-----BEGIN CERTIFICATE-----" not in data.get(wanted.key, ""):
+        raise CannotAdopt(
+            f"the ConfigMap {wanted.name} has no PEM certificate under the key {wanted.key} (its keys are: "
+            f"{', '.join(data) or 'none'}): use --ca-configmap NAME/KEY to select the key with the agents' CA"
+        )
 
 
 def _namespace(each: Mapping[str, Any]) -> str:

@@ -8,9 +8,11 @@ import pytest
 import yaml
 
 from raftq_k8s.cli.adopt import changeover, running
-from raftq_k8s.cli.adopt.guard import guard_of
+from raftq_k8s.cli.adopt.agents_ca import CA_ANNOTATION
+from raftq_k8s.cli.adopt.guard import find_container, guard_of
 from raftq_k8s.cli.adopt.patches import merge
 from raftq_k8s.cli.app import run
+from tests.support.agents.http_tls import HttpCertificate
 from tests.support.cli.fake_pods_api import kubeconfig
 from tests.support.cli.fake_shop import FakeShop
 from tests.support.cli.listed_deployments import (
@@ -285,3 +287,96 @@ def test_interruption_says_how_to_go_on(shop, capsys):
     shop.world.after_request = scale_up
     assert run(["adopt", "shop/jobs", "--yes"]) == 4
     assert "raftq adopt shop/jobs --remove" in capsys.readouterr().err
+
+
+@pytest.fixture(scope="module")
+def ca(tmp_path_factory):
+    return HttpCertificate(tmp_path_factory.mktemp("tls")).ca.read_text()
+
+
+def command_of(shop):
+    return find_container(shop.world.deployment, "jobs")["command"]
+
+
+def test_small_role_suffices_to_adopt_and_release_with_hardened_agents(shop, ca, capsys):
+    shop.harden(ca)
+    assert run(["--namespace", "shop", "adopt", "shop/jobs", "--print"]) == 0
+    assert yaml.safe_load(capsys.readouterr().out)["spec"]["template"]["metadata"]["annotations"][CA_ANNOTATION] == ca
+    assert run(["--namespace", "shop", "adopt", "shop/jobs", "--yes", "--stop-signal", " quit"]) == 0
+    assert command_of(shop)[4:8] == ["--server", "https://raftq.shop.svc:7480", "--stop-signal", "SIGQUIT"]
+    assert run(["adopt", "shop/jobs", "--remove", "--yes"]) == 0
+    assert shop.world.deployment["spec"] == deployment()["spec"]
+
+
+def test_account_without_the_small_role_is_told_its_name(shop, capsys):
+    shop.agents = None
+    assert run(["--namespace", "shop", "adopt", "shop/jobs"]) == 1
+    assert "raftq-cli" in capsys.readouterr().err
+
+
+def test_second_run_switches_to_tls_by_a_rollout(shop, ca, capsys):
+    assert run(["adopt", "shop/jobs", "--yes"]) == 0
+    old_pods, generation = {*shop.world.pods}, shop.world.deployment["metadata"]["generation"]
+    shop.harden(ca)
+    assert run(["adopt", "shop/jobs"]) == 2
+    shown = capsys.readouterr().out
+    assert all(value in shown for value in ("https://raftq.shop.svc:7480", "downwardAPI"))
+    assert run(["adopt", "shop/jobs", "--yes", "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["updated"]
+    assert "https://raftq.shop.svc:7480" in command_of(shop)
+    assert (old_pods & {*shop.world.pods}, shop.world.most_programs) == (set(), 1)
+    assert run(["adopt", "shop/jobs", "--json"]) == 0
+    assert json.loads(capsys.readouterr().out) == {
+        "deployment": "shop/jobs",
+        "deleted": [],
+        "updated": False,
+        "notes": [],
+    }
+    assert shop.world.deployment["metadata"]["generation"] == generation + 1
+
+
+def test_chart_gets_the_patch_that_switches_to_tls(shop, ca, capsys):
+    assert run(["adopt", "shop/jobs", "--yes"]) == 0
+    shop.world.deployment["metadata"]["annotations"] = HELM["annotations"]
+    shop.harden(ca)
+    capsys.readouterr()
+    assert run(["adopt", "shop/jobs", "--yes"]) == 1
+    shown = capsys.readouterr().out
+    assert all(value in shown for value in ("Helm", "https://raftq.shop.svc:7480", f"{CA_ANNOTATION}: |"))
+    assert "http://raftq.shop:7480" in command_of(shop)
+
+
+@pytest.mark.parametrize(
+    ("is_hardened", "option", "code", "named"),
+    [
+        (True, "--ca-configmap= Bundle/root.PEM ", 0, "root.PEM"),
+        (True, "--ca-configmap=bundle", 1, "root.PEM"),
+        (True, "--ca-configmap=missing", 1, "missing"),
+        (True, "--ca-configmap=a/b/c", 2, "NAME/KEY"),
+        (False, "--ca-configmap=bundle/root.PEM", 1, "tls.enabled"),
+        (False, "--stop-signal=KILL", 2, "STOPSIGNAL"),
+    ],
+)
+def test_config_map_and_signal_are_checked_first(shop, ca, capsys, is_hardened, option, code, named):
+    shop.config_maps["bundle"] = {"root.PEM": ca}
+    if is_hardened:
+        shop.harden(ca)
+    assert run(["adopt", "shop/jobs", "--print", option]) == code
+    assert named in capsys.readouterr()[bool(code)]
+
+
+def test_wrapper_of_an_outdated_chart_gets_no_stop_signal(shop, capsys):
+    shop.pods[0]["metadata"]["labels"]["app.kubernetes.io/version"] = "0.2.0"
+    assert run(["adopt", "shop/jobs", "--yes", "--stop-signal", "QUIT"]) == 1
+    assert "0.3.0" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("on_outage", "may_watch_pods"), [("keep", False), ("keep", True), ("stop", False)])
+def test_missing_permission_for_keep_is_told(shop, capsys, on_outage, may_watch_pods):
+    assert run(["adopt", "shop/jobs", "--yes"]) == 0
+    command_of(shop)[2:2] = ["--on-outage", on_outage]
+    shop.world.may_watch_pods, shop.pods[0]["spec"]["serviceAccountName"] = may_watch_pods, "agents"
+    capsys.readouterr()
+    assert run(["adopt", "shop/jobs"]) == 0
+    shown = capsys.readouterr().out
+    assert ("--serviceaccount=shop:agents" in shown) == (on_outage == "keep" and not may_watch_pods)

@@ -6,6 +6,7 @@ from pathlib import Path
 import kubernetes_validate
 import pytest
 import yaml
+from msgspec.structs import replace
 
 from raftq_k8s.cli.adopt.guard import (
     RECORD,
@@ -13,6 +14,7 @@ from raftq_k8s.cli.adopt.guard import (
     InvalidRecord,
     Program,
     add_guard,
+    agents_of,
     find_container,
     guard_of,
     guard_patch,
@@ -21,6 +23,7 @@ from raftq_k8s.cli.adopt.guard import (
     remove_guard,
 )
 from raftq_k8s.cli.adopt.patches import merge
+from raftq_k8s.cli.wrapper_options import Option, read_options
 from raftq_k8s.release import VERSION
 from raftq_k8s.run.program_health import parse_health_check
 from tests.support.cli.listed_deployments import LIVENESS, container, deployment
@@ -55,7 +58,7 @@ def guarded(original, program):
 def test_guard_can_be_taken_away_without_a_trace(kind):
     original, program = KINDS[kind]
     changed = guarded(original, program)
-    assert guard_of(changed["spec"]["template"]) == ("--election=jobs", "--server=http://raftq.raftq:7480")
+    assert guard_of(changed["spec"]["template"]) == ("--election=jobs", "--server=raftq.raftq:7480")
     assert remove_guard(changed, read_record(changed)) == original
 
 
@@ -185,8 +188,8 @@ def test_edited_record_is_named():
     ("command", "guard"),
     [
         (["python3", "run", "--", "x"], None),
-        (["raftq", "run", "--election=a", "--server=b", "--", "--server", "c"], ("--election=a", "--server=b")),
-        (["/raftq/raftq", "run", "--server", "http://127.0.0.1:7480", "--", "x"], ("--server=http://127.0.0.1:7480",)),
+        (["raftq", "run", "--election=a", "--server=b", "--", "--server", "c"], ("--election=a", "--server=b:7480")),
+        (["/raftq/raftq", "run", "--server", "http://127.0.0.1:7480", "--", "x"], ("--server=127.0.0.1:7480",)),
     ],
 )
 def test_guard_is_known_by_its_election_and_agents(command, guard):
@@ -198,7 +201,7 @@ def test_guard_is_known_by_its_election_and_agents(command, guard):
     [
         (LIVENESS, "http://localhost:8080/health"),
         ({"httpGet": {"path": "/", "port": 81}}, "http://localhost:81/"),
-        ({"httpGet": {"path": "/", "port": 81, "scheme": "HTTPS"}}, "localhost:81"),
+        ({"httpGet": {"path": "/", "port": 81, "scheme": "HTTPS"}}, "https://localhost:81/"),
         ({"httpGet": {"port": 81, "httpHeaders": [{"name": "Host", "value": "shop"}]}}, "localhost:81"),
         ({"tcpSocket": {"port": "web"}}, "localhost:8080"),
         ({"grpc": {"port": 81, "service": ""}}, "localhost:81"),
@@ -212,3 +215,50 @@ def test_liveness_probe_becomes_a_health_check(probe, target):
     assert health_check(container(livenessProbe=probe, **WEB)) == target
     if target is not None:
         parse_health_check(target)
+
+
+def options_for(found, agents=AGENTS, chosen=()):
+    patch = guard_patch(found, Program("jobs"), agents, chosen)
+    return read_options(find_container(merge(found, patch), "jobs"))
+
+
+def test_time_of_a_pre_stop_hook_is_subtracted_from_the_stop_timeout():
+    found = deployment(container(lifecycle={"preStop": {"sleep": {"seconds": 5}}}))
+    assert ("--stop-timeout", "25") in options_for(found)
+
+
+@pytest.mark.parametrize(
+    ("in_manifest", "chosen", "passed"),
+    [("SIGQUIT", [], ["SIGQUIT"]), ("SIGTERM", [], []), ("SIGKILL", [], []), ("SIGQUIT", ["SIGINT"], ["SIGINT"])],
+)
+def test_stop_signal_of_the_container_is_passed_on(in_manifest, chosen, passed):
+    found = deployment(container(lifecycle={"stopSignal": in_manifest}))
+    options = options_for(found, chosen=[Option("--stop-signal", each) for each in chosen])
+    assert [value for name, value in options if name == "--stop-signal"] == passed
+
+
+def test_outdated_wrapper_gets_no_option_that_it_would_reject():
+    probe = {"httpGet": {"port": 81, "scheme": "HTTPS"}}
+    found = deployment(container(lifecycle={"stopSignal": "SIGQUIT"}, livenessProbe=probe))
+    assert options_for(found, replace(AGENTS, is_outdated=True))[2:] == [("--health-check", "localhost:81")]
+
+
+@pytest.mark.parametrize(
+    ("server", "is_same"),
+    [
+        ("https://raftq.raftq:7480", True),
+        ("https://raftq.raftq.svc:7480/", True),
+        (" HTTPS://Raftq.raftq.svc.cluster.local ", True),
+        ("https://raftq.raftq:7481", False),
+        ("https://raftq.other.svc:7480", False),
+        ("https://raftq.raftq.svc.clusterset.local:7480", False),
+        ("$(SERVER)/x", False),
+    ],
+)
+def test_servers_are_compared_without_scheme_and_service_suffix(server, is_same):
+    assert (agents_of(server) == agents_of(AGENTS.server)) == is_same
+
+
+def test_namespace_named_svc_is_not_taken_for_the_suffix():
+    assert agents_of("http://raftq.svc") != agents_of("http://raftq")
+    assert agents_of("http://raftq.svc") == agents_of("https://raftq.svc.svc")

@@ -2,8 +2,8 @@
 
 import pytest
 
-from raftq_k8s.cli.adopt.guard import Program
-from raftq_k8s.cli.adopt.notes import describe_effects, selects
+from raftq_k8s.cli.adopt.guard import Agents, Program
+from raftq_k8s.cli.adopt.notes import describe_effects, describe_limitations, selects
 from tests.support.cli.listed_deployments import (
     LIVENESS,
     autoscaler,
@@ -106,3 +106,26 @@ def test_nothing_is_told_where_all_is_well(beside):
 )
 def test_selector_may_have_expressions(expression, matches):
     assert selects({"matchExpressions": [expression]}, {"app": "jobs"}) == matches
+
+
+def test_hook_of_unknown_duration_is_named_with_the_option_to_set():
+    _, told = notes(deployment(container(lifecycle={"preStop": {"exec": {"command": ["/drain"]}}})))
+    assert all(value in told for value in ("preStop", "--stop-timeout", "30"))
+
+
+def test_stop_signal_is_not_taken_for_a_hook():
+    assert notes(deployment(container(lifecycle={"stopSignal": "SIGQUIT"}))) == []
+
+
+@pytest.mark.parametrize(
+    ("signal", "agents", "named"),
+    [
+        ("SIGKILL", Agents("http://a", "i"), ["SIGKILL"]),
+        ("SIGQUIT", Agents("http://a", "i", is_outdated=True), ["0.3.0"]),
+        ("SIGQUIT", Agents("https://a", "i"), ["--ca-configmap"]),
+        ("SIGQUIT", Agents("https://a", "i", ca="PEM"), []),
+    ],
+)
+def test_limitation_of_the_wrapper_is_told(signal, agents, named):
+    told = describe_limitations(container(lifecycle={"stopSignal": signal}), agents, {})
+    assert all(value in note for value, note in zip(named, told, strict=True))

@@ -3,14 +3,16 @@
 import re
 
 import pytest
+from msgspec.structs import replace
 
 from raftq_k8s.cli.adopt.changeover import Changeover
 from raftq_k8s.cli.adopt.decision import Surroundings, decide
 from raftq_k8s.cli.adopt.guard import Agents
-from raftq_k8s.cli.adopt.running import GuardRemoved, guard_program
+from raftq_k8s.cli.adopt.running import GuardRemoved, UpdateUndone, guard_program, update_program
+from raftq_k8s.cli.adopt.update import plan_update
 from raftq_k8s.client import Unreachable
 from raftq_k8s.programs.election_status import ElectionList
-from tests.support.cli.deployment_world import DeploymentWorld
+from tests.support.cli.deployment_world import DeploymentWorld, lose
 from tests.support.cli.listed_deployments import deployment
 
 AGENTS = Agents("http://raftq.raftq:7480", "localhost/raftq:0.2.0")
@@ -72,3 +74,49 @@ async def test_refused_pods_are_named():
     world.refusal = "exceeded quota"
     world.program_works = False
     assert (await failure(world)).endswith(": exceeded quota")
+
+
+async def adopted_world(**pod):
+    world = DeploymentWorld(deployment(pod=pod))
+    plan = decide(Surroundings(deployment=world.deployment), AGENTS)
+    await guard_program(Changeover(world, world.deployment, sleep=world.sleep), plan, world.elections, world.sleep)
+    world.settle()
+    return world
+
+
+async def switch_to_tls(world, elections=None, read=None):
+    read = read or world.deployment
+    update = plan_update(read, replace(AGENTS, server="https://raftq.raftq.svc:7480", ca="PEM"))
+    return await update_program(
+        Changeover(world, read, sleep=world.sleep), update, elections or world.elections, world.sleep
+    )
+
+
+async def test_update_is_undone_if_the_new_pods_never_reach_the_agents():
+    world = await adopted_world()
+    before, old_pods = world.deployment["spec"], {*world.pods}
+
+    async def elections():
+        return ElectionList(tuple(each for each in (await world.elections()).elections if each.holder in old_pods))
+
+    with pytest.raises(UpdateUndone):
+        await switch_to_tls(world, elections)
+    assert (world.deployment["spec"], world.most_programs) == (before, 1)
+
+
+async def test_update_waits_for_a_program_that_takes_long_to_stop():
+    world = await adopted_world(terminationGracePeriodSeconds=400)
+    old_pods, world.grace_s = {*world.pods}, 350
+    assert (await switch_to_tls(world)).holder not in old_pods
+
+
+@pytest.mark.parametrize("fault", ["conflict", "before_request", "after_request"])
+async def test_update_is_written_despite_a_conflict_or_a_lost_connection(fault):
+    world = await adopted_world()
+    read = world.deployment
+    if fault == "conflict":
+        read = read | {"metadata": read["metadata"] | {"resourceVersion": "1"}}
+    else:
+        setattr(world, fault, lose({world.requests + 3}))  # the write follows the lists of ReplicaSets and pods
+    await switch_to_tls(world, read=read)
+    assert world.deployment["spec"]["template"]["metadata"]["annotations"] == {"raftq.io/ca": "PEM"}

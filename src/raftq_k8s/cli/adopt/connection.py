@@ -1,0 +1,58 @@
+"""Connects `raftq adopt` to the agents through the kubeconfig, and finds out how the wrapper must connect to them."""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import NamedTuple
+from urllib.parse import urlsplit
+
+import msgspec
+
+from raftq_k8s.cli import client_options
+from raftq_k8s.cli.adopt.agents_ca import ConfigMapKey
+from raftq_k8s.cli.adopt.decision import CannotAdopt
+from raftq_k8s.cli.adopt.guard import Agents
+from raftq_k8s.cli.adopt.surroundings import check_config_map, find_release
+from raftq_k8s.cli.kubeconfig import ClusterOptions
+from raftq_k8s.cli.kubernetes_api import KubernetesApi
+from raftq_k8s.programs.election_status import ElectionList
+
+
+class Connection(NamedTuple):
+    agents: Agents
+    elections: Callable[[], Awaitable[ElectionList]]
+    """Lists the elections in the Deployment's namespace, and possibly others. It raises `ClientError`."""
+
+
+@asynccontextmanager
+async def connect(
+    api: KubernetesApi, options: ClusterOptions, release_name: str | None, config_map: ConfigMapKey | None
+) -> AsyncIterator[Connection]:
+    """Connect to the agents of the Helm release that `options` and `release_name` select.
+
+    The namespace of `api` is that of the Deployment. If `config_map` is given, the wrapper takes the CA certificate
+    from there. Raises `KubernetesError` or `CannotAdopt`.
+    """
+    release = await find_release(api, options.namespace or None, release_name)
+    chosen = msgspec.structs.replace(options, namespace=release.namespace)
+    await asyncio.to_thread(client_options.use_cluster, chosen, release.name)
+    try:
+        remote, agents = client_options.chosen_cluster(), release.agents
+        assert remote is not None
+        if (tls := remote.agent_tls()).enabled:
+            service = urlsplit(agents.service)
+            # Only the name that the agents verify among themselves is certain to be in the certificate.
+            server = f"https://{tls.server_name or f'{service.hostname}.svc'}:{service.port}"
+            agents = msgspec.structs.replace(agents, server=server, ca=config_map.source if config_map else tls.ca)
+        if config_map is not None:
+            if not tls.enabled:
+                raise CannotAdopt(
+                    f"--ca-configmap needs TLS, but not all agents of the Helm release {release.name} serve it: set "
+                    "the Helm value tls.enabled and wait for the rollout, or leave out the option"
+                )
+            await check_config_map(api, config_map)
+        async with client_options.make_client(remote.servers, None) as client:
+            yield Connection(agents, partial(client_options.read_elections, client, api.namespace))
+    finally:
+        await asyncio.to_thread(client_options.leave_cluster)
