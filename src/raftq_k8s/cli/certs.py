@@ -1,4 +1,6 @@
-"""`raftq certs`: creates a certificate authority (CA) for development, and member certificates signed by it.
+"""`raftq certs`: creates a certificate authority (CA) for development, and certificates signed by it.
+
+A certificate is either for mutual TLS between members, or for the HTTP API.
 
 The files have the same names as in a Kubernetes TLS Secret: `tls.crt`, `tls.key` and `ca.crt`. Keys are readable only
 by their owner. Each file is replaced atomically, because a running agent may reload it at any time.
@@ -7,9 +9,10 @@ by their owner. Each file is replaced atomically, because a running agent may re
 import os
 import re
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from shlex import quote
 from typing import Annotated, NamedTuple
 
 import typer
@@ -21,10 +24,17 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from raftq_k8s.cli.client_options import AsJson
 from raftq_k8s.cli.output import Exit, Panel, fail, print_result
+from raftq_k8s.text_input import trim
 
 SHARED = "all-pods"
 """Name of the directory for the wildcard certificate that all pods of a Service share."""
+HTTP_API = "http-api"
+"""Name of the directory for the certificate of the HTTP API."""
 
+_DNS_LABEL = "[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?"
+_DNS_NAME = rf"{_DNS_LABEL}(\.{_DNS_LABEL})*"
+_CLUSTER_DOMAIN = "cluster.local"
+_MEMBER_USAGES = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
 _AUTHORITY_DAYS = 3650
 _MAX_CLOCK_DIFFERENCE = timedelta(minutes=5)
 _OWNER_ONLY, _READABLE = 0o600, 0o644
@@ -44,43 +54,114 @@ class CertificateAuthority(NamedTuple):
 @commands.command(
     rich_help_panel=Panel.FILES,
     epilog="For three members:          [bold]raftq certs pki raftq-0 raftq-1 raftq-2[/]\n\n"
-    "For all pods of a Service:  [bold]raftq certs pki --service raftq-headless --namespace raftq[/]",
+    "For all pods of a Service:  [bold]raftq certs pki --service raftq-headless --namespace raftq[/]\n\n"
+    "For the HTTP API:           [bold]raftq certs pki --http-api raftq --namespace raftq[/]",
 )
 def certs(
     folder: Annotated[Path, typer.Argument(metavar="FOLDER", help="Directory for the CA and the certificates.")],
     members: Annotated[list[str] | None, typer.Argument(metavar="NAME…", help="Names of the members.")] = None,
     service: Annotated[str, typer.Option(metavar="NAME", help="Headless Service of the members.")] = "",
     namespace: Annotated[str, typer.Option(metavar="NAME", help="Kubernetes namespace of the Service.")] = "",
+    http_api: Annotated[
+        str,
+        typer.Option(metavar="NAME", help="Create a certificate for the HTTP API of the agents behind this Service."),
+    ] = "",
+    cluster_domain: Annotated[
+        str, typer.Option(metavar="DOMAIN", help="DNS domain of the Kubernetes cluster, for --http-api.")
+    ] = _CLUSTER_DOMAIN,
+    dns_name: Annotated[
+        list[str] | None, typer.Option(metavar="NAME", help="Additional DNS name for --http-api (repeatable).")
+    ] = None,
     days: Annotated[
-        int, typer.Option(min=1, max=3650, metavar="DAYS", help="Days until the member certificates expire.")
+        int, typer.Option(min=1, max=3650, metavar="DAYS", help="Days until the certificates expire.")
     ] = 365,
     json: AsJson = False,
 ) -> None:
-    """Create a certificate authority (CA) and certificates for mutual TLS between members.
+    """Create a certificate authority (CA), and certificates for the members or the HTTP API.
 
-    To renew the member certificates, run the command again. Running agents load
-    the new files automatically.
+    Member certificates are for mutual TLS between members. With --http-api, the
+    command instead creates the certificate that the agents present to clients.
 
-    Anyone who has [bold]ca.key[/] can issue member certificates. In production, use your
-    own issuer, such as cert-manager.
+    To renew the certificates, run the command again. Running agents load the new
+    files automatically.
+
+    Anyone who has [bold]ca.key[/] can issue certificates. In production, use your own
+    issuer, such as cert-manager.
     """
-    names = _certificate_names(members or [], service, namespace)
+    if http_api:
+        if members or service:
+            raise typer.BadParameter(
+                "cannot be combined with member names or --service; run the command once for each kind of certificate",
+                param_hint="'--http-api'",
+            )
+        _create_for_http_api(folder, http_api, namespace, cluster_domain, dns_name or [], days, json)
+    elif dns_name or cluster_domain != _CLUSTER_DOMAIN:
+        raise typer.BadParameter("--dns-name and --cluster-domain require --http-api")
+    else:
+        _create_for_members(folder, _certificate_names(members or [], service, namespace), days, json)
+
+
+def _create_for_http_api(
+    folder: Path, name: str, namespace: str, domain: str, extra_names: Sequence[str], days: int, as_json: bool
+) -> None:
+    if not namespace:
+        raise typer.BadParameter("--http-api requires --namespace")
+    name, namespace = _parse_name(name, _DNS_LABEL, "--http-api"), _parse_name(namespace, _DNS_LABEL, "--namespace")
+    names = http_api_names(name, namespace, _parse_name(domain, _DNS_NAME, "--cluster-domain"))
+    names += [_parse_name(each, rf"(\*\.)?{_DNS_NAME}", "--dns-name") for each in extra_names]
+    names = list(dict.fromkeys(names))
+    [created] = _issue_all(folder, {HTTP_API: names}, days, [ExtendedKeyUsageOID.SERVER_AUTH])
+    lines = [
+        f" CA         {folder / 'ca.crt'}; keep {folder / 'ca.key'} secret, because it signs certificates",
+        f" HTTP API   {created}/{{tls.crt,tls.key,ca.crt}}, valid for {days} days",
+        "",
+        f" kubectl --namespace {namespace} create secret generic {name}-http-tls --from-file={quote(str(created))}",
+        f" Then set the Helm values tls.enabled=true and tls.secretName={name}-http-tls.",
+    ]
+    result = {"authority": str(folder / "ca.crt"), "http_api": str(created), "names": names, "days": days}
+    print_result(as_json, result, "\n".join(lines))
+
+
+def http_api_names(name: str, namespace: str, domain: str = _CLUSTER_DOMAIN) -> list[str]:
+    """Return the DNS names under which clients reach the HTTP API of the Helm release whose Service is `name`."""
+    zones = (f".{namespace}.svc", f".{namespace}.svc.{domain}")
+    services = (name, f"{name}-leader", f"{name}-leader-direct", f"{name}-followers")
+    of_services = [service + zone for service in services for zone in ("", f".{namespace}", *zones)]
+    return [*of_services, *(f"*.{name}-headless{zone}" for zone in zones), "localhost"]
+
+
+def _parse_name(text: str, pattern: str, option: str) -> str:
+    name = trim(text).lower().removesuffix(".")
+    if not re.fullmatch(pattern, name):
+        letters = "letters, digits and hyphens" if pattern == _DNS_LABEL else "letters, digits, hyphens and dots"
+        raise typer.BadParameter(f"{text!r} is not a valid name: use only {letters}", param_hint=f"'{option}'")
+    return name
+
+
+def _issue_all(
+    folder: Path, names: Mapping[str, Sequence[str]], days: int, usages: Sequence[x509.ObjectIdentifier]
+) -> list[Path]:
+    """Issue a certificate for each entry of `names`, and return their directories. Exit with a message on failure."""
     try:
         folder.mkdir(parents=True, exist_ok=True)
         authority = load_or_create_authority(folder)
-        created = [issue_certificate(authority, folder / name, dns_names, days) for name, dns_names in names.items()]
+        return [issue_certificate(authority, folder / name, each, days, usages) for name, each in names.items()]
     except CertificateError as error:
         raise typer.Exit(fail(str(error), Exit.FAILURE)) from None
     except OSError as error:
         raise typer.Exit(
             fail(f"cannot create the certificates: {error.filename}: {error.strerror}", Exit.FAILURE)
         ) from None
+
+
+def _create_for_members(folder: Path, names: Mapping[str, Sequence[str]], days: int, as_json: bool) -> None:
+    created = _issue_all(folder, names, days, _MEMBER_USAGES)
     lines = [f" CA         {folder / 'ca.crt'}; keep {folder / 'ca.key'} secret, because it signs member certificates"]
     lines += [f" member     {each}/{{tls.crt,tls.key,ca.crt}}, valid for {days} days" for each in created]
     first = created[0]
     lines += ["", f" raftq agent --tls-cert {first}/tls.crt --tls-key {first}/tls.key --tls-ca {first}/ca.crt …"]
     result = {"authority": str(folder / "ca.crt"), "members": list(map(str, created)), "days": days}
-    print_result(json, result, "\n".join(lines))
+    print_result(as_json, result, "\n".join(lines))
 
 
 def _certificate_names(members: Sequence[str], service: str, namespace: str) -> dict[str, list[str]]:
@@ -125,11 +206,16 @@ def load_or_create_authority(folder: Path) -> CertificateAuthority:
     return CertificateAuthority(read, found)
 
 
-def issue_certificate(authority: CertificateAuthority, folder: Path, dns_names: Sequence[str], days: float) -> Path:
+def issue_certificate(
+    authority: CertificateAuthority,
+    folder: Path,
+    dns_names: Sequence[str],
+    days: float,
+    usages: Sequence[x509.ObjectIdentifier] = _MEMBER_USAGES,
+) -> Path:
     """Issue a certificate for `dns_names`, write `tls.crt`, `tls.key` and `ca.crt` to `folder`, and return `folder`."""
     key = ec.generate_private_key(ec.SECP256R1())
     builder = _builder(dns_names[0], authority.certificate.subject, key, timedelta(days=days))
-    usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     certificate = (
         builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)

@@ -1,12 +1,14 @@
 """Agents accept the certificates of `raftq certs`."""
 
 import json
+import ssl
 import stat
 
 import pytest
 
 from raftq_k8s.cli.app import run
 from raftq_k8s.raft.types import MemberId
+from raftq_k8s.tls_files import handshake_in_memory
 from raftq_k8s.transport.authentication import PeerTls, ServiceZone, TlsFiles
 
 
@@ -65,3 +67,37 @@ def test_damaged_authority_is_not_replaced(tmp_path, capsys):
     assert run(["certs", str(tmp_path), "raftq-1"]) == 1
     assert "ca.key" in capsys.readouterr().err
     assert (tmp_path / "ca.key").read_text() == "no key"
+
+
+def test_http_certificate_passes_strict_verification_for_all_names_of_the_helm_release(tmp_path):
+    options = ["--http-api", " Shop-Raftq", "--namespace", "here", "--cluster-domain", "corp.example."]
+    assert run(["certs", str(tmp_path), *options, "--dns-name", "raftq.example.com"]) == 0
+    folder = tmp_path / "http-api"
+    assert sorted(each.name for each in folder.iterdir()) == ["ca.crt", "tls.crt", "tls.key"]
+    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    server.load_cert_chain(folder / "tls.crt", folder / "tls.key")
+    client = ssl.create_default_context(cafile=folder / "ca.crt")
+    client.verify_flags |= ssl.VERIFY_X509_STRICT
+    zones = ("", ".here", ".here.svc", ".here.svc.corp.example")
+    names = [f"shop-raftq{kind}{zone}" for kind in ("", "-leader", "-leader-direct", "-followers") for zone in zones]
+    names += [f"shop-raftq-2.shop-raftq-headless{zone}" for zone in zones[2:]]
+    for name in (*names, "localhost", "raftq.example.com"):
+        assert handshake_in_memory(server, client, name)[1].getpeercert()
+    with pytest.raises(ssl.SSLCertVerificationError):
+        handshake_in_memory(server, client, "shop-raftq.there.svc")
+
+
+@pytest.mark.parametrize(
+    ("options", "named"),
+    [
+        (["--http-api", "raftq"], "--namespace"),
+        (["--http-api", "raftq.here", "--namespace", "here"], "'raftq.here'"),
+        (["--http-api", "raftq", "--namespace", "here", "--dns-name", "https://a"], "'https://a'"),
+        (["--http-api", "raftq", "--namespace", "here", "raftq-0"], "member names"),
+        (["raftq-0", "--dns-name", "a"], "--http-api"),
+    ],
+)
+def test_invalid_options_for_the_http_certificate_create_nothing(tmp_path, capsys, options, named):
+    assert run(["certs", str(tmp_path), *options]) == 2
+    assert named in capsys.readouterr().err
+    assert list(tmp_path.iterdir()) == []
