@@ -10,11 +10,12 @@ import msgspec
 from aiohttp.abc import AbstractResolver
 
 from raftq_k8s.client import http, models, retries
-from raftq_k8s.client.errors import ProblemDetails, RequestRejected, Unavailable, Unreachable
+from raftq_k8s.client.errors import ProblemDetails, RequestOutcomeUnknown, RequestRejected, Unavailable, Unreachable
 from raftq_k8s.client.http import HttpRequest, HttpResponse, HttpTransport, key_path
 from raftq_k8s.client.models import Change, Value, decode, decode_field
 from raftq_k8s.client.retries import RetryingTransport, RetrySafety, resuming_events
 from raftq_k8s.client.sessions import WriteMethods, WriteSession, revision_of
+from raftq_k8s.client.tls import ServerTrust
 from raftq_k8s.client.uploads import upload
 from raftq_k8s.leader_services.status import ServiceList
 from raftq_k8s.leases.status import LeaseList
@@ -22,6 +23,7 @@ from raftq_k8s.node.status import Failover
 from raftq_k8s.programs.election_status import ElectionList
 from raftq_k8s.renamed import keep_earlier_names
 from raftq_k8s.state.json_text import encode_value
+from raftq_k8s.text_input import trim
 
 Consistency: TypeAlias = Literal["linearizable", "lease", "local"]
 """Consistency of a read.
@@ -65,23 +67,35 @@ class Client(WriteMethods):
         token: str | Path | None = None,
         timeout_s: float = 10.0,
         resolver: AbstractResolver | None = None,
+        ca_file: str | Path | None = None,
+        ca_pem: str | None = None,
+        server_name: str | None = None,
     ) -> None:
         """Create a client for `servers`, which are tried in the given order.
 
-        Each server is the `http://HOST:PORT` address of a member or of the members' Service.
+        Each server is the `http://HOST:PORT` or `https://HOST:PORT` address of a member or of the members' Service.
 
         `token` is the bearer token, or the `Path` of a file that contains it. `resolver` finds the addresses of the
-        servers, by default from DNS. Raises `ValueError` for an invalid address or token.
+        servers, by default from DNS.
+
+        With https, certificates must be signed by a CA in the file `ca_file`, which is reloaded when it changes, or in
+        the text `ca_pem`. By default, the system's CAs are trusted. A certificate must contain `server_name`, which
+        defaults to the host name in `servers`. The same applies at the members' addresses that the client learns from
+        responses, where it never uses plain HTTP.
+
+        Raises `ValueError` for an invalid address, token or CA.
         """
         self._endpoints = http.Endpoints(servers)
         self._token = http.BearerToken(token)
+        self._trust = ServerTrust([*self._endpoints], ca_file=ca_file, ca_pem=ca_pem, server_name=server_name)
         self._timeout_s = timeout_s
         self._resolver = resolver
         self._opened: RetryingTransport | None = None
         self._highest_term = 0
 
     async def __aenter__(self) -> "Client":
-        self._opened = RetryingTransport(HttpTransport(self._token, self._resolver), self._endpoints, self._timeout_s)
+        transport = HttpTransport(self._token, self._resolver, self._trust)
+        self._opened = RetryingTransport(transport, self._endpoints, self._timeout_s)
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -121,6 +135,23 @@ class Client(WriteMethods):
         """
         safety = RetrySafety.READ_ONLY if request.method == "GET" else RetrySafety.NOT_IDEMPOTENT
         return await (self._call(request, safety) if server is None else self._call_one(server, request, safety))
+
+    async def send_once(self, request: HttpRequest, server: str) -> HttpResponse:
+        """Send a request to `server` without retries, and return the response, whatever its status.
+
+        `server` is a URL or a member's `HOST:PORT`. Raises `Unreachable` if the request was not sent or a GET request
+        got no response, and `RequestOutcomeUnknown` if another request got no response.
+        """
+        try:
+            return await self._transport.http.send(self._url_of(server), request, self._timeout_s)
+        except ValueError as error:
+            raise Unreachable(str(error)) from error
+        except http.RequestNotSent as error:
+            raise error.as_unreachable() from error
+        except http.NoResponse as error:
+            if request.method != "GET":
+                raise RequestOutcomeUnknown(str(error)) from error
+            raise Unreachable(str(error), response_timed_out=error.timed_out) from error
 
     async def replace(self, document: Any, *, if_revision: int | None = None) -> int:
         """Replace the whole document, and return the new revision.
@@ -224,12 +255,11 @@ class Client(WriteMethods):
     async def _ask_leader(self, path: str) -> bytes:
         """Send a GET request, preferably to the leader, and return the response body.
 
-        Another server is used if the leader is unknown or unreachable. If the first server's URL is HTTPS, the leader's
-        address is not taken from that server's status, because it is a plain HTTP address.
+        Another server is used if the leader is unknown or unreachable.
         """
         leader = (await self.status()).leader_http
-        if leader is not None and self._endpoints.first.startswith("http:"):
-            self._endpoints.leader = f"http://{leader}"
+        if leader is not None:
+            self._endpoints.leader = f"{self._trust.scheme}://{leader}"
         return (await self._call(HttpRequest("GET", path), RetrySafety.READ_ONLY, only_leader=True)).body
 
     async def remove_member(self, member: str, *, incarnation: str | None = None) -> None:
@@ -270,9 +300,16 @@ class Client(WriteMethods):
         """Return the status of the Kubernetes Leases that raftq monitors for crashed holders."""
         return decode(await self._ask_leader("/v1/leases"), LeaseList)
 
-    async def elections(self) -> ElectionList:
-        """Return the singleton elections, each with its current holder and its waiting candidates."""
-        return decode(await self._ask_leader("/v1/elections"), ElectionList)
+    async def elections(self, *, service_account_token: str | None = None) -> ElectionList:
+        """Return the singleton elections, each with its current holder and its waiting candidates.
+
+        If reads require a token, a Kubernetes service account token with the audience `raftq` can take the place of
+        the API token. The result then contains only the elections of that account's namespace.
+        """
+        # Such a token may not read the status, so the client finds the leader by following a redirect.
+        headers = {} if service_account_token is None else {http.SERVICE_ACCOUNT_HEADER: trim(service_account_token)}
+        request = HttpRequest("GET", "/v1/elections", headers=headers)
+        return decode((await self._call(request, RetrySafety.READ_ONLY, only_leader=True)).body, ElectionList)
 
     async def move_election(self, name: str, to: str | None = None, *, namespace: str | None = None) -> str:
         """Move the singleton `name` to the pod `to`, or by default to the next standby. Return the new pod's name."""
@@ -333,7 +370,7 @@ class Client(WriteMethods):
                     case _:
                         raise Unreachable(f"cannot download a snapshot: {server} responded with status {head.status}")
         except http.RequestNotSent as error:
-            raise Unreachable(str(error)) from error
+            raise error.as_unreachable() from error
         except http.NoResponse as error:
             raise Unreachable(str(error), response_timed_out=error.timed_out) from error
 
@@ -362,8 +399,12 @@ class Client(WriteMethods):
         await self._call_one(self._endpoints.first, request, RetrySafety.NOT_IDEMPOTENT)
 
     async def _call_one(self, server: str, request: HttpRequest, safety: RetrySafety) -> HttpResponse:
-        transport = RetryingTransport(self._transport.http, http.Endpoints(server), self._timeout_s)
+        transport = RetryingTransport(self._transport.http, http.Endpoints(self._url_of(server)), self._timeout_s)
         return await transport.call(request, safety)
+
+    def _url_of(self, server: str) -> str:
+        """Return the URL of `server`. A member's `HOST:PORT` gets the scheme that this client uses."""
+        return http.normalize_endpoint(server, self._trust.scheme)
 
     async def _read(self, path: str, **query: str) -> HttpResponse:
         return await self._call(HttpRequest("GET", path, query), RetrySafety.READ_ONLY)

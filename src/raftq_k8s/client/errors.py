@@ -40,10 +40,12 @@ class ClientError(Exception):
 class Unreachable(ClientError):
     """The client could not reach a suitable server before the timeout. Nothing was changed."""
 
-    def __init__(self, *args: object, response_timed_out: bool = False) -> None:
+    def __init__(self, *args: object, response_timed_out: bool = False, tls_failed: bool = False) -> None:
         super().__init__(*args)
         self.response_timed_out = response_timed_out
         """Whether the wait for a response timed out, as opposed to a failed or broken connection."""
+        self.tls_failed = tls_failed
+        """Whether the TLS handshake failed, for example because the server's certificate is not trusted."""
 
 
 class TokenUnreadable(ClientError):

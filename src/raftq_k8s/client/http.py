@@ -8,23 +8,27 @@ therefore turns broken connections into exceptions that aiohttp does not recogni
 import asyncio
 import errno
 import os
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
+import ssl
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, cast
 from urllib.parse import quote, urlsplit
 
 import aiohttp
 from aiohttp.abc import AbstractResolver
 from yarl import URL
 
-from raftq_k8s.client.errors import TokenUnreadable
+from raftq_k8s.client.errors import TokenUnreadable, Unreachable
+from raftq_k8s.client.tls import HANDSHAKE_FAILED, ServerTrust, describe_certificate_error
 from raftq_k8s.reloading_file import ReloadingFile, UnusableFile
 from raftq_k8s.text_input import read_text, trim
 from raftq_k8s.uvloop_workaround import create_client_socket
 
 DEFAULT_ENDPOINT = "http://127.0.0.1:7480"
 DATA_PATH = "/v1/data"
+SERVICE_ACCOUNT_HEADER = "Raftq-Service-Account-Token"
+"""Header for a service account token. The proxy of the Kubernetes API server removes `Authorization`."""
 
 _DEFAULT_PORT = 7480
 _CONNECT_TIMEOUT_S = 2.0
@@ -38,6 +42,9 @@ _MAX_LINE_BYTES = 4 << 20
 
 class RequestNotSent(Exception):
     """No connection could be established, so the request was not sent."""
+
+    def as_unreachable(self) -> Unreachable:
+        return Unreachable(str(self), tls_failed=isinstance(self.__cause__, aiohttp.ClientSSLError))
 
 
 class NoResponse(Exception):
@@ -102,9 +109,15 @@ def _is_token(text: str) -> bool:
 class HttpTransport:
     """A pool of HTTP connections to any number of servers. Create it in the event loop that will use it."""
 
-    def __init__(self, token: BearerToken | None = None, resolver: AbstractResolver | None = None) -> None:
+    def __init__(
+        self,
+        token: BearerToken | None = None,
+        resolver: AbstractResolver | None = None,
+        trust: ServerTrust | None = None,
+    ) -> None:
         """Create the connection pool. `resolver` finds the addresses of servers, by default from DNS."""
         self._token = token or BearerToken(None)
+        self._trust = trust or ServerTrust()
         self._http = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(
                 keepalive_timeout=_KEEP_ALIVE_S, limit=0, resolver=resolver, socket_factory=create_client_socket
@@ -158,12 +171,15 @@ class HttpTransport:
         """
         url = URL(server + request.path, encoded=True)
         content_type = {} if request.body is None else {"Content-Type": "application/json"}
+        is_tls = url.scheme == "https"
         sending = self._http.request(
             request.method,
             url.update_query(request.query) if request.query else url,
             data=request.body,
             headers={**content_type, **request.headers, **self._token.headers()},
             allow_redirects=False,
+            ssl=self._trust.context() if is_tls else True,
+            server_hostname=self._trust.name_of(server) if is_tls else None,
             timeout=aiohttp.ClientTimeout(None, _CONNECT_TIMEOUT_S, idle_timeout_s, sock_connect=_CONNECT_TIMEOUT_S),
         )
         try:
@@ -181,6 +197,10 @@ async def _send_at_most_once(
     server = str(request.url.origin())
     try:
         return await handler(request)
+    except aiohttp.ClientConnectorCertificateError as error:
+        cause = cast("ssl.SSLCertVerificationError", error.certificate_error)
+        reason = describe_certificate_error(cause, request.server_hostname)
+        raise RequestNotSent(f"{server}: {reason}") from error
     except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
         raise RequestNotSent(describe_error(server, error)) from error
     except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as error:
@@ -202,7 +222,7 @@ def describe_error(server: str, error: BaseException) -> str:
         case aiohttp.ClientConnectorCertificateError():
             return f"{server}: untrusted certificate: {error.certificate_error}"
         case aiohttp.ClientConnectorSSLError():  # its errno is an error number of the TLS library
-            return f"{server}: the TLS handshake failed; if the server does not use TLS, connect with http://"
+            return f"{server}: {HANDSHAKE_FAILED}"
         case OSError(errno=int() as number) if number in errno.errorcode:
             return f"{server}: {os.strerror(number).lower()}"
         case aiohttp.ServerDisconnectedError() | aiohttp.ClientConnectorError(errno=None):  # the latter during TLS
@@ -280,6 +300,9 @@ class Endpoints:
     def __len__(self) -> int:
         return len(self._servers)
 
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._servers)
+
     def __contains__(self, server: str) -> bool:
         return server in self._servers
 
@@ -299,19 +322,19 @@ class Endpoints:
             self._turn += 1
 
 
-def normalize_endpoint(server: str) -> str:
+def normalize_endpoint(server: str, default_scheme: str = "http") -> str:
     """Return the full URL of a server. Raises `ValueError` for an invalid address.
 
-    An address without a scheme gets `http://`. If it also has no port, it gets port 7480.
+    An address without a scheme gets `default_scheme`. If it also has no port, it gets port 7480.
     """
     scheme, separator, rest = trim(server).partition("://")
     if not separator:
         has_port = ":" in scheme.rpartition("]")[2]  # the colons of an IPv6 address are in square brackets
-        scheme, rest = "http", scheme if has_port or not scheme else f"{scheme}:{_DEFAULT_PORT}"
+        scheme, rest = default_scheme, scheme if has_port or not scheme else f"{scheme}:{_DEFAULT_PORT}"
     scheme = scheme.lower()
     address = f"{scheme}://{rest.rstrip('/')}"
     if scheme not in ("http", "https") or any(letter <= " " for letter in rest) or not _has_host(address):
-        raise ValueError(f"invalid server address {server!r}: expected http://HOST:PORT")
+        raise ValueError(f"invalid server address {server!r}: expected http://HOST:PORT or https://HOST:PORT")
     return address
 
 

@@ -111,6 +111,7 @@ _ERRORS_BY_TYPE: dict[str, type[RequestRejected]] = {
     "precondition-failed": errors.PreconditionFailed,
     "not-an-object": errors.NotAnObject,
     "compacted": errors.Compacted,
+    "tls-required": RequestRejected,  # its status is 403, but no token would help
 }
 _ERRORS_BY_STATUS: dict[int, type[RequestRejected]] = {
     401: errors.Unauthorized,
@@ -126,7 +127,7 @@ def classify(response: HttpResponse) -> AttemptOutcome:
         return Succeeded(response)
     if response.status in (307, 308) and "location" in response.headers:
         return _classify_redirect(response)
-    problem = _parse_problem(response)
+    problem = parse_problem(response)
     message = f"{response.server}: {problem.detail or problem.title}"
     if problem.outcome == "unknown" or (response.status >= 500 and not problem.kind):
         return PossiblyExecuted(message)
@@ -138,7 +139,7 @@ def classify(response: HttpResponse) -> AttemptOutcome:
     return Rejected(kind(message, problem))
 
 
-def _parse_problem(response: HttpResponse) -> errors.ProblemDetails:
+def parse_problem(response: HttpResponse) -> errors.ProblemDetails:
     try:
         problem = msgspec.json.decode(response.body, type=errors.ProblemDetails)
     except (msgspec.DecodeError, UnicodeDecodeError):
@@ -283,13 +284,13 @@ class RetryingTransport:
         try:
             return classify(await self.http.send(server, request, timeout_s))
         except RequestNotSent as error:
-            hint = ""
-            if server == self.endpoints.leader and server not in self.endpoints:
-                hint = (
-                    "; this is the leader's own address. If you cannot reach that address from this machine, "
+            unreachable = error.as_unreachable()
+            if server == self.endpoints.leader and server not in self.endpoints and not unreachable.tls_failed:
+                unreachable = Unreachable(
+                    f"{error}; this is the leader's own address. If you cannot reach that address from this machine, "
                     "connect through the leader's Service instead"
                 )
-            return NotExecuted(Unreachable(f"{error}{hint}"))
+            return NotExecuted(unreachable)
         except NoResponse as error:
             return PossiblyExecuted(str(error), error.timed_out)
 
@@ -320,7 +321,7 @@ async def resuming_events(
                             yield event
                         last_id = batch_id or last_id
             except RequestNotSent as error:
-                outcome = NotExecuted(Unreachable(str(error)))
+                outcome = NotExecuted(error.as_unreachable())
             except NoResponse as error:
                 outcome = PossiblyExecuted(str(error), error.timed_out)
             except _StreamUnavailable as error:

@@ -1,6 +1,7 @@
 """HTTP server on loopback that follows a script: one step for each request. It records the requests."""
 
 import asyncio
+import ssl
 from collections.abc import AsyncGenerator, Callable
 from typing import NamedTuple, TypeVar
 
@@ -54,7 +55,8 @@ def problem(status: int, kind: str, **members: object) -> Reply:
 class ScriptedServer:
     """Repeats the last step of the script for all further requests."""
 
-    def __init__(self, *script: Step) -> None:
+    def __init__(self, *script: Step, tls: ssl.SSLContext | None = None) -> None:
+        self._tls = tls
         self.script = list(script)
         self.received: list[ReceivedRequest] = []
         self.request_received = asyncio.Event()
@@ -62,7 +64,7 @@ class ScriptedServer:
         self._handlers: set[asyncio.Task[None]] = set()
 
     async def __aenter__(self) -> "ScriptedServer":
-        self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
+        self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0, ssl=self._tls)
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -74,8 +76,12 @@ class ScriptedServer:
 
     @property
     def url(self) -> str:
+        return f"{'https' if self._tls else 'http'}://127.0.0.1:{self.port}"
+
+    @property
+    def port(self) -> int:
         assert self._server is not None
-        return f"http://127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
+        return self._server.sockets[0].getsockname()[1]
 
     @property
     def requests(self) -> list[str]:
