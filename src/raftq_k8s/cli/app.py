@@ -48,10 +48,11 @@ _COMMANDS = {
 _WITHOUT_CLUSTER = ("agent", "run", "demo", "storage", "certs", "simulate", "version")
 """Commands that never connect to a cluster. Passing `--context` or another kubeconfig option to them is an error."""
 
-_FIND_AGENTS_THEMSELVES = ("raftq services create", "raftq adopt")
-"""Commands that open their own connection to the Kubernetes API. The CLI does not look up the agents for them.
+_FIND_AGENTS_THEMSELVES = ("raftq services create", "raftq adopt", "raftq bench")
+"""Commands for which the CLI does not look up the agents and their token through the Kubernetes API.
 
-`raftq services create` needs no agent. `raftq adopt` may use agents in any namespace.
+`raftq services create` needs no agent. `raftq adopt` may use agents in any namespace. `raftq bench` connects directly
+to its `--server`, because it would otherwise measure the API server.
 """
 
 _WITHOUT_PODS = "doctor"
@@ -169,7 +170,7 @@ _CLUSTER_OPTIONS = (
     *("--cluster", "--user", "--as", "--as-group"),
 )
 """The global options that select a cluster from the kubeconfig. Each of them takes a value."""
-_CLIENT_OPTIONS = ("--server", "--token-file", "--json")
+_CLIENT_OPTIONS = ("--server", "--token-file", "--ca-file", "--json")
 """Common options of the commands that connect to a running cluster (see `client_options.py`)."""
 _PANEL = "Options for connecting through your kubeconfig"
 

@@ -10,10 +10,12 @@ import asyncio
 import json as json_text
 import os
 import socket
+import ssl
 import sys
 import time
 from collections.abc import Iterator, Sequence
 from itertools import cycle
+from pathlib import Path
 from typing import Annotated, Literal, NamedTuple, get_args
 from urllib.parse import urlsplit
 
@@ -23,10 +25,12 @@ from rich.console import Group
 from rich.table import Table
 from rich.text import Text
 
-from raftq_k8s.cli.client_options import AsJson, TokenFile
+from raftq_k8s.cli.client_options import AsJson, CaFile, TokenFile, find_access, find_token
 from raftq_k8s.cli.output import Exit, Panel, fail, print_result
 from raftq_k8s.cli.repository_tools import run_tool
-from raftq_k8s.text_input import read_text, trim
+from raftq_k8s.client import TokenUnreadable
+from raftq_k8s.client.http import BearerToken
+from raftq_k8s.client.tls import HANDSHAKE_FAILED, ServerTrust, describe_certificate_error
 
 Workload = Literal["puts", "gets"]
 
@@ -53,6 +57,9 @@ class Server(NamedTuple):
     host: str
     port: int
     authorization: str = ""
+    tls: ssl.SSLContext | None = None
+    tls_name: str | None = None
+    """The name that the server's certificate must contain."""
 
 
 class Request(NamedTuple):
@@ -92,6 +99,7 @@ def bench(
         str, typer.Option(metavar="URL", help="URL of the agent to measure, preferably the leader. Required.")
     ] = "",
     token_file: TokenFile = None,
+    ca_file: CaFile = None,
     json: AsJson = False,
     rounds: Annotated[int, typer.Option(hidden=True, min=1, max=1000)] = 20,
     beside: Annotated[str, typer.Option(hidden=True)] = "all",
@@ -116,10 +124,10 @@ def bench(
         raise typer.BadParameter(f"{unknown[0]!r} is not one of puts, gets")
     counts = _client_counts(clients)
     try:
-        token = trim(read_text(token_file)) if token_file is not None else ""
-    except (OSError, ValueError) as error:
+        authorization = BearerToken(find_token(token_file)).headers().get("Authorization", "")
+    except (TokenUnreadable, ValueError) as error:
         raise typer.BadParameter(str(error), param_hint="'--token-file'") from error
-    raise typer.Exit(_run(_server(server, token), wanted, counts, seconds, json))
+    raise typer.Exit(_run(_server(server, authorization, ca_file), wanted, counts, seconds, json))
 
 
 def _run_benchmarks(
@@ -147,16 +155,21 @@ def _client_counts(text: str) -> tuple[int, ...]:
     return counts
 
 
-def _server(url: str, token: str) -> Server:
+def _server(url: str, authorization: str, ca_file: Path | None) -> Server:
     try:
         parts = urlsplit(url)
         host, port = parts.hostname, parts.port or DEFAULT_PORT
         (host or "").encode("idna")
     except ValueError:
         host, port = None, 0
-    if not host or parts.scheme != "http" or parts.path not in ("", "/"):
-        raise typer.BadParameter(f"{url!r} must have the form http://HOST:PORT", param_hint="'--server'")
-    return Server(host, port, f"Bearer {token}" if token else "")
+    if not host or parts.scheme not in ("http", "https") or parts.path not in ("", "/"):
+        message = f"{url!r} must have the form http://HOST:PORT or https://HOST:PORT"
+        raise typer.BadParameter(message, param_hint="'--server'")
+    if parts.scheme == "http":
+        return Server(host, port, authorization)
+    access = find_access([url], ca_file)
+    trust = ServerTrust(**access._asdict())
+    return Server(host, port, authorization, trust.context(), trust.name_of(access.servers[0]))
 
 
 def _run(server: Server, workloads: Sequence[str], clients: Sequence[int], seconds: float, as_json: bool) -> int:
@@ -212,6 +225,8 @@ async def fill(server: Server, requests: Sequence[Request]) -> None:
     result = await load(server, iter(requests), _FILL_CLIENTS, _FILL_TIMEOUT_S)
     if result.failed:
         hint = "check that this is an agent's HTTP port, 7480 by default"
+        if server.tls is None:
+            hint += ", and use https:// if the agent requires TLS"
         if not server.authorization:
             hint = f"if the agent requires an API token, pass --token-file FILE; also {hint}"
         raise LoadFailed(
@@ -231,10 +246,12 @@ async def load(server: Server, requests: Iterator[Request], clients: int, second
     connections = [_Connection(encoded, began + seconds) for _ in range(clients)]
     try:
         for connection in connections:
-            await loop.create_connection(lambda each=connection: each, server.host, server.port)  # type: ignore[misc]
+            await loop.create_connection(
+                lambda each=connection: each, server.host, server.port, ssl=server.tls, server_hostname=server.tls_name
+            )
         await asyncio.gather(*(connection.ended for connection in connections))
     except OSError as error:
-        raise ServerUnreachable(f"cannot connect to {server.host}:{server.port}: {_reason(error)}") from error
+        raise ServerUnreachable(f"cannot connect to {server.host}:{server.port}: {_reason(error, server)}") from error
     passed_s = time.perf_counter() - began
     took_s = sorted(each for connection in connections for each in connection.took_s)
     return Load(
@@ -245,8 +262,12 @@ async def load(server: Server, requests: Iterator[Request], clients: int, second
     )
 
 
-def _reason(error: OSError) -> str:
-    """Return the message of the operating system or DNS resolver for `error`. Leave out the text that asyncio adds."""
+def _reason(error: OSError, server: Server) -> str:
+    """Return why the connection to `server` failed. Leave out the text that asyncio adds."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return describe_certificate_error(error, server.tls_name)
+    if isinstance(error, ssl.SSLError):
+        return HANDSHAKE_FAILED
     if isinstance(error, socket.gaierror) or not error.errno:
         return error.strerror or str(error)
     return os.strerror(error.errno)

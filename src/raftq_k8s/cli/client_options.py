@@ -9,13 +9,14 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
-from urllib.parse import urlsplit
 
 import typer
 
+from raftq_k8s.cli.agent_access import AgentAccess, LocalTls, choose_access, find_local_tls
 from raftq_k8s.cli.output import Exit, broken_pipe_exit_code, discard_output, fail, fail_to_print
 from raftq_k8s.client import Client, ClientError, RequestRejected, errors
-from raftq_k8s.client.http import DEFAULT_ENDPOINT, BearerToken, HttpTransport, normalize_endpoint
+from raftq_k8s.client.http import DEFAULT_ENDPOINT
+from raftq_k8s.client.tls import ServerTrust
 from raftq_k8s.run.agent_address import SET_TOKEN, current_token
 from raftq_k8s.text_input import trim
 
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
     from raftq_k8s.cli.kubeconfig import ClusterOptions
     from raftq_k8s.cli.remote_cluster import RemoteCluster
     from raftq_k8s.cli.stuck_release.diagnosis import Diagnosis
+    from raftq_k8s.programs.election_status import ElectionList
 
 
 def _parse_path(text: str) -> Path | None:
@@ -35,6 +37,9 @@ CALL_TIMEOUT_S = 9.0
 
 An agent waits up to 5 s for a leader. This timeout is longer, so that the user sees the agent's error message.
 """
+
+_TOKEN_FILE_VARIABLES = ["RAFTQ_ADMIN_TOKEN_FILE", "RAFTQ_TOKEN_FILE"]
+"""The variables that name the token file, in order of precedence. In an agent's pod, they are the agent's settings."""
 
 Servers: TypeAlias = Annotated[
     list[str] | None,
@@ -51,12 +56,26 @@ TokenFile: TypeAlias = Annotated[
     typer.Option(
         "--token-file",
         metavar="FILE",
-        envvar="RAFTQ_TOKEN_FILE",
+        envvar=_TOKEN_FILE_VARIABLES,
         parser=_parse_path,
-        help="File that contains the API token.",
+        help="File that contains the API token or the admin token.",
+    ),
+]
+CaFile: TypeAlias = Annotated[
+    Path | None,
+    typer.Option(
+        "--ca-file",
+        metavar="FILE",
+        envvar="RAFTQ_CA_FILE",
+        parser=_parse_path,
+        help="File with the CA certificate that verifies https servers (default: the system's CAs).",
     ),
 ]
 AsJson: TypeAlias = Annotated[bool, typer.Option("--json", help="Print the output as JSON.")]
+
+
+class ServiceAccountRefused(errors.Unauthorized):
+    """The user has no API token, and a service account token could not be created or was rejected."""
 
 
 _remote: "RemoteCluster | None" = None
@@ -73,9 +92,13 @@ def use_cluster(options: "ClusterOptions", release: str | None, *, needs_pods: b
 
     _remote = RemoteCluster(options, release, needs_pods=needs_pods)
     os.environ["RAFTQ_SERVER"] = " ".join(_remote.servers)
-    if token := _remote.find_token():  # the token in the environment may belong to another cluster
+    # The CA and the token in the environment may belong to another cluster.
+    if _remote.has_ca:
+        os.environ.pop("RAFTQ_CA_FILE", None)
+    if token := _remote.find_token():
         os.environ["RAFTQ_TOKEN"] = token
-        os.environ.pop("RAFTQ_TOKEN_FILE", None)
+        for variable in _TOKEN_FILE_VARIABLES:
+            os.environ.pop(variable, None)
 
 
 def leave_cluster() -> None:
@@ -112,42 +135,120 @@ def find_token(token_file: Path | None) -> Path | str | None:
     return token_file or current_token(os.environ.get("RAFTQ_TOKEN", "")) or None
 
 
-def make_client(servers: list[str] | None, token_file: Path | None, timeout_s: float = CALL_TIMEOUT_S) -> Client:
-    """Create a client for `servers`. If `servers` is empty, use the agent on this machine.
+def find_access(servers: list[str] | None, ca_file: Path | None, local: LocalTls | None = None) -> AgentAccess:
+    """Return how to reach and verify `servers`. Raises `typer.BadParameter` for an invalid address or CA.
 
-    Raises `typer.BadParameter` for an invalid address or API token.
+    `local` has the TLS settings of the agent on this machine. By default, they come from the environment.
     """
     try:
-        for each in servers or ():
-            if _remote is not None and not _remote.has_pod(urlsplit(normalize_endpoint(each)).hostname or ""):
-                raise ValueError(f"{each} is not an agent pod of the selected cluster")
-        return Client(servers or DEFAULT_ENDPOINT, token=find_token(token_file), timeout_s=timeout_s, resolver=_remote)
+        if _remote is None:
+            access = choose_access(servers or (), ca_file, local or find_local_tls(os.environ))
+        else:
+            access = _remote.access(servers or (), ca_file)
+    except ValueError as error:
+        raise typer.BadParameter(str(error), param_hint="'--server'") from error
+    try:
+        ServerTrust(ca_file=access.ca_file, ca_pem=access.ca_pem)
+    except ValueError as error:
+        raise typer.BadParameter(str(error), param_hint="'--ca-file'") from error
+    return access
+
+
+def make_client(
+    servers: list[str] | None,
+    token_file: Path | None,
+    timeout_s: float = CALL_TIMEOUT_S,
+    *,
+    ca_file: Path | None = None,
+    local: LocalTls | None = None,
+) -> Client:
+    """Create a client for `servers`. If `servers` is empty, use the agent on this machine.
+
+    Raises `typer.BadParameter` for an invalid address, CA or API token.
+    """
+    access = find_access(servers, ca_file, local)
+    try:
+        return Client(
+            access.servers,
+            token=find_token(token_file),
+            timeout_s=timeout_s,
+            resolver=_remote,
+            ca_file=access.ca_file,
+            ca_pem=access.ca_pem,
+            server_name=access.server_name,
+        )
     except ValueError as error:
         raise typer.BadParameter(str(error), param_hint="'--server'") from error
 
 
-def make_transport(token_file: Path | None) -> HttpTransport:
-    """Create an HTTP transport for sending requests to individual members."""
-    return HttpTransport(BearerToken(find_token(token_file)), _remote)
+async def read_elections(
+    client: Client, namespace: str | None, on_restricted: Callable[[str], object] = lambda _: None
+) -> "ElectionList":
+    """Return all elections, or only those of `namespace` if the user has no token for more. Raises `ClientError`.
+
+    The second case requires a kubeconfig, and calls `on_restricted` with the namespace. If `namespace` is `None`, that
+    of the kubeconfig context is used.
+    """
+    try:
+        return await client.elections()
+    except errors.Unauthorized as error:
+        if _remote is None:
+            raise
+        refusal = error
+    from raftq_k8s.cli.kubeconfig import KubernetesError
+
+    is_given = namespace is not None
+    try:
+        namespace = namespace or _remote.context_namespace()
+        token = await _remote.service_account_token(namespace)
+    except KubernetesError as error:
+        message = (
+            "the agents require a token to list singletons, and no service account token could be created in the "
+            f"namespace {namespace} ({error}); your Kubernetes account needs permission to create "
+            "serviceaccounts/token there, which the role edit includes"
+        )
+        if not is_given:
+            message += "; to select another namespace, use --in NAMESPACE"
+        raise ServiceAccountRefused(message, refusal.problem) from error
+    try:
+        found = await client.elections(service_account_token=token)
+    except errors.Unauthorized as error:
+        if error.problem.kind == "token-missing":  # agents of version 0.2.0 ignore a service account token
+            raise
+        message = f"the agents rejected the token of the service account {namespace}/default: {error}"
+        raise ServiceAccountRefused(message, error.problem) from error
+    on_restricted(namespace)
+    return found
+
+
+def token_advice() -> str:
+    """Return what the user can do if the agents reject a request because of its token."""
+    return SET_TOKEN if _remote is None else _remote.token_advice()
 
 
 def client_command(
     *, timeout_s: float = CALL_TIMEOUT_S, first_server: bool = False
 ) -> Callable[[Callable[..., Awaitable[int | None]]], Callable[..., None]]:
-    """Return a decorator that turns a coroutine into a CLI command. It adds --server, --token-file and --json.
+    """Return a decorator that turns a coroutine into a CLI command. It adds the connection options and --json.
 
     The coroutine is called with the client, the value of --json, and the command's own options. It returns the exit
     code. `timeout_s` applies to each client call. If `first_server` is true, only the first --server is used.
     """
 
     def decorate(work: Callable[..., Awaitable[int | None]]) -> Callable[..., None]:
-        def command(server: Servers = None, token_file: TokenFile = None, json: AsJson = False, **own: Any) -> None:
+        def command(
+            server: Servers = None,
+            token_file: TokenFile = None,
+            ca_file: CaFile = None,
+            json: AsJson = False,
+            **own: Any,
+        ) -> None:
             if first_server and _remote is not None and server == _remote.servers and len(server) > 1:
                 raise typer.BadParameter(
                     "this command acts on a single agent, so specify its pod, for example --server raftq-0",
                     param_hint="'--server'",
                 )
-            client = make_client((server or [])[:1] if first_server else server, token_file, timeout_s)
+            client = make_client((server or [])[:1] if first_server else server, token_file, timeout_s, ca_file=ca_file)
             if code := run_work(client, lambda: work(client, json, **own)):
                 raise typer.Exit(code)
 
@@ -228,6 +329,8 @@ def _fail_with(error: ClientError) -> int:
                 f"{error}; the cluster may have no leader, so run raftq doctor with the same connection options",
                 Exit.UNAVAILABLE,
             )
+        case errors.Unreachable(tls_failed=True):
+            return fail(str(error), Exit.UNAVAILABLE)
         case errors.Unreachable():
             advice = " (set the address with --server URL or RAFTQ_SERVER, or on Kubernetes use raftq --namespace NAME)"
             return fail(f"{error}{advice if _remote is None else ''}", Exit.UNAVAILABLE)
@@ -237,8 +340,10 @@ def _fail_with(error: ClientError) -> int:
             return fail(f"{error}; the request may have been applied, so check before you retry", Exit.OUTCOME_UNKNOWN)
         case errors.TokenUnreadable():
             return fail(str(error), Exit.USAGE)
+        case ServiceAccountRefused():
+            return fail(str(error), Exit.FAILURE)
         case errors.Unauthorized() if error.problem.kind != "forbidden":  # no other token would help
-            return fail(f"{error} ({SET_TOKEN})", Exit.FAILURE)
+            return fail(f"{error} ({token_advice()})", Exit.FAILURE)
         case _:
             return fail(str(error), Exit.FAILURE)
 

@@ -1,20 +1,23 @@
 """`raftq elections`: lists singletons, moves a singleton to another pod, or lets a standby replace a lost one."""
 
 from collections.abc import Callable
+from functools import cache
 from typing import Annotated
 
+import msgspec
 import typer
 from rich.console import Group, RenderableType
 from rich.padding import Padding
 from rich.text import Text
 
-from raftq_k8s.cli.client_options import client_command, refuse_group_options
+from raftq_k8s.cli.client_options import client_command, read_elections, refuse_group_options
 from raftq_k8s.cli.live_view import LiveView
 from raftq_k8s.cli.output import (
     Exit,
     FittedTable,
     Panel,
     confirm,
+    fail,
     format_age,
     format_seconds,
     print_result,
@@ -22,6 +25,7 @@ from raftq_k8s.cli.output import (
 )
 from raftq_k8s.client import Client
 from raftq_k8s.programs.election_status import ElectionList, ElectionStatus
+from raftq_k8s.text_input import trim
 
 _SILENT_MS = 3000.0
 """Milliseconds that a singleton's pod may send no heartbeat before `raftq elections` shows a warning."""
@@ -53,11 +57,18 @@ async def list_elections(
     as_json: bool,
     context: typer.Context,
     watch: Annotated[bool, typer.Option("--watch", "-w", help="Refresh the output until interrupted.")] = False,
+    only_in: Annotated[
+        str | None, typer.Option("--in", metavar="NAMESPACE", help="Show only the singletons of this namespace.")
+    ] = None,
 ) -> int:
     """Show where each singleton runs, for how long it has run, and which pods are on standby.
 
     A singleton is a program started with [bold]raftq run --election[/]. The exit code is 1
     if a singleton is not running or has another problem.
+
+    If the agents require a token that you do not have, the command uses your
+    kubeconfig to request a service account token. It then shows only one
+    namespace: that of --in, or else that of your kubeconfig context.
 
     When the output is piped, --watch prints the table again after each change.
     With --json, it prints one object per line.
@@ -65,10 +76,22 @@ async def list_elections(
     if context.invoked_subcommand is not None:
         refuse_group_options(context)
         return 0
+    namespace = trim(only_in or "").lower() or None
+
+    @cache
+    def explain_once(shown: str) -> None:
+        if namespace is None:
+            fail(f"without the API token, only the namespace {shown} is shown; select another with --in NAMESPACE", 0)
+
+    async def fetch() -> ElectionList:
+        found = await read_elections(client, namespace, explain_once)
+        wanted = tuple(each for each in found.elections if namespace in (None, each.namespace))
+        return msgspec.structs.replace(found, elections=wanted)
+
     if watch:
-        await LiveView(client.elections, draw, _essentials).watch(as_json=as_json)
+        await LiveView(fetch, draw, _essentials).watch(as_json=as_json)
         return 0
-    found = await client.elections()
+    found = await fetch()
     print_result(as_json, found, draw(found))
     return Exit.FAILURE if any(each.problem for each in found.elections) else 0
 

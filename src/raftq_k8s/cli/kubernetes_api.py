@@ -152,15 +152,26 @@ class KubernetesApi:
         await self._ask(path, HTTPStatus.OK, body=options, method="DELETE")
 
     async def allows(
-        self, namespace: str, verb: str, subresource: str = "", *, resource: str = "pods", group: str = ""
+        self,
+        namespace: str,
+        verb: str,
+        subresource: str = "",
+        *,
+        resource: str = "pods",
+        group: str = "",
+        name: str = "",
     ) -> bool:
-        """Ask the API server whether the current user may perform `verb` on a resource. Raises `KubernetesError`."""
+        """Ask the API server whether the current user may perform `verb` on a resource. Raises `KubernetesError`.
+
+        The question concerns the object `name`, or all objects of the namespace if `name` is empty.
+        """
         attributes = {
             "namespace": namespace,
             "verb": verb,
             "group": group,
             "resource": resource,
             "subresource": subresource,
+            **({"name": name} if name else {}),
         }
         review = {"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview"}
         answer = await self._ask(_ACCESS_REVIEWS, None, body=review | {"spec": {"resourceAttributes": attributes}})

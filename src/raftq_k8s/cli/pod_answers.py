@@ -13,25 +13,37 @@ from aiohttp import web
 from raftq_k8s.cli.kubeconfig import KubernetesError
 from raftq_k8s.cli.kubernetes_api import KubernetesApi
 from raftq_k8s.cli.pod_ports import describe_problem
+from raftq_k8s.client.http import SERVICE_ACCOUNT_HEADER
 
 _COPIED_HEADERS = (
     *("Content-Type", "Date", "ETag", "Location", "Retry-After"),
     *("X-Raftq-Applied-Index", "X-Raftq-Cluster", "X-Raftq-Term"),
 )
+_RELAYED_HEADERS = ("Last-Event-ID", SERVICE_ACCOUNT_HEADER)
 _REFUSED = "for this command, your Kubernetes account needs permission to get and create pods/portforward"
 _NOT_READABLE = "to read from the agents, your Kubernetes account needs permission to get pods/proxy"
 
 
-async def read(api: KubernetesApi, namespace: str, pod: str, port: int) -> int:
-    """Start a loopback HTTP server, and return its port. The server relays GET requests to a pod via `pods/proxy`."""
+async def read(api: KubernetesApi, namespace: str, pod: str, port: int, *, uses_tls: bool = False) -> int:
+    """Start a loopback HTTP server, and return its port. The server relays GET requests to a pod via `pods/proxy`.
+
+    If `uses_tls` is true, the API server connects to the pod with TLS. It does not verify the pod's certificate.
+    """
+    target = f"https:{pod}:{port}" if uses_tls else f"{pod}:{port}"
 
     async def answer(request: web.BaseRequest) -> web.StreamResponse:
         if ".." in request.raw_path.partition("?")[0].split("/"):  # `..` would escape the pod's proxy path
             return _refuse(HTTPStatus.METHOD_NOT_ALLOWED, _REFUSED)
-        resumed = {name: value for name, value in request.headers.items() if name.lower() == "last-event-id"}
-        path = f"/api/v1/namespaces/{namespace}/pods/{pod}:{port}/proxy{request.raw_path}"
-        async with api.open(path, headers=resumed) as response:
+        relayed = {name: request.headers[name] for name in _RELAYED_HEADERS if name in request.headers}
+        path = f"/api/v1/namespaces/{namespace}/pods/{target}/proxy{request.raw_path}"
+        async with api.open(path, headers=relayed) as response:
+            if response.status == HTTPStatus.FORBIDDEN and response.content_type == "application/json":
+                # This response is the API server's, because an agent's errors have another content type.
+                return _refuse(HTTPStatus.METHOD_NOT_ALLOWED, f"{_NOT_READABLE} for the name {target}")
             copied = {name: response.headers[name] for name in _COPIED_HEADERS if name in response.headers}
+            if uses_tls and copied.get("Location", "").startswith("https://"):
+                # The client follows the redirect to another of these servers, which uses TLS on its behalf.
+                copied["Location"] = copied["Location"].replace("https", "http", 1)
             copy = web.StreamResponse(status=response.status, headers=copied)
             copy.enable_chunked_encoding()
             await copy.prepare(request)

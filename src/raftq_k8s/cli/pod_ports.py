@@ -16,6 +16,8 @@ from raftq_k8s.client.errors import PROBLEM_TYPE_PREFIX
 _CHUNK_BYTES = 1 << 16
 HTTP_PORT = 7480
 _DATA, _ERRORS = b"\0", b"\1"
+_TLS_HANDSHAKE = b"\x16"
+"""The first byte that a TLS client sends."""
 
 
 async def forward(api: KubernetesApi, namespace: str, pod: str, port: int) -> int:
@@ -25,6 +27,7 @@ async def forward(api: KubernetesApi, namespace: str, pod: str, port: int) -> in
     """
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        request = b""
         try:
             # In HTTP the client sends first, so wait for its request before connecting to the pod.
             request = await reader.read(_CHUNK_BYTES) if port == HTTP_PORT else b""
@@ -36,7 +39,8 @@ async def forward(api: KubernetesApi, namespace: str, pod: str, port: int) -> in
                     sending.cancel()
                     await asyncio.wait([sending])
         except KubernetesError as error:
-            if port == HTTP_PORT:
+            # A TLS client would conclude from a plain response that the agent does not serve TLS.
+            if port == HTTP_PORT and not request.startswith(_TLS_HANDSHAKE):
                 await _refuse(reader, writer, f"{pod}: {error}")
         # Python 3.11 would log a cancelled handler as an error.
         except (ConnectionError, asyncio.CancelledError):

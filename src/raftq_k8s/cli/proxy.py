@@ -19,7 +19,7 @@ import msgspec
 import typer
 
 from raftq_k8s import nonblocking_output
-from raftq_k8s.cli.client_options import AsJson, Servers, TokenFile, make_client, reachable_address
+from raftq_k8s.cli.client_options import AsJson, CaFile, Servers, TokenFile, make_client, reachable_address
 from raftq_k8s.cli.output import Exit, Panel, broken_pipe_exit_code, fail
 from raftq_k8s.client import Client, ClientError
 from raftq_k8s.transport.dialer import HostPort
@@ -60,6 +60,7 @@ def proxy(
     listen: Annotated[str, typer.Option(metavar="HOST:PORT", help="Address to listen on.")] = "127.0.0.1:7490",
     server: Servers = None,
     token_file: TokenFile = None,
+    ca_file: CaFile = None,
     wait: Annotated[
         float, typer.Option(min=0, max=3600, metavar="SECONDS", help="How long a new connection waits for a leader.")
     ] = 10.0,
@@ -81,7 +82,7 @@ def proxy(
         address = parse_listen(listen)
     except ValueError as error:
         raise typer.BadParameter(str(error), param_hint="'--listen'") from error
-    client = make_client(server, token_file)
+    client = make_client(server, token_file, ca_file=ca_file)
     try:
         code = asyncio.run(_run(client, address, port, wait, print_event if json else log_event))
     except KeyboardInterrupt:  # Ctrl-C on Windows

@@ -2,17 +2,21 @@
 
 `RemoteCluster` resolves the name of each agent pod to a forwarded port on this machine (see `pod_ports.py`). A command
 can therefore reach every agent, and can follow the member addresses in the agents' responses.
+
+If the agents serve TLS, a command verifies their certificates through the forwarded ports (see `release_tls.py`).
 """
 
 import asyncio
 import socket
 import threading
 import time
-from base64 import b64decode
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
+from enum import Enum, auto
 from functools import cache, partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from urllib.parse import urlsplit
 
 import msgspec
 from aiohttp.abc import AbstractResolver, ResolveResult
@@ -20,12 +24,16 @@ from aiohttp.abc import AbstractResolver, ResolveResult
 from raftq_k8s.api.cluster_view import ClusterView, LabelReport, MemberView
 from raftq_k8s.api.routing_health import HealthReport, find_routing_problems
 from raftq_k8s.cli import pod_ports
-from raftq_k8s.cli.kubeconfig import ClusterOptions, KubernetesError
+from raftq_k8s.cli.agent_access import AgentAccess
+from raftq_k8s.cli.kubeconfig import ClusterOptions, KubernetesError, read_kubeconfig
 from raftq_k8s.cli.kubernetes_api import AccessDenied, KubernetesApi
 from raftq_k8s.cli.output import fail
+from raftq_k8s.cli.release_tls import ReleaseTls, may_serve_tls, read_release_tls
+from raftq_k8s.cli.release_tokens import ServiceAccountTokens, read_agent_token
+from raftq_k8s.client.http import DEFAULT_ENDPOINT, normalize_endpoint, path_segment
 from raftq_k8s.kube.label_protocol import CLUSTER_ANNOTATION, TERM_ANNOTATION
 from raftq_k8s.raft.quorum import tolerable_failures
-from raftq_k8s.run.agent_address import current_token
+from raftq_k8s.run.agent_address import SET_TOKEN
 
 if TYPE_CHECKING:
     from raftq_k8s.cli.doctor.endpoints import ServiceEndpoints
@@ -34,11 +42,6 @@ if TYPE_CHECKING:
 _NAME = "app.kubernetes.io/name"
 _RELEASE = "app.kubernetes.io/instance"
 _AGENT_CONTAINER = "agent"
-_TOKEN_FOLDERS = ("/etc/raftq/token", "/etc/raftq/auth")
-"""Directories of an agent pod in which the API token may be mounted. The CLI checks them in this order.
-
-The first is for a Secret that the user supplies, and the second for the chart's own Secret.
-"""
 
 Pod = dict[str, Any]
 Listen: TypeAlias = Callable[[str, int], Coroutine[Any, Any, int]]
@@ -48,6 +51,15 @@ T = TypeVar("T")
 
 class NoPods(KubernetesError):
     """No agent pods were found in the namespace."""
+
+
+class _Way(Enum):
+    """How the user's Kubernetes account is allowed to reach the agents."""
+
+    PORT_FORWARD = auto()
+    PROXY = auto()
+    """Only GET requests reach the agents, and the API server removes their `Authorization` header."""
+    NONE = auto()
 
 
 class _ApiThread:
@@ -96,23 +108,29 @@ class RemoteCluster(AbstractResolver):
     def __init__(self, options: ClusterOptions, release: str | None, *, needs_pods: bool = True) -> None:
         """Connect to the Kubernetes API and find the agent pods. Raises `KubernetesError`.
 
-        If `needs_pods` is false, finding no pods is accepted, and so is a missing permission to list them.
+        If `needs_pods` is false, finding no pods is accepted, and so is a missing permission to list them, or
+        that no agent reports its TLS settings.
         """
         self._release = release
-        self._context = options.context
+        self._options = options
         thread = _ApiThread(options)
         self._api, self._run, self._wait_for, self.disconnect = thread.api, thread.run, thread.wait_for, thread.close
         self._namespace = self._api.namespace
         self._ports: dict[tuple[str, int], int] = {}
         try:
             self._found = self._run(self._pods() if needs_pods else self._pods_if_any())
-            self._listen = self._run(self._choose_ports())
+            self._found.sort(key=_is_ready, reverse=True)
+            self._names = [pod["metadata"]["name"] for pod in self._found]
+            self._way = self._run(self._choose_way())
+            self._tls = self._run(self._read_tls(is_required=needs_pods))
         except KubernetesError:
             self.disconnect()
             raise
-        self._found.sort(key=_is_ready, reverse=True)
-        self._names = [pod["metadata"]["name"] for pod in self._found]
-        self.servers = [f"http://{name}:{pod_ports.HTTP_PORT}" for name in self._names]
+        self._listen = self._listener(uses_tls=self._tls.enabled)
+        self._scheme = "https" if self._tls.enabled and self._way is _Way.PORT_FORWARD else "http"
+        self._account_tokens = ServiceAccountTokens(self._api)
+        self.has_ca = self._tls.ca is not None
+        self.servers = [f"{self._scheme}://{name}:{pod_ports.HTTP_PORT}" for name in self._names]
 
     async def _pods(self) -> list[Pod]:
         pods = await self._list_pods(self._release)
@@ -154,7 +172,7 @@ class RemoteCluster(AbstractResolver):
             seen = self._run(ReleaseReader(self._api, self._release).read())
         except KubernetesError as error:
             return Diagnosis((Finding(Severity.ERROR, "kubernetes", str(error), "try again"),), bool(self._found))
-        return diagnose(seen, Place(self._namespace, self._context), self._release)
+        return diagnose(seen, Place(self._namespace, self._options.context), self._release)
 
     async def read_endpoints(self) -> "list[ServiceEndpoints] | None":
         """Read the Services that select the leader label, or return `None` if there are no pods.
@@ -173,14 +191,64 @@ class RemoteCluster(AbstractResolver):
         except KubernetesError as error:
             raise EndpointsUnreadable(str(error)) from error
 
-    async def _choose_ports(self) -> Listen:
+    async def read_pod(self, namespace: str, name: str) -> Pod | None:
+        """Read a pod of any namespace. Return `None` if it does not exist or cannot be read."""
+        path = f"/api/v1/namespaces/{path_segment(namespace)}/pods/{path_segment(name)}"
+        try:
+            return await self._wait_for(self._api.read(path))
+        except KubernetesError:
+            return None
+
+    async def _choose_way(self) -> _Way:
         may = partial(self._api.allows, self._namespace)
         if await may("get", "portforward") and await may("create", "portforward"):
+            return _Way.PORT_FORWARD
+        # The chart's Role allows the proxy only for certain names, and RBAC counts the port as part of the name.
+        name = f"{self._names[0]}:{pod_ports.HTTP_PORT}" if self._names else ""
+        return _Way.PROXY if await may("get", "proxy", name=name) else _Way.NONE
+
+    async def _read_tls(self, *, is_required: bool) -> ReleaseTls:
+        if self._way is _Way.NONE:
+            return ReleaseTls()
+        listen = self._listener(uses_tls=False)
+        try:
+            return await read_release_tls(self._found, lambda pod: listen(pod, pod_ports.HTTP_PORT))
+        except KubernetesError:
+            if is_required:
+                raise
+            return ReleaseTls(enabled=True)  # an agent that starts in a moment must not get the token without TLS
+
+    def agent_tls(self) -> ReleaseTls:
+        """Return the TLS settings of the agents. Raises `KubernetesError` if the account may not read them."""
+        if self._way is _Way.NONE and any(map(may_serve_tls, self._found)):
+            raise KubernetesError(
+                "to read the agents' TLS settings, your Kubernetes account needs permission to get pods/proxy in the "
+                f"namespace {self._namespace}"
+            )
+        return self._tls
+
+    def access(self, servers: Sequence[str], ca_file: Path | None) -> AgentAccess:
+        """Return how to reach `servers`, by default all agent pods. Raises `ValueError` if one is not an agent pod.
+
+        `ca_file` takes precedence over the CA that the agents report.
+        """
+        urls = []
+        for each in servers or self.servers:
+            url = normalize_endpoint(each)
+            if not self.has_pod(urlsplit(url).hostname or ""):
+                raise ValueError(f"{each} is not an agent pod of the selected cluster")
+            urls.append(f"{self._scheme}://{url.partition('://')[2]}" if self._tls.enabled else url)
+        if not urls:
+            urls.append(DEFAULT_ENDPOINT)
+        return AgentAccess(urls, ca_file, None if ca_file else self._tls.ca, self._tls.server_name)
+
+    def _listener(self, *, uses_tls: bool) -> Listen:
+        if self._way is _Way.PORT_FORWARD:
             return partial(pod_ports.forward, self._api, self._namespace)
         from raftq_k8s.cli import pod_answers  # imported late because it loads aiohttp's web server
 
-        if await may("get", "proxy"):
-            return partial(pod_answers.read, self._api, self._namespace)
+        if self._way is _Way.PROXY:
+            return partial(pod_answers.read, self._api, self._namespace, uses_tls=uses_tls)
 
         @cache
         def explain_once() -> None:
@@ -200,23 +268,29 @@ class RemoteCluster(AbstractResolver):
         return partial(pod_answers.tell, {"/v1/status": describe_agent, "/v1/cluster": describe_cluster})
 
     def find_token(self) -> str | None:
-        """Read the API token from the Helm release's Secret. Return `None` if there is none or it cannot be read."""
-        if not self._found:
-            return None
-        pod = self._found[0]
-        containers = pod["spec"]["containers"]
-        mounts = {each["mountPath"]: each["name"] for one in containers for each in one.get("volumeMounts", ())}
-        secrets = {each["name"]: each["secret"]["secretName"] for each in pod["spec"]["volumes"] if "secret" in each}
-        for folder in _TOKEN_FOLDERS:
-            if secret := secrets.get(mounts.get(folder)):
-                try:
-                    path = f"/api/v1/namespaces/{self._namespace}/secrets/{secret}"
-                    data = self._run(self._api.read(path)).get("data") or {}
-                except KubernetesError:
-                    return None
-                if token := current_token(b64decode(data.get("token", "")).decode()):
-                    return token
-        return None
+        """Read the admin token, or else the API token, from the Helm release's Secret.
+
+        Return `None` if there is none or it cannot be read.
+        """
+        return self._run(read_agent_token(self._api, self._found))
+
+    def token_advice(self) -> str:
+        """Return what the user can do if the agents reject a request because of its token."""
+        needs = f"your Kubernetes account needs permission in the namespace {self._namespace} to"
+        if self._way is _Way.PORT_FORWARD:
+            return f"{SET_TOKEN}; to use the token in the Helm release's Secret instead, {needs} get that Secret"
+        return (
+            f"pods/proxy cannot carry that token, so {needs} get and create pods/portforward, and to get the Helm "
+            "release's Secret unless you use --token-file FILE"
+        )
+
+    def context_namespace(self) -> str:
+        """Return the namespace of the kubeconfig context, whatever `--namespace` says. Raises `KubernetesError`."""
+        return read_kubeconfig(msgspec.structs.replace(self._options, namespace="")).namespace
+
+    async def service_account_token(self, namespace: str) -> str:
+        """Return a token that allows listing the elections of `namespace`. Raises `KubernetesError`."""
+        return await self._wait_for(self._account_tokens.get(namespace, time.time()))
 
     def has_pod(self, host: str) -> bool:
         """Return whether `host` refers to an agent pod. It may be a pod name or a DNS name that starts with one."""

@@ -23,21 +23,13 @@ import typer
 from raftq_k8s.agent.config import ConfigError
 from raftq_k8s.agent.config_loader import load_config
 from raftq_k8s.cli import findings, history, status
-from raftq_k8s.cli.client_options import Servers, TokenFile, make_client, make_transport
+from raftq_k8s.cli.client_options import CaFile, Servers, TokenFile, find_access, make_client
 from raftq_k8s.cli.doctor.command import examine
 from raftq_k8s.cli.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.output import Exit, Panel, as_text, fail, format_bytes
-from raftq_k8s.client import Client, ClientError
+from raftq_k8s.client import Client, ClientError, Unreachable
 from raftq_k8s.client.errors import TokenUnreadable
-from raftq_k8s.client.http import (
-    DEFAULT_ENDPOINT,
-    HttpRequest,
-    HttpResponse,
-    HttpTransport,
-    NoResponse,
-    RequestNotSent,
-    normalize_endpoint,
-)
+from raftq_k8s.client.http import HttpRequest, HttpResponse
 from raftq_k8s.release import release
 from raftq_k8s.text_input import to_utf8
 
@@ -83,6 +75,7 @@ def report(
     ] = None,
     server: Servers = None,
     token_file: TokenFile = None,
+    ca_file: CaFile = None,
 ) -> None:
     """Collect the members' status, metrics, settings and logs into an archive for a bug report.
 
@@ -98,7 +91,7 @@ def report(
             "cannot write a binary archive to a terminal; specify a file or use a pipe", param_hint="'FILE'"
         )
     try:
-        collected = asyncio.run(collect(server, token_file))
+        collected = asyncio.run(collect(server, token_file, ca_file))
     except KeyboardInterrupt:
         raise typer.Exit(fail("interrupted; no report was written", Exit.INTERRUPTED)) from None
     except TokenUnreadable as error:
@@ -121,20 +114,19 @@ def report(
         raise typer.Exit(fail(message, Exit.UNAVAILABLE))
 
 
-async def collect(servers: list[str] | None, token_file: Path | None) -> dict[str, str]:
+async def collect(servers: list[str] | None, token_file: Path | None, ca_file: Path | None = None) -> dict[str, str]:
     """Collect the report, and return each file's text by file name. Raises `TokenUnreadable`."""
-    files = {"doctor.txt": as_text(findings.draw(await examine(servers, token_file, ())))}
-    async with make_client(servers, token_file, _TIMEOUT_S) as client:
-        addresses = await _name_servers(client, servers or [DEFAULT_ENDPOINT])
+    files = {"doctor.txt": as_text(findings.draw(await examine(servers, token_file, (), ca_file)))}
+    async with make_client(servers, token_file, _TIMEOUT_S, ca_file=ca_file) as client:
+        addresses = await _name_servers(client, find_access(servers, ca_file).servers)
         with contextlib.suppress(ClientError):
             cluster = await fetch_cluster(client)
             files["status.txt"] = as_text(status.draw(cluster))
             files["history.txt"] = as_text(history.draw(cluster.failovers))
             for each in cluster.members:
                 if each.http_address:
-                    addresses.setdefault(each.name, f"http://{each.http_address}")
-    async with make_transport(token_file) as http:
-        answers = await asyncio.gather(*(_ask(http, address) for address in addresses.values()))
+                    addresses.setdefault(each.name, each.http_address)
+        answers = await asyncio.gather(*(_ask(client, address) for address in addresses.values()))
     missing = []
     for member, answer in zip(addresses, answers, strict=True):
         if isinstance(answer, str):
@@ -147,7 +139,7 @@ async def collect(servers: list[str] | None, token_file: Path | None) -> dict[st
 async def _name_servers(client: Client, servers: list[str]) -> dict[str, str]:
     """Map each server's member name to its URL. If the name cannot be fetched, use the server's address as the key."""
     addresses: dict[str, str] = {}
-    for server in map(normalize_endpoint, servers):
+    for server in servers:
         try:
             addresses[(await client.status(server)).member] = server
         except ClientError:
@@ -155,16 +147,16 @@ async def _name_servers(client: Client, servers: list[str]) -> dict[str, str]:
     return addresses
 
 
-async def _ask(http: HttpTransport, server: str) -> dict[str, str] | str:
+async def _ask(client: Client, server: str) -> dict[str, str] | str:
     """Fetch one member's files for the report. Return an error message instead if the member does not respond."""
 
     async def get(path: str) -> HttpResponse:
-        return await http.send(server, HttpRequest("GET", path), _TIMEOUT_S)
+        return await client.send_once(HttpRequest("GET", path), server)
 
     try:
         files = {name: (await get(path)).body.decode(errors="replace") for name, path in _FILES.items()}
         diagnostics = await get("/v1/diagnostics")
-    except (RequestNotSent, NoResponse) as error:
+    except Unreachable as error:
         return str(error)
     try:
         settings = json.loads(diagnostics.body)
@@ -196,6 +188,7 @@ _PATTERNS = (
     (re.compile(r"(/v1/data)[/?][^\s\"']+"), rf"\1/{_REMOVED}"),
     (re.compile(r"://[^\s\"']*@"), "://"),  # up to the last @, as passwords may contain one
     (re.compile(r"(://[^\s/\"'?#]+)[/?#][^\s\"']*"), rf"\1/{_REMOVED}"),
+    (re.compile(r"\beyJ[\w-]+\.[\w-]+\.[\w-]+"), _REMOVED),  # a service account token
     (re.compile(r"\b(bearer|basic)\s+[\w+/=.~-]{6,}", re.IGNORECASE), rf"\1 {_REMOVED}"),
     (
         re.compile(
@@ -224,14 +217,16 @@ def without_secrets(text: str, secrets: Collection[str]) -> str:
 def find_secrets(token_file: Path | None) -> set[str]:
     """Return the secrets that must be redacted from the report.
 
-    They are the words of at least 8 characters in `RAFTQ_TOKEN` and `token_file`. In an agent's pod, the agent's API
-    token, shared secret and TLS key are included too. PEM header lines are left out, because `without_secrets` needs
+    They are the words of at least 8 characters in `RAFTQ_TOKEN` and `token_file`. In an agent's pod, the agent's
+    tokens, shared secret and TLS keys are included too. PEM header lines are left out, because `without_secrets` needs
     them to recognize other private keys.
     """
     files = [token_file]
     with contextlib.suppress(ConfigError):
         config = load_config([], os.environ)
-        files += [Path(name) for name in (config.token_file, config.peer_secret_file, config.tls_key) if name]
+        tokens = (config.token_file, config.admin_token_file, config.metrics_token_file)
+        keys = (config.peer_secret_file, config.tls_key, config.http_tls_key)
+        files += [Path(name) for name in (*tokens, *keys) if name]
     words = set(os.environ.get("RAFTQ_TOKEN", "").split())
     for file in filter(None, files):
         with contextlib.suppress(OSError):

@@ -12,7 +12,8 @@ from aiohttp import web
 NAMESPACE = "/api/v1/namespaces/shop"
 
 
-def pod(name, role="follower", release="raftq", ready=True):
+def pod(name, role="follower", release="raftq", ready=True, env=None):
+    variables = [{"name": name, "value": value} for name, value in (env or {}).items()]
     return {
         "metadata": {
             "name": name,
@@ -23,7 +24,7 @@ def pod(name, role="follower", release="raftq", ready=True):
         },
         "spec": {
             "nodeName": "worker-1",
-            "containers": [{"volumeMounts": [{"name": "auth", "mountPath": "/etc/raftq/auth"}]}],
+            "containers": [{"env": variables, "volumeMounts": [{"name": "auth", "mountPath": "/etc/raftq/auth"}]}],
             "volumes": [{"name": "data"}, {"name": "auth", "secret": {"secretName": "raftq-auth"}}],
         },
         "status": {"podIP": "10.0.0.1", "conditions": [{"type": "Ready", "status": str(ready)}]},
@@ -37,6 +38,13 @@ class FakePodsApi:
         self._tls = tls
         self.pods = [pod("raftq-0"), pod("raftq-1", "leader"), pod("raftq-2", ready=False)]
         self.allowed = {("get", "portforward"), ("create", "portforward"), ("get", "proxy")}
+        self.proxy_names = None
+        """The `resourceNames` of the permission to get pods/proxy, or `None` for all names."""
+        self.redirects = {}
+        """For each pod that is no leader, the URL to which it redirects requests that come through the proxy."""
+        self.account_namespaces = set()
+        """Namespaces in which the account may request tokens. A token is `of.NAMESPACE.default`."""
+        self.token_requests = []
         self.secret = {"data": {"token": base64.b64encode(b"secret\n").decode()}}
         self.services = {}
         self.lists = {"statefulsets": []}
@@ -70,7 +78,8 @@ class FakePodsApi:
         application.router.add_get(f"{NAMESPACE}/services/{{name}}", self._read_service)
         application.router.add_post(f"{NAMESPACE}/services", self._create_service)
         application.router.add_get(f"{NAMESPACE}/pods/{{pod}}/portforward", self._forward)
-        application.router.add_get(f"{NAMESPACE}/pods/{{pod}}:7480/proxy/{{path:.*}}", self._proxy)
+        application.router.add_get(f"{NAMESPACE}/pods/{{target}}:7480/proxy/{{path:.*}}", self._proxy)
+        application.router.add_post("/api/v1/namespaces/{namespace}/serviceaccounts/default/token", self._create_token)
         application.router.add_get("/{path:apis?/.*}/{kind}", self._list_others)
         application.router.add_post("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", self._review)
         self._runner = web.AppRunner(application)
@@ -128,12 +137,33 @@ class FakePodsApi:
 
     async def _review(self, request):
         wanted = (await request.json())["spec"]["resourceAttributes"]
-        return web.json_response({"status": {"allowed": (wanted["verb"], wanted["subresource"]) in self.allowed}})
+        is_allowed = (wanted["verb"], wanted["subresource"]) in self.allowed
+        if wanted["subresource"] == "proxy" and self.proxy_names is not None:
+            is_allowed &= wanted.get("name") in self.proxy_names
+        return web.json_response({"status": {"allowed": is_allowed}})
+
+    async def _create_token(self, request):
+        namespace = request.match_info["namespace"]
+        if namespace not in self.account_namespaces:
+            return web.json_response({"message": 'serviceaccounts "default" is forbidden'}, status=403)
+        self.token_requests.append((await request.json())["spec"])
+        return web.json_response({"status": {"token": f"of.{namespace}.default"}}, status=201)
 
     async def _proxy(self, request):
-        self.connections.append(("proxy", request.match_info["pod"]))
-        url = f"http://127.0.0.1:{self._http_port}/{request.match_info['path']}"
-        async with aiohttp.ClientSession() as session, session.get(url, params=request.query) as response:
+        """Like the real proxy, this one removes `Authorization`, and does not verify the pod's certificate."""
+        target, path = request.match_info["target"], request.match_info["path"]
+        if self.proxy_names is not None and f"{target}:7480" not in self.proxy_names:
+            return web.json_response({"message": f'pods "{target}:7480" is forbidden'}, status=403)
+        scheme, _, name = target.rpartition(":")
+        self.connections.append(("proxy", name))
+        if name in self.redirects and path != "v1/tls":
+            return web.Response(status=307, headers={"Location": f"{self.redirects[name]}/{path}"})
+        url = f"{scheme or 'http'}://127.0.0.1:{self._http_port}/{path}"
+        sent = {key: value for key, value in request.headers.items() if key.startswith("Raftq-")}
+        async with (
+            aiohttp.ClientSession() as session,
+            session.get(url, params=request.query, headers=sent, ssl=False) as response,
+        ):
             body, kept = await response.read(), ("Content-Type", "X-Raftq-Applied-Index")
             headers = {name: response.headers[name] for name in kept if name in response.headers}
             answer = web.StreamResponse(status=response.status, headers=headers)

@@ -82,6 +82,14 @@ def test_unknown_host_is_reported_in_words(capsys, monkeypatch):
     assert re.search("nobody:7480.*Name or service not known", capsys.readouterr().err)
 
 
+async def test_token_may_come_from_the_environment(monkeypatch):
+    monkeypatch.setenv("RAFTQ_TOKEN", "of-the-shell\r\n")
+    server = SmallServer(b"403 Forbidden")
+    async with server as address:
+        await asyncio.to_thread(run, ["bench", "puts", "--server", f"http://{address.host}:{address.port}"])
+    assert {authorization for _, authorization, _ in server.requests} == {"Bearer of-the-shell"}
+
+
 async def test_refusing_server_exits_with_1(capsys):
     async with SmallServer(b"401 Unauthorized") as address:
         url = f"http://{address.host}:{address.port}"

@@ -66,6 +66,17 @@ def test_key_of_another_is_removed_beside_the_own_one(tmp_path: Path, monkeypatc
     assert left == "[removed]\n[removed]"
 
 
+@pytest.mark.parametrize("setting", ["ADMIN_TOKEN_FILE", "METRICS_TOKEN_FILE", "HTTP_TLS_KEY"])
+def test_secrets_of_a_hardened_agent_are_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, setting: str) -> None:
+    (tmp_path / "file").write_text("open-sesame\n")
+    monkeypatch.setenv(f"RAFTQ_{setting}", str(tmp_path / "file"))
+    assert without_secrets("x open-sesame y", find_secrets(None)) == "x [removed] y"
+
+
+def test_service_account_token_is_removed() -> None:
+    assert without_secrets("x eyJhbGciOiJSUzI1NiJ9.eyJhdWQiOiJyYWZ0cSJ9.c2ln-_ y", []) == "x [removed] y"
+
+
 async def test_server_that_does_not_respond_is_named_without_its_password(
     monkeypatch: pytest.MonkeyPatch, closed_address: str
 ) -> None:

@@ -5,19 +5,18 @@ import re
 import time
 from collections.abc import Iterator, Mapping
 from email.utils import parsedate_to_datetime
-from pathlib import Path
 from typing import NamedTuple
 
 from raftq_k8s.api.cluster_view import ClusterView, LabelReport, MemberView
 from raftq_k8s.api.readiness import OTHER_CLUSTERS_ADVICE, describe_other_clusters
-from raftq_k8s.cli.client_options import make_transport
+from raftq_k8s.cli.client_options import token_advice
 from raftq_k8s.cli.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.findings import Finding
 from raftq_k8s.cli.output import format_seconds
 from raftq_k8s.cli.status import describe_slow_disks
 from raftq_k8s.cli.stuck_release.trouble import NO_KUBECONFIG, Place
-from raftq_k8s.client import AgentStatus, Client, ClientError, Unauthorized
-from raftq_k8s.client.http import HttpRequest, HttpTransport, NoResponse, RequestNotSent
+from raftq_k8s.client import AgentStatus, Client, ClientError, Unauthorized, Unreachable
+from raftq_k8s.client.http import HttpRequest
 from raftq_k8s.client.models import decode
 from raftq_k8s.node.status import NodeStatus
 from raftq_k8s.raft.types import MemberId
@@ -47,8 +46,10 @@ async def fetch_view(client: Client) -> ClusterView | Finding:
     try:
         cluster = await fetch_cluster(client)
     except Unauthorized as error:
-        return Finding.error("cluster", str(error), "pass a valid API token with --token-file FILE")
+        return Finding.error("cluster", str(error), token_advice())
     except ClientError as error:
+        if isinstance(error, Unreachable) and error.tls_failed:
+            return Finding.error("cluster", str(error), "fix the TLS problem that is described above")
         advice = (
             "check the agent's address (--server URL), check that the agent is running, and read its log; on "
             "Kubernetes, run: raftq --namespace AGENTS_NAMESPACE doctor"
@@ -60,29 +61,27 @@ async def fetch_view(client: Client) -> ClusterView | Finding:
     return cluster
 
 
-async def check_cluster(cluster: ClusterView, token_file: Path | None, place: Place) -> list[Finding]:
-    async with make_transport(token_file) as http:
-        reports = await asyncio.gather(*(_fetch_report(http, member) for member in cluster.members))
+async def check_cluster(cluster: ClusterView, client: Client, place: Place) -> list[Finding]:
+    reports = await asyncio.gather(*(_fetch_report(client, member) for member in cluster.members))
     named = zip(cluster.members, reports, strict=True)
     return [*check_members(cluster, {member.name: report for member, report in named if report is not None}, place)]
 
 
-async def _fetch_report(http: HttpTransport, member: MemberView) -> MemberReport | None:
+async def _fetch_report(client: Client, member: MemberView) -> MemberReport | None:
     """Measure a member's clock offset, and read its number of event loop stalls.
 
     Returns `None` if no valid response comes from that member.
     """
     if member.http_address is None:
         return None
-    server = f"http://{member.http_address}"
     try:
         began_s = time.time()
-        response = await http.send(server, HttpRequest("GET", "/v1/status"), HTTP_TIMEOUT_S)
+        response = await client.send_once(HttpRequest("GET", "/v1/status"), member.http_address)
         ended_s = time.time()
-        metrics = await http.send(server, HttpRequest("GET", "/metrics"), HTTP_TIMEOUT_S)
+        metrics = await client.send_once(HttpRequest("GET", "/metrics"), member.http_address)
         date_s = parsedate_to_datetime(response.headers["date"]).timestamp()
         status = decode(response.body, AgentStatus)
-    except (RequestNotSent, NoResponse, ClientError, KeyError, ValueError):
+    except (ClientError, KeyError, ValueError):
         return None
     if status.member != member.name:
         return None

@@ -1,8 +1,8 @@
 """`raftq doctor`: runs read-only checks of a cluster, and prints the problems that it finds.
 
-The cluster is checked over HTTP (`cluster.py`, `routing.py` and `workloads.py`). In an agent's pod, the checks in
-`environment.py` also run, using the agent's settings from the environment variables. With a kubeconfig, the package
-`stuck_release` first looks in Kubernetes for reasons why pods are not ready.
+The cluster is checked over HTTP (`cluster.py`, `routing.py`, `singletons.py` and `workloads.py`). In an agent's pod,
+the checks in `environment.py` also run, using the agent's settings from the environment variables. With a kubeconfig,
+the package `stuck_release` first looks in Kubernetes for reasons why pods are not ready.
 """
 
 import asyncio
@@ -14,7 +14,16 @@ import typer
 
 from raftq_k8s.agent.config import AgentConfig, ResolvedConfig
 from raftq_k8s.api.cluster_view import ClusterView
-from raftq_k8s.cli.client_options import AsJson, Servers, TokenFile, chosen_cluster, diagnose_release, make_client
+from raftq_k8s.cli.agent_access import LocalTls
+from raftq_k8s.cli.client_options import (
+    AsJson,
+    CaFile,
+    Servers,
+    TokenFile,
+    chosen_cluster,
+    diagnose_release,
+    make_client,
+)
 from raftq_k8s.cli.doctor import endpoints
 from raftq_k8s.cli.doctor.cluster import HTTP_TIMEOUT_S, check_cluster, fetch_view
 from raftq_k8s.cli.doctor.environment import (
@@ -27,6 +36,7 @@ from raftq_k8s.cli.doctor.environment import (
     check_volume,
 )
 from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
+from raftq_k8s.cli.doctor.singletons import SINGLETONS, check_singletons
 from raftq_k8s.cli.doctor.workloads import LEASES, SERVICES, check_feature, check_leases, check_services
 from raftq_k8s.cli.findings import Finding, Severity, draw
 from raftq_k8s.cli.output import Exit, Panel, fail, print_result
@@ -59,43 +69,47 @@ def doctor(
     ] = None,
     server: Servers = None,
     token_file: TokenFile = None,
+    ca_file: CaFile = None,
     json: AsJson = False,
 ) -> None:
     """Diagnose problems and suggest fixes, without changing anything.
 
     The command checks the leader, the voters, clocks, the leader label, event
-    loop stalls, routing to the leader, leader Services and Kubernetes Leases. In
-    an agent's pod, it also checks the agent's settings, volume, DNS, peers,
-    certificates and RBAC permissions. With a kubeconfig, it also explains why
-    pods do not start, and checks your own Services that select the leader label.
+    loop stalls, routing to the leader, singletons, leader Services and Kubernetes
+    Leases. In an agent's pod, it also checks the agent's settings, volume, DNS,
+    peers, certificates and RBAC permissions. With a kubeconfig, it also explains
+    why pods do not start, and checks your own Services that select the leader label.
     The exit code is 1 if any check reports an error.
     """
     try:
-        findings = asyncio.run(examine(server, token_file, settings or []))
+        findings = asyncio.run(examine(server, token_file, settings or [], ca_file))
     except KeyboardInterrupt:
         raise typer.Exit(fail("interrupted", Exit.INTERRUPTED)) from None
     print_result(json, {"findings": findings}, draw(findings))
     raise typer.Exit(Exit.FAILURE if any(finding.state is Severity.ERROR for finding in findings) else 0)
 
 
-async def examine(servers: list[str] | None, token_file: Path | None, flags: Sequence[str]) -> tuple[Finding, ...]:
+async def examine(
+    servers: list[str] | None, token_file: Path | None, flags: Sequence[str], ca_file: Path | None = None
+) -> tuple[Finding, ...]:
     """Run all applicable checks and return their findings. `flags` are agent settings from the command line."""
     release = await diagnose_release()
     if release is not None and release.findings and not release.has_agents:
         return release.findings
     planned, finding = check_settings(flags)
     checks: list[_Check] = []
+    local = None if planned is None else _local_tls(planned)
     if planned is not None:
         servers = _servers_to_ask(servers, planned.config)
     known = () if release is None else release.pod_findings
     of_release = () if release is None else release.findings
     place = NO_KUBECONFIG if release is None else release.place
-    async with make_client(servers, token_file, HTTP_TIMEOUT_S) as client:
+    async with make_client(servers, token_file, HTTP_TIMEOUT_S, ca_file=ca_file, local=local) as client:
         view = await fetch_view(client)
         if planned is not None:
             checks += _environment_checks(planned)
         if isinstance(view, ClusterView):
-            checks += _cluster_checks(view, client, token_file, planned, known, place)
+            checks += _cluster_checks(view, client, planned, known, place)
             superseded = {each.finding for each in known if is_superseded(each, view)}
             of_release = tuple(each for each in of_release if each not in superseded)
         found = await asyncio.gather(*(_with_timeout(name, check) for name, check in checks))
@@ -116,16 +130,13 @@ def _environment_checks(planned: ResolvedConfig) -> Iterator[_Check]:
 
 
 def _cluster_checks(
-    view: ClusterView,
-    client: Client,
-    token_file: Path | None,
-    planned: ResolvedConfig | None,
-    known: Sequence[PodFinding],
-    place: Place,
+    view: ClusterView, client: Client, planned: ResolvedConfig | None, known: Sequence[PodFinding], place: Place
 ) -> Iterator[_Check]:
-    yield "cluster", check_cluster(view, token_file, place)
+    yield "cluster", check_cluster(view, client, place)
     yield "routing", _check_routing(view, planned, known, place)
     if view.version is not None:  # without a version, no agent responded and the view comes from Kubernetes
+        read_pod = None if (remote := chosen_cluster()) is None else remote.read_pod
+        yield SINGLETONS, check_singletons(client.elections, view, place, read_pod)
         yield SERVICES, check_feature(SERVICES, client.services, check_services)
         yield LEASES, check_feature(LEASES, client.leases, check_leases)
 
@@ -164,8 +175,16 @@ async def _read_endpoints(planned: ResolvedConfig | None) -> list[endpoints.Serv
 
 def _servers_to_ask(given: list[str] | None, config: AgentConfig) -> list[str]:
     """Return the URLs given with `--server`, or else the URL of the agent in this pod."""
-    host = config.http_host or "127.0.0.1"
-    return given or [f"http://{f'[{host}]' if ':' in host else host}:{config.http_port}"]
+    scheme, host = "https" if config.http_tls_cert else "http", config.http_host or "127.0.0.1"
+    return given or [f"{scheme}://{f'[{host}]' if ':' in host else host}:{config.http_port}"]
+
+
+def _local_tls(planned: ResolvedConfig) -> LocalTls | None:
+    """Return the TLS settings of the agent in this pod, or `None` if its HTTP API has no certificate."""
+    config = planned.config
+    if not config.http_tls_cert:
+        return None
+    return LocalTls(config.http_tls_ca, config.http_tls_server_name, planned.advertise_http)
 
 
 async def _with_timeout(name: str, check: Awaitable[Sequence[Finding]]) -> Sequence[Finding]:

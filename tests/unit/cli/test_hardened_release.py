@@ -1,0 +1,221 @@
+"""Commands reach a Helm release that accepts only TLS, requires a token for reads, and has an admin token."""
+
+import asyncio
+import json
+import re
+import threading
+from base64 import b64encode
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from raftq_k8s.api.auth import Authorizer
+from raftq_k8s.api.parts import AgentParts
+from raftq_k8s.api.server import HttpApi
+from raftq_k8s.cli.app import run
+from raftq_k8s.cli.release_tls import ReleaseTls, of_whole_release
+from raftq_k8s.cli.release_tokens import ServiceAccountTokens, find_token_keys
+from raftq_k8s.node.config import RaftqOptions
+from raftq_k8s.node.raftq import Raftq
+from raftq_k8s.programs.election_controller import Elections
+from raftq_k8s.programs.election_status import ElectionStatus
+from raftq_k8s.raft.types import MemberId
+from raftq_k8s.storage.volume import MemoryVolume
+from tests.support.agents.http_tls import HttpCertificate
+from tests.support.api.fake_raftq import fake_pods
+from tests.support.cli.fake_pods_api import FakePodsApi, kubeconfig, pod
+
+NAME = "raftq.shop.svc"
+TLS = {"RAFTQ_HTTP_TLS_CERT": "/etc/raftq/http-tls/tls.crt"}
+ADMIN = {"RAFTQ_ADMIN_TOKEN_FILE": "/data/raftq.admin-token"}
+JOBS = ElectionStatus("team", "jobs", "jobs-a", True, 1, None, (), 10_000, None)
+
+
+class TwoElections(Elections):
+    def list(self, namespace=None):
+        return tuple(each for each in (JOBS, replace(JOBS, namespace="other")) if namespace in (None, each.namespace))
+
+
+async def verify_namespace(token):
+    return token.split(".")[1]
+
+
+async def start_agent(folder, certificate):
+    node = Raftq(RaftqOptions(bootstrap=True), volume=MemoryVolume(MemberId("raftq-0")))
+    await node.dispatch("serviceStarted", {"node": {"id": "raftq-0", "time": 1}})
+    for name in ("token", "admin-token"):
+        (folder / name).write_text(f"the-{name}")
+    auth = Authorizer("127.0.0.1", folder / "token", admin_token_file=folder / "admin-token", protect_reads=True)
+    pods = fake_pods()
+    pods.tokens = SimpleNamespace(verify_namespace=verify_namespace)
+    tls = certificate.load(server_name=NAME, only=True)
+    parts = AgentParts(pods=pods, elections=TwoElections(node, 1000.0), http_tls=tls)
+    http = HttpApi(node, "127.0.0.1", 0, auth=auth, parts=parts)
+    await http.start()
+    while node.get_leader() is None:
+        await node.next_leadership(node.leadership())
+    return node, http
+
+
+@pytest.fixture(scope="module")
+def agent(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("hardened")
+    certificate = HttpCertificate(folder, [NAME])
+    loop = asyncio.new_event_loop()
+    thread = threading.Thread(target=loop.run_forever)
+    thread.start()
+    try:
+        node, http = asyncio.run_coroutine_threadsafe(start_agent(folder, certificate), loop).result(30)
+        yield SimpleNamespace(port=http.port, folder=folder, certificate=certificate)
+        for stop in (http.close, node.destroy):
+            asyncio.run_coroutine_threadsafe(stop(), loop).result(30)
+    finally:
+        loop.call_soon_threadsafe(loop.stop)
+        thread.join()
+        loop.close()
+
+
+@pytest.fixture(autouse=True)
+def empty_environment(monkeypatch):
+    for name in ("RAFTQ_SERVER", "RAFTQ_TOKEN", "RAFTQ_TOKEN_FILE"):
+        monkeypatch.setenv(name, "")
+
+
+@pytest.fixture
+def api(agent, monkeypatch, tmp_path):
+    """Yield the Kubernetes API of an administrator, whose kubeconfig context has the namespace `team`."""
+    api = FakePodsApi(agent.port)
+    api.pods = [pod(f"raftq-{number}", env=TLS | ADMIN) for number in range(2)]
+    api.secret = {"data": {name: b64encode(f"the-{name}".encode()).decode() for name in ("token", "admin-token")}}
+    (tmp_path / "kubeconfig").write_text(kubeconfig(api.port, {"token": "mine"}, namespace="team"))
+    monkeypatch.setenv("KUBECONFIG", str(tmp_path / "kubeconfig"))
+    yield api
+    api.stop()
+
+
+@pytest.fixture
+def team(api):
+    """Return the Kubernetes API of an account with the chart's Role for the CLI, and `edit` in the namespace `team`."""
+    api.allowed, api.secret, api.account_namespaces = {("get", "proxy")}, None, {"team"}
+    api.proxy_names = {f"{scheme}raftq-{number}:7480" for scheme in ("", "https:") for number in range(2)}
+    return api
+
+
+def listed_namespaces(capsys, *options):
+    assert run(["-n", "shop", "elections", "--json", *options]) == 0
+    return [each["namespace"] for each in json.loads(capsys.readouterr().out)["elections"]]
+
+
+def test_administrator_needs_no_option(api, monkeypatch):
+    monkeypatch.setenv("RAFTQ_CA_FILE", "/of/another/cluster")
+    monkeypatch.setenv("RAFTQ_ADMIN_TOKEN_FILE", "/of/another/cluster")
+    assert run(["-n", "shop", "resume"]) == 0
+    assert run(["-n", "shop", "status", "--server", "raftq-1"]) == 0
+
+
+def test_certificate_is_verified_through_the_forwarded_port(api, tmp_path, capsys, monkeypatch):
+    monkeypatch.setattr("raftq_k8s.cli.doctor.command.HTTP_TIMEOUT_S", 1.0)
+    other = HttpCertificate(tmp_path / "other")
+    assert run(["-n", "shop", "doctor", "--json", "--ca-file", str(other.ca)]) == 1
+    assert "--ca-file" in json.loads(capsys.readouterr().out)["findings"][-1]["found"]
+
+
+def test_pod_that_cannot_be_reached_makes_way_for_the_next(api):
+    api.unreachable = {"raftq-0"}
+    assert run(["-n", "shop", "resume"]) == 0
+
+
+def test_token_is_not_sent_if_no_agent_reports_its_tls_settings(api, capsys):
+    api.unreachable = {"raftq-0", "raftq-1"}
+    assert run(["-n", "shop", "resume"]) == 3
+    assert re.search("raftq-0.*500.*raftq doctor", capsys.readouterr().err)
+    assert len(api.connections) == 2
+
+
+def test_administrator_sees_all_elections_or_those_of_one_namespace(api, capsys):
+    assert listed_namespaces(capsys) == ["team", "other"]
+    assert listed_namespaces(capsys, "--in", " Other") == ["other"]
+    assert api.token_requests == []
+
+
+def test_team_sees_the_elections_of_its_namespace_at_the_leader(team, capsys):
+    team.redirects = {"raftq-0": "https://raftq-1.raftq-headless.shop.svc:7480"}
+    team.pods[1]["status"]["conditions"] = []
+    assert listed_namespaces(capsys, "--server", "raftq-0") == ["team"]
+    assert team.token_requests == [{"audiences": ["raftq"], "expirationSeconds": 600}]
+
+
+def test_account_that_may_forward_ports_but_not_read_the_secret_sees_its_namespace(api, capsys):
+    api.secret, api.account_namespaces = None, {"other"}
+    assert listed_namespaces(capsys, "--in", "other") == ["other"]
+
+
+@pytest.mark.parametrize(
+    ("command", "named"),
+    [
+        (["elections", "--in", "other"], "other.*serviceaccounts/token"),
+        (["status"], "API token.*pods/portforward.*Secret"),
+        (["pause", "why"], "pods/portforward"),
+    ],
+)
+def test_team_is_told_what_is_missing(team, capsys, command, named):
+    assert run(["-n", "shop", *command]) == 1
+    assert re.search(named, capsys.readouterr().err)
+
+
+def test_role_without_the_https_names_is_reported(team, capsys):
+    team.proxy_names = {"raftq-0:7480", "raftq-1:7480"}
+    assert run(["-n", "shop", "elections"]) == 1
+    assert re.search("pods/proxy.*https:raftq-0:7480", capsys.readouterr().err)
+
+
+def test_command_in_the_pod_takes_the_settings_of_its_agent(agent, monkeypatch):
+    monkeypatch.setenv("RAFTQ_SERVER", f"127.0.0.1:{agent.port}")
+    monkeypatch.setenv("RAFTQ_HTTP_TLS_CERT", str(agent.certificate.certificate))
+    monkeypatch.setenv("RAFTQ_HTTP_TLS_CA", str(agent.certificate.ca))
+    monkeypatch.setenv("RAFTQ_HTTP_TLS_SERVER_NAME", NAME)
+    monkeypatch.setenv("RAFTQ_TOKEN_FILE", str(agent.folder / "token"))
+    assert run(["resume"]) == 1
+    monkeypatch.setenv("RAFTQ_ADMIN_TOKEN_FILE", str(agent.folder / "admin-token"))
+    assert run(["resume"]) == 0
+
+
+def test_plain_request_is_told_to_use_https_rather_than_a_token(agent, capsys):
+    assert run(["status", "--server", f"http://127.0.0.1:{agent.port}"]) == 1
+    error = capsys.readouterr().err
+    assert "https://" in error
+    assert "--token-file" not in error
+
+
+def test_missing_ca_file_is_a_usage_error(agent, capsys, tmp_path):
+    assert run(["status", "--server", f"https://localhost:{agent.port}", "--ca-file", str(tmp_path / "none")]) == 2
+    assert re.search(f"--ca-file.*{tmp_path}", capsys.readouterr().err)
+
+
+def test_bench_explains_a_rejected_certificate(agent, capsys):
+    assert run(["bench", "--server", f"https://localhost:{agent.port}", "--ca-file", str(agent.certificate.ca)]) == 3
+    assert "name localhost" in capsys.readouterr().err
+
+
+def test_rollout_that_enables_tls_is_reached_without_it_unless_an_agent_requires_it():
+    pods = [pod("raftq-0"), pod("raftq-1", env=TLS)]
+    assert not of_whole_release(ReleaseTls(enabled=True), pods).enabled
+    assert of_whole_release(ReleaseTls(enabled=True, only=True), pods).enabled
+    assert of_whole_release(ReleaseTls(enabled=True), pods[1:]).enabled
+
+
+def test_admin_token_is_used_only_once_every_agent_accepts_it():
+    pods = [pod("raftq-0", env=ADMIN), pod("raftq-1")]
+    assert [each.key for each in find_token_keys(pods)] == ["token"]
+    assert [each.key for each in find_token_keys(pods[:1])] == ["admin-token", "token"]
+
+
+async def test_service_account_token_is_renewed_before_it_expires():
+    issued = iter(("first", "second"))
+
+    async def create(path, request):
+        return {"status": {"token": next(issued)}}
+
+    tokens = ServiceAccountTokens(SimpleNamespace(create=create))
+    assert [await tokens.get("team", now_s) for now_s in (0, 299, 301)] == ["first", "first", "second"]
