@@ -35,6 +35,7 @@ LATER = (
     "encodings.idna",
     "encodings.latin_1",
     "encodings.utf_16",
+    "raftq_k8s.run.agent_tls",
     "runpy",
     "site",
     "ssl",

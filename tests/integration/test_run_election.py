@@ -7,6 +7,7 @@ import os
 import re
 import shutil
 import signal
+import ssl
 import sys
 from itertools import count
 
@@ -22,7 +23,9 @@ from tests.support import processes
 from tests.support.agents.kubelet_container import prefix
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.agents.run_cluster import SINGLETON, Journal, children
+from tests.support.kube.cluster_authority import ClusterAuthority
 from tests.support.prerequisites import USER_NAMESPACES, needs_root
+from tests.support.programs.fake_agent import FakeAgent
 from tests.support.programs.untrusted_server import untrusted_server
 from tests.support.running_process import alive
 from tests.support.waiting import until
@@ -316,13 +319,28 @@ async def test_program_of_an_image_that_preloads_a_library_gets_its_variables(ot
     assert done.stderr.count("/nowhere.so") == 1
 
 
+@pytest.fixture
+def tls_agent(tmp_path, other_image):
+    """Provide an agent that lets every wrapper run. Its CA is among the image's, in the file that Red Hat uses."""
+    authority, context = ClusterAuthority(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue(context, tmp_path)
+    (other_image / "etc/pki/tls/certs").mkdir(parents=True)
+    authority.replace(other_image / "etc/pki/tls/certs/ca-bundle.crt")
+    agent = FakeAgent()
+    agent.body = {"members": [], "namespace": "", "token": 1, "previous": None, "lease_ms": 30_000, "stop": False}
+    accept = agent.server.get_request
+    agent.server.get_request = lambda: (context.wrap_socket(accept()[0], server_side=True), ("127.0.0.1", 0))
+    yield agent
+    agent.close()
+
+
 @needs_root
-async def test_folder_for_other_images_speaks_tls(other_image, cluster, tmp_path):
-    """The program exits when the health check has reached it. The image's OpenSSL configuration is unusable."""
+async def test_folder_for_other_images_speaks_tls(other_image, tls_agent, tmp_path):
+    """The program exits when the health check has been sent. The image's OpenSSL configuration is unusable."""
     (other_image / "openssl.cnf").write_text(FIPS_ONLY)
     async with untrusted_server(tmp_path, on_request=(other_image / "checked").touch) as port:
         program = "import os, time\nfor _ in range(400): time.sleep(0.05); os.path.exists('/checked') and os._exit(7)"
-        words = ("--election", "tls", "--server", f"http://127.0.0.1:{cluster.agents[0].http_port}", "--lease", "5")
+        words = ("--election", "tls", "--server", f"https://{tls_agent.address}")
         words += ("--health-check", f"https://localhost:{port}/200", "--", "/raftq/bin/python3", "-I", "-c", program)
         done = await asyncio.to_thread(run_in, other_image, *words, OPENSSL_CONF="/openssl.cnf")
     assert done.returncode == 7, done.stderr

@@ -247,6 +247,7 @@ def _follower_command(own: list[str], stop_signal: int) -> list[str]:
     parser = _Parser()
     parser.add_argument("--server", required=True)
     parser.add_argument("--token-file", default=os.environ.get("RAFTQ_TOKEN_FILE", ""))
+    parser.add_argument("--ca-file", default=os.environ.get("RAFTQ_CA_FILE", ""))
     options = parser.parse_args(own)
     try:
         host, _ = parse_address(options.server)
@@ -258,7 +259,7 @@ def _follower_command(own: list[str], stop_signal: int) -> list[str]:
             "as a singleton in one of several pods, add --election NAME before --"
         )
     _lock(options.server, stop_signal)
-    return [*_INTERPRETER, "-m", "raftq_k8s.run.follower", options.server, options.token_file]
+    return [*_INTERPRETER, "-m", "raftq_k8s.run.follower", options.server, options.token_file, trim(options.ca_file)]
 
 
 def _lock(server: str, stop_signal: int) -> None:

@@ -34,14 +34,6 @@ See ld.so(8) and mallopt(3). Only these are passed on a command line, because ot
 secrets.
 """
 _BUNDLED_INTERPRETER = "/raftq/bin/python3"
-_CA_BUNDLES = (
-    "/etc/ssl/certs/ca-certificates.crt",  # Debian, Ubuntu, Alpine, Wolfi and distroless images
-    "/etc/pki/tls/certs/ca-bundle.crt",  # Red Hat and Amazon Linux
-    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",  # Fedora
-    "/etc/ssl/ca-bundle.pem",  # SUSE
-    "/etc/ssl/cert.pem",
-)
-"""Files in which distributions keep the CA certificates of the system."""
 
 
 def take_hidden() -> dict[str, str]:
@@ -64,12 +56,9 @@ def openssl_variables() -> dict[str, str]:
     """Return the variables that the OpenSSL in `/raftq` needs in another image. Other interpreters need none.
 
     The image's `openssl.cnf` is ignored, because it may load providers that were built for another OpenSSL or C
-    library. The image's CAs are searched for, because OpenSSL looks only where the distribution that built it has them.
+    library, or allow only algorithms of such providers.
     """
-    if sys.executable != _BUNDLED_INTERPRETER:
-        return {}
-    bundle = os.environ.get("SSL_CERT_FILE") or next(filter(os.path.isfile, _CA_BUNDLES), None)
-    return {"OPENSSL_CONF": os.devnull, **({"SSL_CERT_FILE": bundle} if bundle else {})}
+    return {"OPENSSL_CONF": os.devnull} if sys.executable == _BUNDLED_INTERPRETER else {}
 
 
 def variables_for_command() -> dict[str, str]:

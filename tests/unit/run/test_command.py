@@ -71,8 +71,8 @@ def test_agent_gives_the_orders_by_default(executed):
 def test_follower_gives_the_orders_with_server(executed, tmp_path):
     server = f"http://test-{tmp_path.name}:7480"
     with pytest.raises(SystemExit):
-        run.main(["--server", server, "--token-file", "/token", "--", sys.executable])
-    assert executed[0]["controller"][1:] == ["-m", "raftq_k8s.run.follower", server, "/token"]
+        run.main(["--server", server, "--token-file", "/token", "--ca-file", "/ca.crt", "--", sys.executable])
+    assert executed[0]["controller"][1:] == ["-m", "raftq_k8s.run.follower", server, "/token", "/ca.crt"]
 
 
 @pytest.mark.parametrize("mode", [["--election", "jobs"], ["--server", "http://127.0.0.1:1"], ["--name", "raftq-0"]])

@@ -6,7 +6,6 @@ import sys
 
 import pytest
 
-from raftq_k8s.run import image_variables
 from raftq_k8s.run.image_variables import VARIABLE, openssl_variables, take_hidden, variables_for_command
 
 
@@ -48,15 +47,10 @@ def test_variable_that_is_not_hidden_stays(monkeypatch):
     assert (os.environ["LD_LIBRARY_PATH"], os.environ["ÜBER"]) == ("/nowhere", "1")
 
 
-def test_only_the_bundled_openssl_is_told_where_the_image_has_its_cas(monkeypatch, tmp_path):
-    (bundle := tmp_path / "bundle.crt").touch()
-    monkeypatch.setattr(image_variables, "_CA_BUNDLES", (str(tmp_path / "missing.crt"), str(bundle)))
-    monkeypatch.delenv("SSL_CERT_FILE", raising=False)
+def test_only_the_bundled_openssl_ignores_the_configuration_of_the_system(monkeypatch):
     assert openssl_variables() == {}
     monkeypatch.setattr(sys, "executable", "/raftq/bin/python3")
-    assert openssl_variables() == {"OPENSSL_CONF": os.devnull, "SSL_CERT_FILE": str(bundle)}
-    monkeypatch.setenv("SSL_CERT_FILE", "/own.crt")
-    assert openssl_variables()["SSL_CERT_FILE"] == "/own.crt"
+    assert openssl_variables() == {"OPENSSL_CONF": os.devnull}
 
 
 def test_controller_is_told_the_variables_for_command(monkeypatch):
