@@ -134,6 +134,17 @@ class HttpApi:
         metrics = Metrics(raftq, identity.version, self._requests, self._all_problems, cluster, parts)
         self._events = EventApi(raftq, limits.connections // 2)
         self._page = PageApi(raftq, status.answer, limits.connections // 8, needs_token=reads_need_token, tls=tls)
+        self._elections: ElectionApi | None = None
+        if parts.elections is not None:
+            self._elections = ElectionApi(
+                raftq,
+                parts.elections,
+                self._auth,
+                tokens,
+                parts.transport,
+                client_requests_per_s=limits.client_requests_per_s,
+                refusals=self._requests.limit_refusals,
+            )
         self.routes = (
             *status.routes(),
             *TlsApi(tls).routes(),
@@ -153,19 +164,7 @@ class HttpApi:
             *(ApplicationApi(application).routes() if application else ()),
             *(ServiceApi(raftq, leader_services, timeout_s).routes() if leader_services else ()),
             *(LeaseApi(leases).routes() if leases else ()),
-            *(
-                ElectionApi(
-                    raftq,
-                    parts.elections,
-                    self._auth,
-                    tokens,
-                    parts.transport,
-                    client_requests_per_s=limits.client_requests_per_s,
-                    refusals=self._requests.limit_refusals,
-                ).routes()
-                if parts.elections
-                else ()
-            ),
+            *(self._elections.routes() if self._elections else ()),
             Route("GET", "/v1/openapi.json", Access.READ, self._get_openapi),
         )
         self._router = Router(self.routes)
@@ -215,6 +214,8 @@ class HttpApi:
             self._listener = None
         self._events.close()
         self._page.close()
+        if self._elections is not None:
+            self._elections.close()
         if self._runner is not None:
             await self._runner.cleanup()
 
