@@ -116,6 +116,7 @@ class HelmRelease(NamedTuple):
         """Return commands that the user can copy."""
         kubectl, name, label = f"kubectl --namespace {self.namespace}", self.statefulset, self.values["roleLabel"]
         port = self.values["service"]["port"]
+        scheme = "https" if (self.values.get("tls") or {}).get("only") else "http"
         instance = self.spec["selector"]["matchLabels"]["app.kubernetes.io/instance"]
         service = f"{name}-followers" if self.spec["replicas"] > 1 else name  # outlives the deletion of the leader
         return f"""\
@@ -125,7 +126,7 @@ The Service {name}-leader routes to the pod with the label {label}=leader. Try t
   {kubectl} delete pod --selector app.kubernetes.io/instance={instance},{label}=leader --wait=false
   {kubectl} get pods --label-columns {label} --watch
 
-  # Open the web UI at http://localhost:{port}/ui.
+  # Open the web UI at {scheme}://localhost:{port}/ui.
   {kubectl} port-forward service/{service} {port}
 
   # Check the health of the agents.

@@ -1,6 +1,6 @@
 # Generated from deploy/helm/raftq for the Helm release raftq in the namespace raftq. For another release, run:
 #
-#     deploy/monitoring/without_operator.py --release NAME --namespace NAMESPACE --output FOLDER
+#     deploy/monitoring/without_operator.py --release NAME --namespace NAMESPACE --values FILE --output FOLDER
 rule_files: [alerts.yaml]
 scrape_configs:
 - job_name: raftq/raftq

@@ -6,13 +6,16 @@ PATH.
 
 By default, the script writes the files to its own folder, for the Helm release `raftq` in the namespace `raftq`. With
 `--check`, it writes nothing, and exits with code 1 if either file is out of date.
+
+If the Helm release uses TLS or a metrics token, pass its values with `--values`. The scrape configuration then reads
+the CA certificate and the token from /etc/prometheus/secrets/SECRET/KEY, so mount these keys of the Secrets there.
 """
 
 import argparse
 import re
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -20,14 +23,19 @@ import yaml
 
 HERE = Path(__file__).parent
 CHART = HERE.parent / "helm" / "raftq"
+MOUNTS = "/etc/prometheus"
 VALUES = "monitoring.podMonitor.enabled=true,monitoring.podMonitor.interval=15s,monitoring.prometheusRule.enabled=true"
 
 
-def render(release: str, namespace: str) -> dict[str, Any]:
-    """Render the chart, and return the content of each output file, keyed by file name."""
+def render(release: str, namespace: str, values: Sequence[Path] = ()) -> dict[str, Any]:
+    """Render the chart with the files `values`, and return the content of each output file, keyed by file name."""
     shown = ("--show-only", "templates/podmonitor.yaml", "--show-only", "templates/prometheusrule.yaml")
-    command = ["helm", "template", release, CHART, "--namespace", namespace, "--set", VALUES, *shown]
-    rendered = subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout
+    files = [f"--values={file}" for file in values]
+    command = ["helm", "template", release, str(CHART), "--namespace", namespace, *files, "--set", VALUES, *shown]
+    done = subprocess.run(command, check=False, stdout=subprocess.PIPE)
+    if done.returncode:
+        raise SystemExit(done.returncode)  # Helm has printed the reason
+    rendered = done.stdout
     objects = {each["kind"]: each for each in yaml.safe_load_all(rendered)}
     return {
         "alerts.yaml": objects["PrometheusRule"]["spec"],
@@ -45,10 +53,29 @@ def scrape_config(pod_monitor: Mapping[str, Any]) -> dict[str, Any]:
         "scrape_timeout": endpoint.get("scrapeTimeout"),
         "metrics_path": endpoint["path"],
         "scheme": endpoint["scheme"],
+        "tls_config": _with_files(endpoint.get("tlsConfig", {})) or None,
+        "authorization": _with_files(endpoint.get("authorization", {})) or None,
         "kubernetes_sd_configs": [{"role": "pod", "namespaces": {"names": [metadata["namespace"]]}}],
         "relabel_configs": [*_targets(spec["selector"]["matchLabels"], endpoint["port"]), *_relabelings(endpoint)],
     }
     return {key: value for key, value in config.items() if value is not None}
+
+
+def _with_files(fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Convert a `tlsConfig` or an `authorization`. A reference to a Secret or ConfigMap becomes the path of a file."""
+    converted = {}
+    for key, value in fields.items():
+        if isinstance(value, Mapping):
+            folder = "configmaps" if "configMap" in value else "secrets"
+            source = value.get("configMap") or value.get("secret") or value
+            converted[f"{key.removesuffix('Secret')}_file"] = f"{MOUNTS}/{folder}/{source['name']}/{source['key']}"
+        else:
+            converted[_snake_case(key)] = value
+    return converted
+
+
+def _snake_case(key: str) -> str:
+    return re.sub(r"[A-Z]", lambda letter: f"_{letter[0].lower()}", key)
 
 
 def _targets(labels: Mapping[str, str], port: str) -> Iterator[dict[str, Any]]:
@@ -65,7 +92,7 @@ def _targets(labels: Mapping[str, str], port: str) -> Iterator[dict[str, Any]]:
 
 def _relabelings(endpoint: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
     for relabeling in endpoint["relabelings"]:
-        yield {re.sub(r"[A-Z]", lambda letter: f"_{letter[0].lower()}", key): relabeling[key] for key in relabeling}
+        yield {_snake_case(key): value for key, value in relabeling.items()}
 
 
 class _Readable(yaml.SafeDumper):
@@ -86,7 +113,7 @@ _Readable.add_representer(
 HEAD = """\
 # Generated from deploy/helm/raftq for the Helm release {0} in the namespace {1}. For another release, run:
 #
-#     deploy/monitoring/without_operator.py --release NAME --namespace NAMESPACE --output FOLDER
+#     deploy/monitoring/without_operator.py --release NAME --namespace NAMESPACE --values FILE --output FOLDER
 """
 
 
@@ -94,10 +121,11 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--release", default="raftq")
     parser.add_argument("--namespace", default="raftq")
+    parser.add_argument("--values", type=Path, action="append", default=[], metavar="FILE")
     parser.add_argument("--output", type=Path, default=HERE, metavar="FOLDER")
     parser.add_argument("--check", action="store_true")
     options = parser.parse_args()
-    files = render(options.release, options.namespace)
+    files = render(options.release, options.namespace, options.values)
     if options.check:
         return int(any(yaml.safe_load((options.output / name).read_text()) != files[name] for name in files))
     for name, content in files.items():

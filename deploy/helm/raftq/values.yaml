@@ -148,7 +148,7 @@ service:
   headlessLabels: {}
 
 # Authentication of HTTP clients. By default, every request that changes state needs the API token as a bearer token.
-# Probes and metrics never need it.
+# Probes never need a token. The file values-hardened.yaml enables all protections for a shared Kubernetes cluster.
 auth:
   # Require the API token for writes. If false, anyone who can reach port 7480 can change the replicated data, but
   # administrative requests still need the token. Default: true, except after an upgrade from the first 0.1.0 release if
@@ -156,10 +156,59 @@ auth:
   enabled: null
   # Require the API token for reads too. This needs `auth.enabled`.
   reads: false
-  # Name of an existing Secret with the key `token`, in which each line is a valid API token. By default, the agents
-  # generate a random token once and store it in the Secret NAME-auth. To print that token, run `kubectl get secret
-  # NAME-auth -o go-template='{{base64decode .data.token}}'`.
+  # Require a separate admin token for administrative requests, and for singletons that have no service account token.
+  # The API token then gives access only to reads and to the replicated data. The admin token is the key `admin-token`
+  # of the Secret that holds the API token.
+  adminToken: false
+  # Require a metrics token for /metrics. The chart's PodMonitor sends it. The metrics token is the key `metrics-token`
+  # of the Secret that holds the API token.
+  metricsToken: false
+  # Reject the service account token of a pod that has been deleted. The agents ask the Kubernetes API with a
+  # TokenReview, so the chart creates a ClusterRole and a ClusterRoleBinding. While the Kubernetes API is unavailable, a
+  # valid signature is sufficient.
+  tokenReview: false
+  # Name of an existing Secret with the key `token`, in which each line is a valid API token. With `auth.adminToken` or
+  # `auth.metricsToken`, it also needs the key `admin-token` or `metrics-token`. By default, the agents generate random
+  # tokens once and store them in the Secret NAME-auth. To print the API token, run `kubectl get secret NAME-auth -o
+  # go-template='{{base64decode .data.token}}'`.
   secretName: ""
+
+# TLS for the HTTP API on port 7480 (docs/security.md). The agents load a renewed certificate without a restart.
+tls:
+  # Serve TLS as well as plain HTTP. This needs `tls.issuerRef` or `tls.secretName`.
+  enabled: false
+  # Refuse plain HTTP, except for health probes. This also applies to containers in the agents' own pods. In a running
+  # raftq cluster, set it only after an upgrade has enabled TLS and all clients and singletons use https.
+  only: false
+  # Name of the Secret with the keys `tls.crt`, `tls.key` and `ca.crt`. The certificate must be valid for
+  # `NAME.NAMESPACE.svc`, and for every other name that your clients use. With `tls.issuerRef`, cert-manager creates the
+  # Secret, and the default name is NAME-http-tls.
+  secretName: ""
+  # The cert-manager issuer, for example `{name: my-issuer, kind: ClusterIssuer}`. The chart then creates a Certificate
+  # for the Services, the pods and `localhost`, and the pods start once cert-manager has written its Secret. The issuer
+  # must provide `ca.crt`, as the CA and Vault issuers do, unless you set `tls.publicName`.
+  issuerRef: {}
+  # Additional DNS names for the Certificate of `tls.issuerRef`, for example the host name of a load balancer.
+  extraDnsNames: []
+  # DNS name of the certificate, if it comes from a public CA such as Let's Encrypt. Such a CA does not sign the names
+  # of Services and provides no `ca.crt`. The agents and the PodMonitor then verify this name with the system's CA
+  # certificates, and the Certificate requests only this name and `tls.extraDnsNames`.
+  publicName: ""
+
+# Limits that keep one namespace or client from starving the others. The value 0 means no limit. The agents refuse
+# requests beyond a limit with the status 429, and the alert RaftqLimitReached reports that.
+limits:
+  # Maximum number of singletons in one namespace.
+  namespaceElections: 0
+  # Maximum number of standbys that may wait for the singletons of one namespace.
+  namespaceCandidates: 0
+  # Maximum number of requests per second with which the pods of one namespace may join elections. A standby sends such
+  # a request twice per lease duration.
+  namespaceJoinsPerSecond: 0
+  # Maximum number of requests about singletons that one client IP address may send to one agent per second.
+  clientRequestsPerSecond: 0
+  # Maximum number of concurrent connections from one client IP address to one agent.
+  clientConnections: 0
 
 # Authentication between the members, on the Raft port 7400.
 peers:
@@ -203,10 +252,10 @@ monitoring:
     relabelings: []
     # Metric relabelings, which Prometheus applies to the scraped samples.
     metricRelabelings: []
-    # Scheme for scraping: `http`, or `https` if a proxy in the pods adds TLS.
+    # Scheme for scraping: `http`, or `https` if a proxy in the pods adds TLS. With `tls.enabled`, it is always `https`.
     scheme: http
     # TLS configuration for scraping with `https`, for example `{ca: {secret: {name: my-ca, key: ca.crt}}, serverName:
-    # raftq}`.
+    # raftq}`. With `tls.enabled`, the chart sets `ca` and `serverName` unless you set them here.
     tlsConfig: {}
   # Settings of the PrometheusRule, which contains the alerts for this Helm release.
   prometheusRule:
@@ -275,6 +324,16 @@ rbac:
   # yourself. Without them, a new raftq cluster cannot bootstrap. A running one still elects leaders and accepts writes,
   # but does not update the pod labels that the Services select.
   create: true
+  # The Role NAME-cli, with which a team can run `raftq adopt` and the commands that only read (docs/rbac.md). It allows
+  # listing pods and Services in the agents' namespace, and GET requests to the agents' port 7480 through the Kubernetes
+  # API. It gives no access to Secrets or to other pods.
+  cli:
+    # Create the Role, even if `rbac.cli.subjects` is empty. Whoever installs the chart must have the Role's
+    # permissions.
+    create: false
+    # Users, groups and ServiceAccounts to bind to the Role, for example `[{kind: Group, name: team-shop}]`. If the list
+    # is not empty, the chart creates the Role and a RoleBinding.
+    subjects: []
 
 podDisruptionBudget:
   # Create a PodDisruptionBudget, which limits how many of the agents' pods a node drain can evict at the same time.

@@ -191,7 +191,7 @@ OPTIONAL = [
     *("leaderPriority", "leaderZone", "clusterDomain", "terminationGracePeriodSeconds", "applicationHealthCheck"),
     *("externalScaling", "ordinalsStart", "leaseReads", "directRoute", "auth", "networkPolicy", "monitoring"),
     *("leaderServices", "releaseLeases", "enabled", "global", "drainSeconds", "followPodReadiness"),
-    *("applicationHealthCheckToleranceSeconds", "extraVolumeClaimTemplates", "extraObjects"),
+    *("applicationHealthCheckToleranceSeconds", "extraVolumeClaimTemplates", "extraObjects", "tls", "limits"),
 ]
 
 

@@ -53,7 +53,20 @@ service:
 auth:
   enabled: true
   reads: true
+  adminToken: true
+  metricsToken: true
+  tokenReview: true
   secretName: raftq-token
+tls:
+  enabled: true
+  only: true
+  secretName: raftq-http-certificate
+limits:
+  namespaceElections: 100
+  namespaceCandidates: 200
+  namespaceJoinsPerSecond: 200
+  clientRequestsPerSecond: 50
+  clientConnections: 64
 peers:
   authentication: tls
   secretName: raftq-certificate
@@ -109,6 +122,10 @@ serviceAccount:
   annotations: {}
 rbac:
   create: true
+  cli:
+    create: true
+    subjects:
+      - {kind: Group, name: team-shop}
 podDisruptionBudget:
   enabled: true
   maxUnavailable: 2

@@ -1,7 +1,7 @@
 {{/*
-Authentication between the members (shared secret or TLS), and of clients (API token). By default, the agents generate
-the shared secret and the API token, store them in the Secret NAME-auth, and copy them to their volumes. The user can
-provide a Secret for either one instead.
+Authentication between the members (shared secret or TLS), and of clients (tokens). By default, the agents generate
+the shared secret and the tokens, store them in the Secret NAME-auth, and copy them to their volumes. The user can
+provide a Secret for the shared secret or for the tokens instead.
 */}}
 {{- define "raftq.authSecret" -}}
 {{- printf "%s-auth" (include "raftq.name" .) -}}
@@ -12,6 +12,16 @@ provide a Secret for either one instead.
 {{- if or (not .Values.auth.secretName) (and (eq .Values.peers.authentication "secret") (not .Values.peers.secretName)) -}}
 true
 {{- end -}}
+{{- end -}}
+
+{{/* Return the name of the Secret that holds the API token, the admin token and the metrics token. */}}
+{{- define "raftq.tokenSecret" -}}
+{{- .Values.auth.secretName | default (include "raftq.authSecret" .) -}}
+{{- end -}}
+
+{{/* Return the path from which the agent reads a token. Arguments: context, key in the Secret. */}}
+{{- define "raftq.tokenFile" -}}
+{{- (index . 0).Values.auth.secretName | empty | ternary "/data/raftq." "/etc/raftq/token/" }}{{ index . 1 -}}
 {{- end -}}
 
 {{/* Return the name of the Secret that holds the members' TLS certificate and key. */}}
@@ -31,6 +41,9 @@ peers: {{ .Values.peers.secretName | quote }}
 {{- end }}
 {{- with .Values.auth.secretName }}
 token: {{ . | quote }}
+{{- end }}
+{{- if .Values.tls.enabled }}
+http-tls: {{ include "raftq.httpCertificateSecret" . | quote }}
 {{- end }}
 {{- end -}}
 
@@ -53,7 +66,19 @@ token: {{ . | quote }}
 {{- end }}
 {{- if not (include "raftq.isGiven" (list . "RAFTQ_TOKEN_FILE")) }}
 - name: RAFTQ_TOKEN_FILE
-  value: {{ .Values.auth.secretName | empty | ternary "/data/raftq.token" "/etc/raftq/token/token" }}
+  value: {{ include "raftq.tokenFile" (list . "token") }}
+{{- end }}
+{{- if .Values.auth.adminToken }}
+- name: RAFTQ_ADMIN_TOKEN_FILE
+  value: {{ include "raftq.tokenFile" (list . "admin-token") }}
+{{- end }}
+{{- if .Values.auth.metricsToken }}
+- name: RAFTQ_METRICS_TOKEN_FILE
+  value: {{ include "raftq.tokenFile" (list . "metrics-token") }}
+{{- end }}
+{{- if .Values.auth.tokenReview }}
+- name: RAFTQ_POD_TOKEN_REVIEW
+  value: "on"
 {{- end }}
 - name: RAFTQ_AUTH_WRITES
   value: {{ .Values.auth.enabled | ternary "on" "off" | quote }}

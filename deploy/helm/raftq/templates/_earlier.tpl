@@ -66,7 +66,10 @@ directRoute: {enabled: true}
 leaderServices: {enabled: false, namespaces: []}
 releaseLeases: []
 service: {directType: ClusterIP}
-auth: {reads: false}
+auth: {reads: false, adminToken: false, metricsToken: false, tokenReview: false}
+tls: {enabled: false, only: false}
+limits: {}
+rbac: {cli: {create: false}}
 networkPolicy: {}
 monitoring:
   podMonitor: {enabled: false, scheme: http}

@@ -167,10 +167,29 @@ omitted, because Kubernetes would default it to 1.
   value: /etc/raftq/members/$(RAFTQ_NAME).toml
 {{- end }}
 {{ include "raftq.authEnvironment" . }}
+{{- include "raftq.tlsEnvironment" . }}
+{{- include "raftq.limitEnvironment" . }}
 - name: RAFTQ_LOG_FORMAT
   value: {{ .Values.log.format | quote }}
 - name: RAFTQ_LOG_LEVEL
   value: {{ .Values.log.level | quote }}
+{{- end -}}
+
+{{/* Render the agent's environment variables for the limits that are not 0. */}}
+{{- define "raftq.limitEnvironment" -}}
+{{- $variables := dict
+  "namespaceElections" "RAFTQ_NAMESPACE_ELECTION_LIMIT"
+  "namespaceCandidates" "RAFTQ_NAMESPACE_CANDIDATE_LIMIT"
+  "namespaceJoinsPerSecond" "RAFTQ_NAMESPACE_JOIN_LIMIT"
+  "clientRequestsPerSecond" "RAFTQ_CLIENT_REQUEST_LIMIT"
+  "clientConnections" "RAFTQ_CLIENT_CONNECTION_LIMIT"
+-}}
+{{- range $key, $variable := $variables }}
+{{- with get $.Values.limits $key | int64 }}
+- name: {{ $variable }}
+  value: {{ . | quote }}
+{{- end }}
+{{- end }}
 {{- end -}}
 
 {{- define "raftq.profile" -}}
@@ -208,7 +227,7 @@ annotations:
 - name: http
   port: {{ .Values.service.port }}
   targetPort: http
-  appProtocol: http
+  appProtocol: {{ include "raftq.appProtocol" . }}
 {{- with .Values.service.extraPorts }}
 {{ toYaml . }}
 {{- end }}
@@ -263,6 +282,7 @@ NAME=PORT/PROTOCOL. PORT is the container port.
 {{- end -}}
 {{- end -}}
 {{- include "raftq.validateAuth" . -}}
+{{- include "raftq.validateTls" . -}}
 {{- range concat (.Values.extraVolumes | default list) (.Values.extraVolumeMounts | default list) -}}
 {{- if has .name (list "data" "peers" "token") -}}
 {{- fail (printf "extraVolumes or extraVolumeMounts uses the volume name %q, which is reserved for the chart; choose another name" .name) -}}

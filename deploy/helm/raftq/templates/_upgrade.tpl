@@ -6,6 +6,7 @@ remedy. If the chart is rendered without access to Kubernetes, `lookup` finds no
 {{- $name := include "raftq.name" . -}}
 {{- with .Values.running.statefulSet -}}
 {{- include "raftq.validatePeersSecret" (list $ .) -}}
+{{- include "raftq.validateTlsUpgrade" (list $ .) -}}
 {{- include "raftq.validateClaims" (list $ .) -}}
 {{- include "raftq.validateExtraClaims" (list $ .) -}}
 {{- include "raftq.validateReplicas" (list $ .) -}}

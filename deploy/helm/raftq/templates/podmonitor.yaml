@@ -2,6 +2,15 @@
 {{- include "raftq.earlierValues" . -}}
 {{- with .Values.monitoring.podMonitor -}}
 {{- if .enabled -}}
+{{- /* Prometheus connects to pod addresses, so it needs the name to verify. The user's fields take precedence. */ -}}
+{{- $tlsConfig := dict -}}
+{{- if $.Values.tls.enabled -}}
+{{- $_ := set $tlsConfig "serverName" (include "raftq.serverName" $) -}}
+{{- if not $.Values.tls.publicName -}}
+{{- $_ := set $tlsConfig "ca" (dict "secret" (dict "name" (include "raftq.httpCertificateSecret" $) "key" "ca.crt")) -}}
+{{- end -}}
+{{- end -}}
+{{- range $key, $value := .tlsConfig }}{{ $_ := set $tlsConfig $key $value }}{{ end -}}
 # Only the agent's container has a port named `http`, so Prometheus scrapes each pod once, even if it has other
 # containers.
 apiVersion: monitoring.coreos.com/v1
@@ -18,16 +27,23 @@ spec:
   podMetricsEndpoints:
     - port: http
       path: /metrics
-      scheme: {{ .scheme }}
+      scheme: {{ $.Values.tls.enabled | ternary "https" .scheme }}
       {{- with .interval }}
       interval: {{ . | quote }}
       {{- end }}
       {{- with .scrapeTimeout }}
       scrapeTimeout: {{ . | quote }}
       {{- end }}
-      {{- with .tlsConfig }}
+      {{- with $tlsConfig }}
       tlsConfig:
         {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- if $.Values.auth.metricsToken }}
+      authorization:
+        type: Bearer
+        credentials:
+          name: {{ include "raftq.tokenSecret" $ | quote }}
+          key: metrics-token
       {{- end }}
       relabelings:
         # Alerts and dashboards use the label `cluster` to distinguish raftq clusters.

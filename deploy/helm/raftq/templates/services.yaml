@@ -23,7 +23,7 @@ spec:
     - name: http
       port: 7480
       targetPort: http
-      appProtocol: http
+      appProtocol: {{ include "raftq.appProtocol" . }}
 ---
 # Routes to any ready pod. The agent in that pod handles the request or forwards it to the leader.
 apiVersion: v1

@@ -72,6 +72,7 @@ def test_chart_has_the_files_that_helm_packs(helm: str, chart: Path, tmp_path: P
     [by_helm] = (files(path.read_bytes()) for path in tmp_path.glob(f"raftq-{VERSION}.tgz"))
     ours = files(chart.read_bytes())
     assert ours.keys() == by_helm.keys() | {"raftq/LICENSE"}
+    assert "raftq/values-hardened.yaml" in ours
     changed = {name for name in by_helm if ours[name] != by_helm[name]}
     assert changed == {"raftq/Chart.yaml", "raftq/README.md", "raftq/values.yaml"}
 

@@ -44,10 +44,25 @@ spec:
         - -c
         - |
           import json, os, time, urllib.request
+          {{- if .Values.tls.enabled }}
+          import ssl
+
+          class Context(ssl.SSLContext):  # verifies the same name as the agents do
+              def wrap_socket(self, connection, server_hostname):
+                  return super().wrap_socket(connection, server_hostname={{ include "raftq.serverName" . | quote }})
+
+          context = Context(ssl.PROTOCOL_TLS_CLIENT)
+          {{- if .Values.tls.publicName }}
+          context.load_default_certs()
+          {{- else }}
+          context.load_verify_locations(cadata=os.environ["CA"].encode("ascii", "ignore").decode())
+          {{- end }}
+          urllib.request.install_opener(urllib.request.build_opener(urllib.request.HTTPSHandler(context=context)))
+          {{- end }}
 
           token = os.environ.get("TOKEN")
           headers = {"Authorization": f"Bearer {token.split()[0]}"} if token else {}
-          url = "http://{{ include "raftq.name" . }}-leader:{{ .Values.service.port }}/leader"
+          url = "{{ include "raftq.scheme" . }}://{{ include "raftq.name" . }}-leader:{{ .Values.service.port }}/leader"
           deadline = time.monotonic() + 30
           try:
               while True:
@@ -69,12 +84,22 @@ spec:
                       urllib.request.urlopen(urllib.request.Request(proxy, method="POST"), timeout=1).close()
                   except OSError:
                       pass
-      {{- if .Values.auth.reads }}
+      {{- $needsCa := and .Values.tls.enabled (not .Values.tls.publicName) }}
+      {{- if or .Values.auth.reads $needsCa }}
       env:
+      {{- end }}
+      {{- if $needsCa }}
+        - name: CA
+          valueFrom:
+            secretKeyRef:
+              name: {{ include "raftq.httpCertificateSecret" . | quote }}
+              key: ca.crt
+      {{- end }}
+      {{- if .Values.auth.reads }}
         - name: TOKEN
           valueFrom:
             secretKeyRef:
-              name: {{ .Values.auth.secretName | default (include "raftq.authSecret" .) | quote }}
+              name: {{ include "raftq.tokenSecret" . | quote }}
               key: token
       {{- end }}
       resources:

@@ -1,0 +1,267 @@
+"""Tests of the chart's values for TLS, tokens, limits and the CLI's Role, and of values-hardened.yaml."""
+
+import shutil
+import socket
+import ssl
+import threading
+import urllib.request
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from itertools import count
+from pathlib import Path
+from typing import Any
+from urllib.error import URLError
+
+import pytest
+import yaml
+
+from deploy.monitoring import without_operator
+from raftq_k8s.agent.config_loader import all_settings
+from raftq_k8s.cli.certs import http_api_names, issue_certificate, load_or_create_authority
+from tests.support.deploy.fake_cluster import fake_cluster
+from tests.support.deploy.promtool import promtool
+from tests.support.deploy.rendered_chart import CHART, Deployment, Object, Objects, Refused, copy_with_notes
+from tests.support.prerequisites import PROMETHEUS
+
+HARDENED = CHART / "values-hardened.yaml"
+SECRET = {"enabled": True, "secretName": "mine"}
+ISSUER = {"enabled": True, "issuerRef": {"name": "mine"}}
+SCRAPED = {"podMonitor": {"enabled": True}}
+PUBLIC_NAME = f"{'long' * 15}.example.org"
+
+
+def hardened(deployment: Deployment, **values: Any) -> Objects:
+    given = {"tls": {"issuerRef": {"name": "mine"}}, "monitoring": SCRAPED} | values
+    return deployment.template(files=(HARDENED,), tests=True, **given)
+
+
+def public(deployment: Deployment) -> Objects:
+    return hardened(deployment, tls={"issuerRef": {"name": "acme"}, "publicName": PUBLIC_NAME})
+
+
+def environment(container: Object) -> dict[str, Any]:
+    return {each["name"]: each.get("value", each.get("valueFrom")) for each in container["env"]}
+
+
+def source_of(chart: Objects, path: str) -> tuple[str, str]:
+    """Return the Secret and the key that the agent's container has at `path`."""
+    folder, _, key = path.rpartition("/")
+    [mount] = [each for each in chart.agent()["volumeMounts"] if each["mountPath"] == folder]
+    [volume] = [each for each in chart.pod()["spec"]["volumes"] if each["name"] == mount["name"]]
+    return volume["secret"]["secretName"], key
+
+
+def endpoint(chart: Objects) -> Object:
+    [found] = chart.one("PodMonitor")["spec"]["podMetricsEndpoints"]
+    return dict(found)
+
+
+def test_hardened_values_add_exactly_these_settings(deployment: Deployment) -> None:
+    given, default = environment(hardened(deployment).agent()), environment(deployment.template().agent())
+    added = {name: value for name, value in given.items() if default.get(name) != value}
+    assert added == {
+        "RAFTQ_HTTP_TLS_CERT": "/etc/raftq/http-tls/tls.crt",
+        "RAFTQ_HTTP_TLS_KEY": "/etc/raftq/http-tls/tls.key",
+        "RAFTQ_HTTP_TLS_CA": "/etc/raftq/http-tls/ca.crt",
+        "RAFTQ_HTTP_TLS_SERVER_NAME": "raftq.here.svc",
+        "RAFTQ_HTTP_TLS_ONLY": "on",
+        "RAFTQ_AUTH_READS": "on",
+        "RAFTQ_ADMIN_TOKEN_FILE": "/data/raftq.admin-token",
+        "RAFTQ_METRICS_TOKEN_FILE": "/data/raftq.metrics-token",
+        "RAFTQ_POD_TOKEN_REVIEW": "on",
+        "RAFTQ_NAMESPACE_ELECTION_LIMIT": "100",
+        "RAFTQ_NAMESPACE_CANDIDATE_LIMIT": "200",
+        "RAFTQ_NAMESPACE_JOIN_LIMIT": "200",
+        "RAFTQ_CLIENT_REQUEST_LIMIT": "50",
+        "RAFTQ_CLIENT_CONNECTION_LIMIT": "64",
+    }
+    assert added.keys() <= {setting.variable for setting in all_settings().values()}
+
+
+@pytest.mark.parametrize("release", ["8fbebe1", "dc6910b"])
+def test_hardened_values_can_be_added_to_reused_ones(deployment: Deployment, tmp_path: Path, release: str) -> None:
+    copy = shutil.copytree(CHART, tmp_path / "chart")
+    shutil.copy(Path(__file__).parent / "released" / release / "values.yaml", copy / "values.yaml")
+    reused, new = hardened(deployment, chart=copy), hardened(deployment)
+    assert environment(reused.agent()) == environment(new.agent())
+    assert reused.names() >= new.names() - {("NetworkPolicy", "raftq")}
+
+
+def test_large_limit_is_passed_as_a_whole_number(deployment: Deployment) -> None:
+    given = environment(deployment.template(limits={"namespaceElections": 1_000_000}).agent())
+    assert {name: given[name] for name in given if "LIMIT" in name} == {"RAFTQ_NAMESPACE_ELECTION_LIMIT": "1000000"}
+
+
+def test_agents_and_prometheus_read_the_users_secrets(deployment: Deployment) -> None:
+    chart = hardened(deployment, tls={"secretName": "certificate"}, auth={"secretName": "tokens"})
+    given = environment(chart.agent())
+    assert source_of(chart, given["RAFTQ_HTTP_TLS_KEY"]) == ("certificate", "tls.key")
+    assert source_of(chart, given["RAFTQ_ADMIN_TOKEN_FILE"]) == ("tokens", "admin-token")
+    assert source_of(chart, given["RAFTQ_METRICS_TOKEN_FILE"]) == ("tokens", "metrics-token")
+    assert endpoint(chart)["authorization"]["credentials"] == {"name": "tokens", "key": "metrics-token"}
+    assert endpoint(chart)["tlsConfig"]["ca"] == {"secret": {"name": "certificate", "key": "ca.crt"}}
+    assert "Certificate" not in {kind for kind, _ in chart.names()}
+
+
+def test_certificate_has_the_names_of_raftq_certs_and_a_valid_common_name(deployment: Deployment) -> None:
+    name, namespace = "n" * 49, "s" * 63
+    tls = ISSUER | {"extraDnsNames": [" Raftq.example.org", "localhost"]}
+    chart = deployment.template(release=name, namespace=namespace, clusterDomain="k8s.example", tls=tls)
+    spec = chart.one("Certificate")["spec"]
+    assert sorted(spec["dnsNames"]) == sorted([*http_api_names(name, namespace, "k8s.example"), "raftq.example.org"])
+    assert spec["commonName"] in spec["dnsNames"]
+    assert len(spec["commonName"]) <= 64
+    assert source_of(chart, environment(chart.agent())["RAFTQ_HTTP_TLS_CERT"]) == (spec["secretName"], "tls.crt")
+
+
+def test_public_certificate_needs_no_ca_and_no_internal_names(deployment: Deployment) -> None:
+    chart = public(deployment)
+    spec, given = chart.one("Certificate")["spec"], environment(chart.agent())
+    assert (spec["dnsNames"], spec.get("commonName")) == ([PUBLIC_NAME], None)
+    assert (given["RAFTQ_HTTP_TLS_SERVER_NAME"], given.get("RAFTQ_HTTP_TLS_CA")) == (PUBLIC_NAME, None)
+    assert endpoint(chart)["tlsConfig"] == {"serverName": PUBLIC_NAME}
+    assert environment(chart.one("Pod")["spec"]["containers"][0]).keys() == {"TOKEN"}
+
+
+@pytest.mark.parametrize(("tls", "protocol"), [({}, "http"), (SECRET, "tcp"), (SECRET | {"only": True}, "https")])
+def test_services_declare_what_the_port_carries(deployment: Deployment, tls: Object, protocol: str) -> None:
+    services = [each for each in deployment.template(tls=tls) if each["kind"] == "Service"]
+    ports = [port for each in services for port in each["spec"]["ports"] if port["name"] == "http"]
+    assert [port["appProtocol"] for port in ports] == [protocol] * 5
+
+
+@pytest.mark.parametrize(
+    ("values", "named"),
+    [
+        ({"tls": {"only": True}}, "tls.enabled"),
+        ({"tls": {"secretName": "mine"}}, "tls.enabled"),
+        ({"files": (HARDENED,)}, "tls.secretName"),
+        ({"tls": {"enabled": True, "issuerRef": {"kind": "Issuer"}}}, "tls.issuerRef.name"),
+        ({"tls": SECRET | {"extraDnsNames": ["a.example"]}}, "tls.extraDnsNames"),
+        ({"tls": SECRET | ISSUER, "peers": {"authentication": "tls", "secretName": "mine"}}, "tls.secretName"),
+    ],
+)
+def test_inconsistent_values_are_refused(deployment: Deployment, values: Object, named: str) -> None:
+    with pytest.raises(Refused) as refusal:
+        deployment.template(**values)
+    assert named in refusal.value.chart_message
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("before", "is_refused"), [({}, True), ({"tls": SECRET}, False), ({"replicaCount": 0}, False)])
+def test_running_agents_must_serve_tls_before_they_require_it(
+    deployment: Deployment, before: Object, is_refused: bool
+) -> None:
+    running = deployment.template(**before).one("StatefulSet") | {"status": {"readyReplicas": 3}}
+    running["metadata"]["annotations"] = {
+        "meta.helm.sh/release-name": "raftq",
+        "meta.helm.sh/release-namespace": "here",
+    }
+    outcome = pytest.raises(Refused, match=r"tls\.only=false") if is_refused else nullcontext()
+    with fake_cluster(running) as cluster, outcome:
+        chart = deployment.template(cluster=cluster, tls=SECRET | {"only": True})
+        assert environment(chart.agent())["RAFTQ_HTTP_TLS_ONLY"] == "on"
+
+
+def test_agents_may_only_review_tokens_cluster_wide(deployment: Deployment) -> None:
+    chart = hardened(deployment)
+    role, binding = chart.one("ClusterRole"), chart.one("ClusterRoleBinding")
+    rule = {"apiGroups": ["authentication.k8s.io"], "resources": ["tokenreviews"], "verbs": ["create"]}
+    assert role["rules"] == [rule]
+    assert binding["roleRef"]["name"] == role["metadata"]["name"]
+    assert binding["subjects"] == [{"kind": "ServiceAccount", "name": "raftq", "namespace": "here"}]
+
+
+def test_cluster_wide_names_differ_between_namespaces(deployment: Deployment) -> None:
+    first, second = (
+        deployment.template(namespace=namespace, release=name, auth={"tokenReview": True})
+        for namespace, name in (("a-b", "c"), ("a", "b-c"))
+    )
+    for kind in ("ClusterRole", "ClusterRoleBinding"):
+        assert first.one(kind)["metadata"]["name"] != second.one(kind)["metadata"]["name"]
+
+
+def test_cli_role_reaches_only_the_http_port_of_the_agents(deployment: Deployment) -> None:
+    team = [{"kind": "Group", "name": "team"}]
+    chart = deployment.template(rbac={"cli": {"subjects": team}}, ordinalsStart=5)
+    listing, proxy = chart.one("Role", "raftq-cli")["rules"]
+    assert (listing["resources"], listing["verbs"]) == (["pods", "services"], ["list"])
+    assert (proxy["resources"], proxy["verbs"]) == (["pods/proxy"], ["get"])
+    assert {*proxy["resourceNames"]} == {f"{scheme}raftq-{n}:7480" for scheme in ("", "https:") for n in range(5, 69)}
+    binding = chart.one("RoleBinding", "raftq-cli")
+    assert (binding["roleRef"]["name"], binding["subjects"]) == ("raftq-cli", team)
+
+
+def test_users_tls_configuration_for_prometheus_takes_precedence(deployment: Deployment) -> None:
+    ca = {"configMap": {"name": "trust", "key": "ca.pem"}}
+    chart = hardened(deployment, monitoring={"podMonitor": {"enabled": True, "tlsConfig": {"ca": ca}}})
+    assert endpoint(chart)["tlsConfig"] == {"ca": ca, "serverName": "raftq.here.svc"}
+
+
+@PROMETHEUS.mark
+def test_prometheus_verifies_the_certificate_and_sends_the_metrics_token(
+    deployment: Deployment, tmp_path: Path
+) -> None:
+    config = without_operator.scrape_config(hardened(deployment).one("PodMonitor"))
+    secrets = "/etc/prometheus/secrets"
+    assert config["scheme"] == "https"
+    assert config["tls_config"] == {"ca_file": f"{secrets}/raftq-http-tls/ca.crt", "server_name": "raftq.here.svc"}
+    assert config["authorization"] == {"type": "Bearer", "credentials_file": f"{secrets}/raftq-auth/metrics-token"}
+    del config["kubernetes_sd_configs"]  # Debian builds Prometheus without this discovery
+    (tmp_path / "prometheus.yaml").write_text(yaml.safe_dump({"scrape_configs": [config]}))
+    promtool("check", "config", "--syntax-only", tmp_path / "prometheus.yaml")
+
+
+@contextmanager
+def leader_with_certificate(folder: Path) -> Iterator[int]:
+    """Serve the leader's response to /leader with TLS on loopback, and yield the port."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self.send_response(200)
+            self.send_header("Content-Length", "15")
+            self.end_headers()
+            self.wfile.write(b'{"is_me": true}')
+
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(folder / "tls.crt", folder / "tls.key")
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        server.socket = context.wrap_socket(server.socket, server_side=True)
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        try:
+            yield server.server_port
+        finally:
+            server.shutdown()
+
+
+@pytest.mark.parametrize(("name", "is_valid"), [("raftq.here.svc", True), ("raftq.elsewhere.svc", False)])
+def test_helm_test_verifies_the_certificate(
+    deployment: Deployment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, is_valid: bool
+) -> None:
+    [container] = hardened(deployment).one("Pod")["spec"]["containers"]
+    assert environment(container)["CA"] == {"secretKeyRef": {"name": "raftq-http-tls", "key": "ca.crt"}}
+    files = issue_certificate(load_or_create_authority(tmp_path), tmp_path / "server", [name], 1)
+    connect = socket.create_connection
+
+    def connect_to_leader(address: tuple[str, int], *_: object) -> socket.socket:
+        if address != ("raftq-leader", 7480):
+            raise ConnectionRefusedError
+        return connect(("127.0.0.1", port))
+
+    monkeypatch.setenv("CA", (files / "ca.crt").read_text())
+    monkeypatch.setenv("no_proxy", "*")
+    monkeypatch.setattr(socket, "create_connection", connect_to_leader)
+    monkeypatch.setattr(urllib.request, "_opener", None)  # the script installs its own
+    monkeypatch.setattr("time.monotonic", count(0.0, 31.0).__next__)
+    found: Object = {}
+    outcome = nullcontext() if is_valid else pytest.raises(URLError, match="CERTIFICATE_VERIFY_FAILED")
+    with leader_with_certificate(files) as port, outcome:
+        exec(container["command"][-1], found)
+    assert ("leader" in found) == is_valid
+
+
+def test_notes_of_a_hardened_installation_use_tls(deployment: Deployment, tmp_path: Path) -> None:
+    notes = hardened(deployment, chart=copy_with_notes(tmp_path / "chart")).notes()
+    assert "http://" not in notes
+    assert all(value in notes for value in ("raftq-http-tls", "--cacert", "admin-token", "--role=raftq-cli"))
