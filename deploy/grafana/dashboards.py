@@ -213,6 +213,8 @@ def _singletons() -> list[Builder[dashboard.Panel]]:
     state = "max by (election) (raftq_election_held * (1 + (raftq_election_waiting > bool 0)))"
     states = {2: ("running with standby", GOOD), 1: ("no standby", WARNING), 0: ("not running", BAD)}
     unused = "No singletons are in use, or the agents have no leader"
+    refusals = "sum by (limit, limited_namespace) (rate(raftq_limit_refusals_total[$__rate_interval]))"
+    refusals += ' or on () label_replace(vector(0), "limit", "none", "", "")'
     columns = [
         Column("Singleton", label="election"),
         Column("Active pod", label="active_pod"),
@@ -236,6 +238,12 @@ def _singletons() -> list[Builder[dashboard.Panel]]:
             {"{{election}}": state},
             states,
         ).no_value(unused),
+        graph(
+            "Refusals by limits",
+            "Requests per second that the agents refused because a namespace or a client had reached a limit.",
+            {"{{limit}} {{limited_namespace}}": refusals},
+            "reqps",
+        ).span(24),
     ]
 
 

@@ -1,6 +1,6 @@
 # Generated from deploy/helm/raftq for the Helm release raftq in the namespace raftq. For another release, run:
 #
-#     deploy/monitoring/without_operator.py --release NAME --namespace NAMESPACE --output FOLDER
+#     deploy/monitoring/without_operator.py --release NAME --namespace NAMESPACE --values FILE --output FOLDER
 groups:
 - name: raftq/raftq/raftq
   rules:
@@ -16,12 +16,18 @@ groups:
       severity: warning
   - alert: RaftqCertificateExpiring
     annotations:
-      description: A member's certificate expires in {{ $value | humanizeDuration }}. After that, the other members
-        reject its new connections, so it cannot rejoin the cluster after a restart.
+      description: '{{ if eq $labels.certificate "http" }}The certificate of the HTTP API expires in {{ $value |
+        humanizeDuration }}. After that, clients reject new connections, so singletons that use TLS stop.{{ else
+        }}A member''s certificate expires in {{ $value | humanizeDuration }}. After that, the other members reject
+        its new connections, so it cannot rejoin the cluster after a restart.{{ end }}'
       runbook_url: docs/runbooks/RaftqCertificateExpiring.md
       summary: A TLS certificate of raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} expires soon
     expr: |
-      min by (namespace, cluster) (raftq_certificate_expiry_timestamp_seconds{namespace="raftq",cluster="raftq"}) - time() < 7 * 86400
+      min by (namespace, cluster, certificate) (
+        label_replace(raftq_certificate_expiry_timestamp_seconds{namespace="raftq",cluster="raftq"}, "certificate", "members", "", "")
+        or
+        label_replace(raftq_http_certificate_expiry_timestamp_seconds{namespace="raftq",cluster="raftq"}, "certificate", "http", "", "")
+      ) - time() < 7 * 86400
     for: 10m
     labels:
       severity: warning
@@ -158,6 +164,18 @@ groups:
       > sum by (namespace, cluster, lease) (increase(raftq_leases_released_total{namespace="raftq",cluster="raftq"}[1d]))
     labels:
       severity: info
+  - alert: RaftqLimitReached
+    annotations:
+      description: '{{ with $labels.limited_namespace }}The namespace {{ . }}{{ else }}A client{{ end }} has reached
+        the limit {{ $labels.limit }}, and the agents refuse {{ $value | printf "%.2f" }} requests per second. The
+        singletons concerned may be unable to start or fail over.'
+      runbook_url: docs/runbooks/RaftqLimitReached.md
+      summary: The raftq cluster {{ $labels.namespace }}/{{ $labels.cluster }} refuses requests because of a limit
+    expr: |
+      sum by (namespace, cluster, limit, limited_namespace) (rate(raftq_limit_refusals_total{namespace="raftq",cluster="raftq"}[2m])) > 0
+    for: 5m
+    labels:
+      severity: warning
   - alert: RaftqMemberDown
     annotations:
       description: For 10 minutes, at least one member has had no connection to one of the voters. Run `raftq status`

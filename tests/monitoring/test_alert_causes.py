@@ -26,6 +26,7 @@ from tests.support.agents.small_volumes import fill, free_space, use_small_volum
 from tests.support.deploy.prometheus_server import PrometheusServer, alert_rules
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.prerequisites import PROMETHEUS, USER_NAMESPACES
+from tests.support.waiting import until
 
 HEARTBEAT_S = 0.5
 ELECTION_TIMEOUT_S = 3.0
@@ -33,7 +34,7 @@ ELECTION_TIMEOUT_S = 3.0
 SETTINGS = (
     *("--heartbeat-ms", f"{HEARTBEAT_S * 1000:g}", "--minimum-election-timeout-ms", f"{ELECTION_TIMEOUT_S * 1000:g}"),
     *("--maximum-election-timeout-ms", "4000", "--application-stop-timeout-ms", "12000"),
-    *("--leader-services", "test", "--release-leases", "test/operator"),
+    *("--leader-services", "test", "--release-leases", "test/operator", "--namespace-election-limit", "1"),
 )
 SHORTER = {
     "[2m]": "[10s]",
@@ -274,10 +275,35 @@ async def only_pod_of_a_program_vanishes(watched, repair):
         assert response.status == 200, response.body
         return json.loads(response.body)
 
+    async def granted():  # a new leader grants nothing at first
+        return (await ask("join", key=key, stops_within_ms=5000, hold_ms=2000))["token"]
+
     key = "0123456789abcdef"
-    token = (await ask("join", key=key, stops_within_ms=5000, hold_ms=2000))["token"]
+    token = await until(granted, "a fencing token")
     repair.push_async_callback(ask, "stopped", token=token, key=key)
     assert (await ask("renew", token=token, key=key))["lease_ms"] > 0
+
+
+@fires("RaftqLimitReached")
+async def namespace_wants_too_many_singletons(watched, repair):
+    async def join(election):
+        body = {"key": "fedcba9876543210", "namespace": "crowded", "stops_within_ms": 60_000, "hold_ms": 2000}
+        leader = await watched.cluster.leader()
+        return await leader.request("POST", f"/v1/elections/{election}/join", json.dumps(body).encode())
+
+    async def join_in_vain():
+        while True:
+            with suppress(RequestNotSent, NoResponse):
+                await join("second")
+            await asyncio.sleep(EVERY_S)
+
+    async def granted():
+        return json.loads((await join("first")).body).get("token")
+
+    token = await until(granted, "a fencing token")
+    report = json.dumps({"key": "fedcba9876543210", "namespace": "crowded", "token": token}).encode()
+    repair.push_async_callback(watched.cluster.agents[0].request, "POST", "/v1/elections/first/stopped", report)
+    repair.callback(asyncio.create_task(join_in_vain()).cancel)
 
 
 # ---------------------------------------------------------------------------------------------------------------- tests

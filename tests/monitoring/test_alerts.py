@@ -311,6 +311,32 @@ CASES = [
         {'raftq_certificate_expiry_timestamp_seconds{pod="0"}': f"{8 * 86400}x60"},
     ),
     fires(
+        *("RaftqCertificateExpiring", "when only the certificate of the HTTP API expires", "15m"),
+        {
+            'raftq_certificate_expiry_timestamp_seconds{pod="0"}': f"{90 * 86400}x60",
+            'raftq_http_certificate_expiry_timestamp_seconds{pod="0"}': f"{6 * 86400}x60",
+        },
+    ),
+    quiet(
+        *("RaftqCertificateExpiring", "after the certificate of the HTTP API was renewed", "15m"),
+        {'raftq_http_certificate_expiry_timestamp_seconds{pod="0"}': f"{6 * 86400}x20 {90 * 86400}x40"},
+    ),
+    fires(
+        *("RaftqLimitReached", "although the leader changes meanwhile", "6m"),
+        {
+            'raftq_limit_refusals_total{pod="0",limit="namespace_join_limit",limited_namespace="shop"}': "1+1x12 13x20",
+            'raftq_limit_refusals_total{pod="1",limit="namespace_join_limit",limited_namespace="shop"}': "_x13 1+1x20",
+        },
+    ),
+    fires(
+        *("RaftqLimitReached", "when a client stays above its limit", "6m"),
+        {'raftq_limit_refusals_total{pod="0",limit="client_connection_limit"}': "1+5x40"},
+    ),
+    quiet(
+        *("RaftqLimitReached", "after a burst of refusals", "15m"),
+        {'raftq_limit_refusals_total{pod="0",limit="client_request_limit"}': "1+500x8 4001x60"},
+    ),
+    fires(
         *("RaftqProposalsFailing", "when a write in ten fails, at whichever member", "10m"),
         {
             'raftq_http_requests_total{pod="0",route="/v1/data/{key}",method="PUT",code="200"}': "0+9x40",
