@@ -318,7 +318,9 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         _doc(
             "directory in which the Secret NAME-auth is mounted. If that Secret is empty, the agents fill it with a "
             "generated shared secret and API token. Each agent copies these two values to the files raftq.secret and "
-            "raftq.token in its data directory. Set peer_secret_file and token_file to those files to use them"
+            "raftq.token in its data directory. Set peer_secret_file and token_file to those files to use them. If "
+            "admin_token_file or metrics_token_file is raftq.admin-token or raftq.metrics-token in the data "
+            "directory, the agents generate that token too"
         ),
     ] = ""
     http_tls_cert: Annotated[
@@ -516,7 +518,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         _doc(
             "health check for the application in this pod, as a URL or HOST:PORT on localhost. A URL must respond to "
             "GET with a status from 200 to 399, and a port must accept TCP connections. If the check keeps failing "
-            "for application_unhealthy_after_ms, the agent transfers leadership to another member"
+            "for application_unhealthy_after_ms, the agent transfers leadership to another member. The certificate "
+            "of an https URL is not verified"
         ),
     ] = ""
     application_watchdog: Annotated[

@@ -302,7 +302,7 @@ METRICS: Mapping[str, MetricInfo] = {
             "raftq_leases_ran_out_total",
             "counter",
             "Number of times that a Kubernetes Lease in release_leases expired without an early release; the reason "
-            "label shows why its holder's exit could not be confirmed",
+            "label shows why the agents did not release it",
             ("lease", "reason"),
         ),
         MetricInfo(
