@@ -80,18 +80,21 @@ async def test_program_moves_between_wrappers_of_two_mains(
         assert terms == sorted(set(terms))
 
 
-@pytest.mark.parametrize("direction", ["upgrade", "rollback"])
+@pytest.mark.parametrize(
+    "direction", ["upgrade", "rollback", pytest.param("upgrade after the wrappers", marks=pytest.mark.long)]
+)
 async def test_program_runs_on_while_its_agents_are_replaced(
     tmp_path: Path, wrappers: dict[str | None, Wrappers], main: str, direction: str
 ) -> None:
-    before, after = (main, None) if direction == "upgrade" else (None, main)
+    before, after = (None, main) if direction == "rollback" else (main, None)
+    holder = main if direction == "upgrade" else None
     cluster = PatientCluster(tmp_path)
     for agent in cluster.agents:
         run_by(agent, before)
     async with cluster:
         await cluster.all_ready()
-        wrapper = wrappers[before].start(cluster.agents[0])
-        program = await wrappers[before].execution(0)
+        wrapper = wrappers[holder].start(cluster.agents[0])
+        program = await wrappers[holder].execution(0)
         for agent in reversed(cluster.agents):
             await agent.stop()
             run_by(agent, after)

@@ -14,6 +14,9 @@ from raftq_k8s.text_input import read_text, trim
 RELEASE = {"User-Agent": f"raftq/{VERSION}"}
 """The `User-Agent` header, which tells the agents the version of `raftq run`."""
 SET_TOKEN = "set the token with --token-file FILE, RAFTQ_TOKEN_FILE or RAFTQ_TOKEN"
+TLS_REQUIRED = "urn:raftq:problem:tls-required"
+"""Problem type with which an agent that is set to TLS only refuses plain HTTP."""
+USE_HTTPS = "use https:// in --server, and set the CA with --ca-file FILE or RAFTQ_CA_FILE"
 _DEFAULT_PORT = 7480
 _PORT_FOR_MEMBERS = b"This port is for members"
 """Start of the error text that an agent's Raft port returns to plain HTTP requests.
@@ -82,9 +85,9 @@ def read_token(file: Path) -> str:
 def authorization(token_file: Path | None) -> dict[str, str]:
     """Return the `Authorization` header. The token comes from `token_file` if given, and otherwise `RAFTQ_TOKEN`.
 
-    Return no header if there is neither. Raise `ValueError` if the file cannot be read.
+    Return no header if there is neither. Raise `ValueError` if the file cannot be read or the token is invalid.
     """
-    if token_file is not None:
-        return {"Authorization": f"Bearer {read_token(token_file)}"}
-    token = current_token(environ.get("RAFTQ_TOKEN", ""))
-    return {"Authorization": f"Bearer {token}"} if token else {}
+    token = current_token(environ.get("RAFTQ_TOKEN", "")) if token_file is None else read_token(token_file)
+    if "\r" in token or "\0" in token:
+        raise ValueError(f"the token contains a control character: {SET_TOKEN}")
+    return {"Authorization": f"Bearer {token}"} if token or token_file is not None else {}

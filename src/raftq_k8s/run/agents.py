@@ -1,23 +1,35 @@
-"""The connection of `raftq run --election` to the agents, with failover from one agent to the next.
+"""The HTTP client of `raftq run --election`, with failover from one agent to the next.
 
-Each response lists the IP addresses of the agents, with the Raft leader first. If an agent fails to respond, the
-wrapper tries the next one, and tries the addresses from `--server` last. After the first response, it therefore needs
-neither DNS nor the Kubernetes API.
+`run/agent_choice.py` decides which address to use and which responses to accept, and this module does the I/O.
 """
 
 import contextlib
-import http.client
 import json
 import socket
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from threading import Thread
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from raftq_k8s.run.agent_address import RELEASE, SET_TOKEN, authorization, describe_other_server, parse_address
+from raftq_k8s.boottime import boottime
+from raftq_k8s.run.agent_address import (
+    RELEASE,
+    SET_TOKEN,
+    TLS_REQUIRED,
+    USE_HTTPS,
+    authorization,
+    describe_other_server,
+    parse_address,
+)
+from raftq_k8s.run.agent_choice import Address, AgentChoice, Failure
+from raftq_k8s.run.agent_connection import AgentConnection
+from raftq_k8s.run.http_messages import ConnectionClosed, InvalidResponse, Response
+from raftq_k8s.run.names import Names
 from raftq_k8s.run.wrapper import Request
 
-_CONNECT_S = 1.0
+if TYPE_CHECKING:
+    from raftq_k8s.run.agent_tls import AgentTls
+
+CLUSTER_HEADER = "Raftq-Cluster"
 _PROBLEM = "urn:raftq:problem:"
 """Prefix of the `type` field in the JSON error responses of an agent."""
 _TOKEN_PROBLEMS = (f"{_PROBLEM}token-missing", f"{_PROBLEM}invalid-token")
@@ -27,8 +39,11 @@ _RELEASED_POD_TOKEN_DETAILS = ("the token of this pod ", "the token belongs to t
 Newer agents mark these errors with the field `token_kind` instead.
 """
 _OTHER_SERVER = "set --server to the address of the raftq agents, for example http://raftq.raftq:7480"
-
-Address = tuple[str, int]
+_WRONG_CLUSTER = 421
+_NO_ROOM = (409, 429)
+"""Statuses with which a `join` is refused because of a limit or of the cluster's state, and not of one agent's."""
+_RETRY_AFTER_S = (1, 60)
+"""Range to which the `Retry-After` header is clamped. The minimum applies if the header is missing or invalid."""
 
 
 class AgentUnavailable(Exception):
@@ -41,110 +56,75 @@ class RequestRefused(Exception):
     The message gives the cause.
     """
 
-    def __init__(self, reason: str, status: int | None = None) -> None:
-        """Create the error. `status` is the HTTP status, if the rejection came from an agent."""
+    def __init__(self, reason: str, status: int | None = None, retry_after_ms: float | None = None) -> None:
+        """Create the error. `status` is the HTTP status, if the rejection came from an agent.
+
+        If `retry_after_ms` is set, the caller must wait that long instead of trying the next agent.
+        """
         super().__init__(reason)
         self.status = status
-
-
-class Names:
-    """A cache of DNS lookups.
-
-    `getaddrinfo` can block for 30 seconds while DNS is unavailable, so urgent requests use only cached addresses.
-    """
-
-    def __init__(self) -> None:
-        self._known: dict[str, str] = {}
-        """Latest IP address of each host name."""
-        self._searches: dict[str, Thread] = {}
-        """Latest background lookup of each host name."""
-        self.is_urgent = False
-        """Whether `connect` must fail rather than wait for a DNS lookup."""
-
-    def connect(self, host: str, port: int) -> socket.socket:
-        """Connect to a host, using its cached IP address if possible. May raise `OSError`.
-
-        If no address is cached or the cached one fails, look the host up in DNS, unless `is_urgent` is set.
-        """
-        known = host if _is_ip_address(host) else self._known.get(host)
-        if known is not None:
-            try:
-                return socket.create_connection((known, port), _CONNECT_S)
-            except OSError:
-                if self.is_urgent or known == host:
-                    raise
-        elif self.is_urgent:
-            raise OSError(
-                "the agent's IP address is not known yet, and raftq run does not wait for DNS lookups while the "
-                "program is running or during shutdown"
-            )
-        connected = socket.create_connection((host, port), _CONNECT_S)
-        self._known[host] = connected.getpeername()[0]
-        return connected
-
-    def search(self, host: str) -> None:
-        """Resolve a host name in the background, and cache the result for later connections."""
-        if not _is_ip_address(host) and (host not in self._searches or not self._searches[host].is_alive()):
-            self._searches[host] = Thread(target=self._find, args=(host,), daemon=True)
-            self._searches[host].start()
-
-    def _find(self, host: str) -> None:
-        with contextlib.suppress(OSError, UnicodeError):
-            self._known[host] = str(socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)[0][4][0])
-
-
-def _is_ip_address(host: str) -> bool:
-    for family in (socket.AF_INET, socket.AF_INET6):
-        with contextlib.suppress(OSError):
-            return bool(socket.inet_pton(family, host))
-    return False
+        self.retry_after_ms = retry_after_ms
 
 
 def _describe_refusal(answer: Mapping[str, Any], status: int) -> str:
-    """Return the error message for a rejected request. If the API token was the cause, add how to set it.
+    """Return the error message for a rejected request. If an option of `raftq run` was the cause, add how to set it.
 
     Errors about a pod's service account token get no advice, because the agent's message already has the remedy.
     """
     detail = str(answer.get("detail", status))
+    if answer.get("type") == TLS_REQUIRED:
+        return f"{detail} ({USE_HTTPS})"
     is_about_pod = answer.get("token_kind") == "pod" or detail.startswith(_RELEASED_POD_TOKEN_DETAILS)
     is_about_option = answer.get("type") in _TOKEN_PROBLEMS and not is_about_pod
     return f"{detail} ({SET_TOKEN})" if is_about_option else detail
 
 
-class _Connection(http.client.HTTPConnection):
-    """An HTTP connection that resolves host names through the DNS cache. Automatic reconnections use the cache too."""
+def _describe_failure(error: Exception, port: int) -> str:
+    if isinstance(error, socket.gaierror):
+        return f"{error.strerror}. If the agents are in another namespace, use http://SERVICE.NAMESPACE:{port}"
+    if isinstance(error, ConnectionClosed):
+        return f"{error}. If the server is not a raftq agent, {_OTHER_SERVER}"
+    if isinstance(error, InvalidResponse):
+        return f"{error}; {_OTHER_SERVER}"
+    return (error.strerror if isinstance(error, OSError) else None) or str(error)
 
-    def __init__(self, names: Names, address: Address) -> None:
-        super().__init__(*address, timeout=_CONNECT_S)
-        self._names = names
 
-    def connect(self) -> None:
-        self.sock = self._names.connect(self.host, self.port)
-        self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+def _retry_after_ms(response: Response) -> float:
+    shortest, longest = _RETRY_AFTER_S
+    try:
+        return 1000.0 * min(max(int(response.headers.get("retry-after", "")), shortest), longest)
+    except ValueError:
+        return 1000.0 * shortest
 
 
 class Agents:
-    """HTTP client for the agents of one cluster. It uses one agent at a time, and fails over to the next.
+    """HTTP client for the agents of one cluster. It uses one agent at a time, and has at most one open request."""
 
-    A *round* is one pass through the agents, and finishes when one responds successfully or all have failed. If an
-    agent reports the leader's address, that address is tried next. This happens only once per round, because behind a
-    proxy the address may not reach the leader.
-    """
+    def __init__(
+        self,
+        given: Sequence[Address],
+        election: str,
+        token_file: Path | None,
+        *,
+        connect_ms: float = 1000.0,
+        tls: "AgentTls | None" = None,
+    ) -> None:
+        """Create the client. `given` contains the addresses from `--server`, and must not be empty.
 
-    def __init__(self, given: Sequence[Address], election: str, token_file: Path | None) -> None:
-        """Create the client. `given` contains the addresses from `--server`, and must not be empty."""
-        self._given = given
+        `connect_ms` is the timeout of a connection attempt. A TLS handshake may take twice as long, because it needs
+        CPU time. With `tls`, all connections use TLS, including those to the members' addresses.
+        """
+        self._choice = AgentChoice(given)
         self._election = election
         self._token_file = token_file
+        self._connect_s = connect_ms / 1000
+        self._tls = tls
         self._names = Names()
-        self._members: list[Address] = []
-        self._address = given[0]
-        """Address of the agent that is currently in use."""
-        self._asked: set[Address] = set()
-        """Addresses of the agents that have failed since the last successful request. Cleared once all have failed."""
-        self._has_followed_hint = False
-        """Whether the current pass through the agents has already followed a redirect to the Raft leader."""
-        self._connection: _Connection | None = None
+        self._connection: AgentConnection | None = None
+        self._ip_address = ""
+        """IP address to which `_connection` leads."""
+        self._action = ""
+        """Action of the latest request."""
 
     @property
     def begins_round(self) -> bool:
@@ -152,7 +132,12 @@ class Agents:
 
         A pass finishes when one agent succeeds or all have failed.
         """
-        return not self._asked
+        return self._choice.begins_round
+
+    @property
+    def cluster(self) -> str | None:
+        """ID of the agents' cluster, if it is known."""
+        return self._choice.cluster
 
     def send(self, request: Request, *, urgent: bool) -> socket.socket:
         """Send a request, and return the socket on which the response will arrive.
@@ -160,100 +145,130 @@ class Agents:
         An `urgent` request never waits for a DNS lookup. Raise `AgentUnavailable` or `RequestRefused` on failure.
         """
         headers = {"Content-Type": "application/json", **RELEASE}
-        self._names.is_urgent = urgent
+        self._action = request.action
         try:
             # A renewal is authorized by its key alone, because a service account token may expire.
             if request.action != "renew":
                 headers |= authorization(self._token_file)
         except ValueError as error:
-            raise self._refused(str(error)) from error
+            self._fail(Failure.DECLINED)
+            raise RequestRefused(str(error)) from error
+        is_long_poll = bool(request.body.get("hold_ms"))
+        if is_long_poll and self._choice.return_to_server(boottime()):
+            self.drop()
+            self.search()
+        host, _ = self._choice.address
         try:
-            if self._connection is None:
-                self._connection = _Connection(self._names, self._address)
+            self._connection = self._connection or self._connect(urgent)
+            is_resolved = self._names.resolves_to(host, self._ip_address)
+            if (cluster := self._choice.begin_request(boottime(), is_resolved=is_resolved)) is not None:
+                headers[CLUSTER_HEADER] = cluster
             path = f"/v1/elections/{self._election}/{request.action}"
-            self._connection.request("POST", path, json.dumps(request.body), headers)
-        except (OSError, http.client.HTTPException) as error:
-            raise self.unavailable(error) from error
-        return self._connection.sock
+            self._connection.send("POST", path, headers, json.dumps(request.body))
+        except (OSError, UnicodeError) as error:
+            if not urgent and self._choice.members:
+                self._names.search(host)
+            raise self._broken(error) from error
+        return self._connection.socket
+
+    def _connect(self, urgent: bool) -> AgentConnection:
+        address = self._choice.address
+        # A standby that knows the members must not wait for DNS either, because the DNS pod's node may be the lost one.
+        may_wait = not urgent and not self._choice.members
+        connected, self._ip_address = self._names.connect(*address, self._connect_s, may_wait=may_wait)
+        name, _ = address if address in self._choice.given else self._choice.server  # certificates have no pod IPs
+        return AgentConnection(connected, address, 2 * self._connect_s, self._tls, name)
+
+    def has_response(self) -> bool:
+        """Return whether the response is complete. Call this when the socket that `send` returned is readable.
+
+        May raise `AgentUnavailable`.
+        """
+        assert self._connection is not None
+        try:
+            return self._connection.poll() is not None
+        except (OSError, InvalidResponse) as error:
+            raise self._broken(error) from error
 
     def receive(self) -> dict[str, Any]:
-        """Read and return the JSON response. Call this when the socket that `send` returned is readable.
+        """Return the JSON response. This blocks, unless `has_response` has returned true.
 
         May raise `AgentUnavailable` or `RequestRefused`.
         """
         assert self._connection is not None
-        answer: dict[str, Any] = {}
         try:
-            response = self._connection.getresponse()
-            body = response.read()
-            with contextlib.suppress(ValueError, TypeError):
-                answer = dict(json.loads(body))
-            if "members" not in answer and not str(answer.get("type")).startswith(_PROBLEM):
-                raise self.unavailable(f"{describe_other_server(response.status, body)}; {_OTHER_SERVER}")
-            if 400 <= response.status < 500:
-                raise self._refused(_describe_refusal(answer, response.status), response.status)
-            self._members = [parse_address(str(each)) for each in answer["members"]]
+            response = self._connection.receive()
+        except (OSError, InvalidResponse) as error:
+            raise self._broken(error) from error
+        if response.closes:
+            self.drop()
+        answer: dict[str, Any] = {}
+        with contextlib.suppress(ValueError, TypeError):
+            answer = dict(json.loads(response.body))
+        if "members" not in answer and (response.status == 200 or not str(answer.get("type")).startswith(_PROBLEM)):
+            raise self._unavailable(f"{describe_other_server(response.status, response.body)}; {_OTHER_SERVER}")
+        cluster = response.headers.get(CLUSTER_HEADER.lower()) or None
+        if response.status == _WRONG_CLUSTER or not self._choice.accepts(cluster):
+            raise self._other_cluster(cluster)
+        try:
+            members = [parse_address(str(each)) for each in answer.get("members", ())]
             leader = None if answer.get("leader") is None else parse_address(str(answer["leader"]))
-        except KeyError:
-            reason = answer.get("detail", "the server is not a raftq agent, or its version does not support singletons")
-            raise self.unavailable(reason) from None
-        except (OSError, http.client.HTTPException, ValueError, TypeError) as error:
-            raise self.unavailable(error) from error
+        except (ValueError, TypeError) as error:
+            raise self._broken(error) from error
+        self._choice.learn(boottime(), cluster, members, is_success=response.status == 200)
+        if 400 <= response.status < 500:
+            raise self._refused(answer, response)
         if response.status != 200:
-            raise self.unavailable(
-                "that agent is not the Raft leader; the cluster may currently have no leader", leader
-            )
-        self._begin_round()
+            reason = answer.get("detail", f"it responded with status {response.status}")
+            if answer.get("type") == f"{_PROBLEM}not-leader":
+                reason = "that agent is not the Raft leader; the cluster may currently have no leader"
+            raise self._unavailable(str(reason), Failure.DECLINED, leader)
         return answer
 
-    def unavailable(self, reason: object, leader: Address | None = None) -> AgentUnavailable:
-        """Handle a failed request: close the connection and select the next agent. Return the exception to raise.
+    def timed_out(self) -> AgentUnavailable:
+        """Give up the open request, and select the next agent. Return the error to report."""
+        return self._unavailable("the request timed out", Failure.TIMEOUT)
 
-        `leader` is the address of the Raft leader, if the failed agent reported it.
-        """
-        host, port = self._address
-        if isinstance(reason, socket.gaierror):
-            reason = f"{reason.strerror}. If the agents are in another namespace, use http://SERVICE.NAMESPACE:{port}"
-        elif isinstance(reason, http.client.RemoteDisconnected):
-            reason = (
-                f"the connection was closed without a response. If the server is not a raftq agent, {_OTHER_SERVER}"
-            )
-        elif isinstance(reason, http.client.BadStatusLine):
-            reason = f"the server at that address is not a raftq agent (it does not speak HTTP); {_OTHER_SERVER}"
-        elif isinstance(reason, OSError):
-            reason = reason.strerror or reason
-        self.drop()
-        self._turn(leader)
-        return AgentUnavailable(f"request to the agent at {host}:{port} failed: {reason}")
+    def _broken(self, error: Exception) -> AgentUnavailable:
+        failure = Failure.TIMEOUT if isinstance(error, TimeoutError) else Failure.NO_AGENT
+        return self._unavailable(_describe_failure(error, self._choice.address[1]), failure)
 
-    def _refused(self, reason: str, status: int | None = None) -> RequestRefused:
-        """Handle a rejected request: close the connection and select the next agent. Return the exception to raise.
+    def _other_cluster(self, cluster: str | None) -> AgentUnavailable:
+        self._choice.reject(cluster)
+        self.search()  # `--server` can introduce another cluster only after a current lookup
+        named = "names no cluster" if cluster is None else f"belongs to the cluster {cluster}"
+        return self._unavailable(
+            f"its response was ignored, because that agent {named}, and --server has not confirmed that it is one of "
+            "this singleton's agents. Another raftq installation may be using the address now"
+        )
+
+    def _refused(self, answer: Mapping[str, Any], response: Response) -> RequestRefused:
+        """Handle a rejected request: close the connection, and return the exception to raise.
 
         Another agent may accept the request, for example because it has the keys to verify the service account token.
+        However, a standby for which there is no room stays with its agent, because asking the others only adds load.
         """
+        reason = _describe_refusal(answer, response.status)
+        if self._action == "join" and response.status in _NO_ROOM:
+            self.drop()
+            return RequestRefused(reason, response.status, _retry_after_ms(response))
+        self._fail(Failure.DECLINED)
+        return RequestRefused(reason, response.status)
+
+    def _unavailable(
+        self, reason: str, failure: Failure = Failure.NO_AGENT, leader: Address | None = None
+    ) -> AgentUnavailable:
+        host, port = self._choice.address
+        self._fail(failure, leader)
+        return AgentUnavailable(f"request to the agent at {host}:{port} failed: {reason}")
+
+    def _fail(self, failure: Failure, leader: Address | None = None) -> None:
         self.drop()
-        self._turn(None)
-        return RequestRefused(reason, status)
-
-    def _turn(self, leader: Address | None) -> None:
-        self._asked.add(self._address)
-        addresses = [*self._members, *self._given]
-        left = [each for each in addresses if each not in self._asked]
-        if leader in self._members and leader != self._address and not self._has_followed_hint:
-            self._address, self._has_followed_hint = leader, True
-        elif left:
-            self._address = left[0]
-        else:
-            self._address = addresses[0]
-            self._begin_round()
-
-    def _begin_round(self) -> None:
-        self._asked.clear()
-        self._has_followed_hint = False
+        self._choice.fail(boottime(), failure, leader)
 
     def search(self) -> None:
         """Refresh the cached IP addresses of the `--server` hosts in the background."""
-        for host, _ in self._given:
+        for host, _ in self._choice.given:
             self._names.search(host)
 
     def drop(self) -> None:

@@ -20,7 +20,8 @@ from typing import Any
 
 from raftq_k8s import nonblocking_output
 from raftq_k8s.boottime import boottime
-from raftq_k8s.run.agent_address import parse_address
+from raftq_k8s.run.agent_address import parse_address, uses_tls
+from raftq_k8s.run.agent_connection import load_tls
 from raftq_k8s.run.agents import Agents, AgentUnavailable, RequestRefused
 from raftq_k8s.run.container import container_of_watchdog, find_termination_log
 from raftq_k8s.run.image_variables import variables_for_command
@@ -38,6 +39,8 @@ _QUIET_ROUNDS = 3
 
 Some failures are normal during a Raft election.
 """
+_JITTER = 0.5
+"""Largest fraction by which a refused standby extends its wait, so that such standbys do not return all at once."""
 _CONFLICT = 409
 _REPORT_MS = 5000.0
 """Milliseconds that `raftq run` spends trying to report the program's exit. After that, it gives up and exits.
@@ -92,6 +95,10 @@ class RunCandidate:
         self._answers = watchdog
         """Socket on which the response to the pending request arrives. The watchdog's socket if none is pending."""
         self._asked_at = self._retry_at = 0.0
+        self._answer_by = 0.0
+        """Time at which the pending request times out. The time that it took to connect does not count."""
+        self._cluster: str | None = None
+        """ID of the cluster that last answered a request, if any has named one."""
         self._failed_rounds = 0
         self._last_message = ""
         """Latest status message that was logged."""
@@ -137,8 +144,9 @@ class RunCandidate:
             if not self._program_runs:
                 report_ms = _KEEPS_REPORT_MS if self._wrapper.keeps else _REPORT_MS
                 self._exit_by = min(self._exit_by, now + report_ms)
-        due_at = self._retry_at if self._request is None else self._asked_at + self._request.timeout_ms
-        due_at = due_at if due_at > now else now + _RETRY_MS[-1]
+        due_at = self._retry_at if self._request is None else max(now, self._answer_by)
+        if self._request is None and due_at <= now:
+            due_at = now + _RETRY_MS[-1]
         ready, _, _ = select.select(
             {self._watchdog, self._signals, self._answers}, [], [], max(0.0, min(due_at, self._exit_by) - now) / 1000
         )
@@ -148,9 +156,9 @@ class RunCandidate:
             self._receive_report()
         if self._request is not None and self._answers in ready:
             self._receive_answer()
-        elif self._request is not None and boottime() >= self._asked_at + self._request.timeout_ms:
+        if self._request is not None and boottime() >= self._answer_by:
             self._forget_request()
-            self._failed(self._agents.unavailable("the request timed out"))
+            self._failed(self._agents.timed_out())
 
     # --------------------------------------------------------------------------------------------------------- requests
 
@@ -163,18 +171,24 @@ class RunCandidate:
             self._refused(request, error)
         else:
             self._request, self._asked_at = request, now
+            self._answer_by = boottime() + request.timeout_ms
 
     def _receive_answer(self) -> None:
         request = self._request
         assert request is not None
-        self._forget_request()
         try:
+            if not self._agents.has_response():
+                return
             answer = self._agents.receive()
         except AgentUnavailable as error:
+            self._forget_request()
             self._failed(error)
         except RequestRefused as error:
+            self._forget_request()
             self._refused(request, error)
         else:
+            self._forget_request()
+            self._note_cluster(self._agents.cluster)
             self._failed_rounds = 0
             now = boottime()
             self._change(lambda: self._wrapper.answered(request, answer, self._asked_at, now))
@@ -185,12 +199,20 @@ class RunCandidate:
             if not self._is_ending:
                 self._log(self._wrapper.doing)
 
+    def _note_cluster(self, cluster: str | None) -> None:
+        if cluster is not None and self._cluster not in (None, cluster):
+            self._log_problem(
+                f"the agents' cluster ID has changed from {self._cluster} to {cluster}. This is expected after a "
+                "recovery, restore or reinstallation. Otherwise, check that --server leads to only one raftq cluster"
+            )
+        self._cluster = cluster or self._cluster
+
     def _forget_request(self) -> None:
         self._request, self._answers = None, self._watchdog
 
     def _failed(self, error: AgentUnavailable) -> None:
         if self._agents.begins_round:
-            self._retry_at = boottime() + _RETRY_MS[min(self._failed_rounds, len(_RETRY_MS) - 1)]
+            self._retry_at = self._wrapper.retry_at(boottime(), _RETRY_MS[min(self._failed_rounds, len(_RETRY_MS) - 1)])
             self._failed_rounds += 1
             if self._failed_rounds > _QUIET_ROUNDS:
                 self._log_problem(f"{error}; retrying")
@@ -206,8 +228,10 @@ class RunCandidate:
             return
         is_unknown = self._wrapper.keeps and "stops_within_ms" in str(error)
         self._log_problem(_KEEP_IS_UNKNOWN if is_unknown else f"{error}; retrying")
-        if self._agents.begins_round:
-            self._retry_at = boottime() + _RETRY_MS[-1]
+        if error.retry_after_ms is not None:
+            self._retry_at = boottime() + error.retry_after_ms * (1 + _JITTER * urandom(1)[0] / 255)
+        elif self._agents.begins_round:
+            self._retry_at = self._wrapper.retry_at(boottime(), _RETRY_MS[-1])
 
     def _log(self, message: str) -> None:
         """Log a status message. A repeated message is skipped, unless a problem has been logged in between."""
@@ -321,10 +345,16 @@ def main() -> int:
     options = json.loads(sys.argv[1])
     token_file = options["token_file"] or (PROJECTED_TOKEN if PROJECTED_TOKEN.exists() else None)
     addresses = [parse_address(each) for each in options["servers"]]
-    agents = Agents(addresses, options["election"], Path(token_file) if token_file else None)
+    try:
+        tls = load_tls(options.get("ca_file")) if uses_tls(options["servers"]) else None
+    except ValueError as error:
+        print(f"raftq run: --server: {error}", file=sys.stderr)
+        return 2
     key = urandom(16).hex()
     lease_ms, stop_timeout_ms = options["lease_ms"], options["stop_timeout_ms"]
     wrapper = Wrapper(_place(), key, lease_ms, stop_timeout_ms, time.time(), variables_for_command())
+    token_path = Path(token_file) if token_file else None
+    agents = Agents(addresses, options["election"], token_path, connect_ms=wrapper.connect_timeout_ms, tls=tls)
     health_check = parse_health_check(options["health_check"]) if options["health_check"] else None
     log_file = find_termination_log() if container_of_watchdog() else None
     termination_log = None if log_file is None else TerminationLog(log_file)

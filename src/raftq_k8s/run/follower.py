@@ -2,7 +2,7 @@
 
 It is a separate process because an HTTP request can be slow and the watchdog must never block. Each lease is counted
 from before the request was sent. If the agent does not respond, no order is sent, and the latest lease expires. The
-watchdog starts this process as `python -m raftq_k8s.run.follower URL TOKEN_FILE DESCRIPTOR`.
+watchdog starts this process as `python -m raftq_k8s.run.follower URL TOKEN_FILE [CA_FILE] DESCRIPTOR`.
 
 Several such processes may poll the same agent, which allows only one program to run at a time. Each request therefore
 carries a random key that identifies the start, and the identity of the program's container
@@ -10,7 +10,6 @@ carries a random key that identifies the start, and the identity of the program'
 """
 
 import contextlib
-import http.client
 import json
 import select
 import signal
@@ -24,8 +23,19 @@ from typing import Any
 
 from raftq_k8s import nonblocking_output
 from raftq_k8s.boottime import boottime
-from raftq_k8s.run.agent_address import RELEASE, SET_TOKEN, authorization, describe_other_server, parse_address
+from raftq_k8s.run.agent_address import (
+    RELEASE,
+    SET_TOKEN,
+    TLS_REQUIRED,
+    USE_HTTPS,
+    authorization,
+    describe_other_server,
+    parse_address,
+    uses_tls,
+)
+from raftq_k8s.run.agent_connection import AgentConnection, load_tls
 from raftq_k8s.run.container import PROGRAM_HEADER, container_of_watchdog
+from raftq_k8s.run.http_messages import InvalidResponse, Response
 from raftq_k8s.run.image_variables import variables_for_command
 from raftq_k8s.run.watchdog import PACKET_BYTES
 from raftq_k8s.text_input import trim
@@ -58,37 +68,37 @@ class ReportRefused(AgentUnavailable):
 class ApplicationClient:
     """Client for an agent's `/v1/application`. The argument `key` is a random ID for one run of the program."""
 
-    def __init__(self, url: str, token_file: str) -> None:
-        """Create the client. Raise `ValueError` if `url` is invalid."""
+    def __init__(self, url: str, token_file: str, ca_file: str | None = None) -> None:
+        """Create the client. `ca_file` applies to an `https` URL. Raise `ValueError` if `url` is invalid."""
         self._host, self._port = parse_address(url)
+        self._tls = load_tls(ca_file) if uses_tls([url]) else None
         self._token_file = Path(trim(token_file)) if trim(token_file) else None
         self._place = {"container": container_of_watchdog() or "", "instance": boottime()}
 
     def state(self, key: str) -> dict[str, Any]:
         """Return the response of `GET /v1/application`. May raise `AgentUnavailable`."""
-        return self._request("GET", key, None)
+        return self._request("GET", key, "")
 
     def report(self, key: str, **report: object) -> None:
         """Report the program's state with `PUT /v1/application`. May raise `AgentUnavailable` or `ReportRefused`."""
         self._request("PUT", key, json.dumps(report))
 
-    def _request(self, method: str, key: str, body: str | None) -> dict[str, Any]:
-        connection = http.client.HTTPConnection(self._host, self._port, timeout=_TIMEOUT_S)
+    def _request(self, method: str, key: str, body: str) -> dict[str, Any]:
         try:
             headers = {"Content-Type": "application/json", PROGRAM_HEADER: json.dumps({"key": key, **self._place})}
             headers |= RELEASE | _authorization(self._token_file)
-            connection.request(method, "/v1/application", body, headers)
-            response = connection.getresponse()
-            content_text = response.read()
+            response = self._exchange(method, headers, body)
             try:
-                content = dict(json.loads(content_text))
+                content = dict(json.loads(response.body))
             except (ValueError, TypeError):
                 raise AgentUnavailable(
                     f"cannot use {self._host}:{self._port} as --server: "
-                    f"{describe_other_server(response.status, content_text)}"
+                    f"{describe_other_server(response.status, response.body)}"
                 ) from None
             if response.status == 401:
                 raise AgentUnavailable(f"{content.get('detail', response.status)} ({SET_TOKEN})")
+            if content.get("type") == TLS_REQUIRED:
+                raise AgentUnavailable(f"{content.get('detail', response.status)} ({USE_HTTPS})")
             if response.status == 404:
                 raise AgentUnavailable(
                     "the agent is not configured to manage an application: set its application_mode to exclusive and "
@@ -99,12 +109,17 @@ class ApplicationClient:
             if response.status != 200:
                 raise AgentUnavailable(str(content.get("detail", response.status)))
             return content
-        except (OSError, http.client.HTTPException, ValueError) as error:
+        except (OSError, InvalidResponse, ValueError) as error:
             reason = (error.strerror if isinstance(error, OSError) else None) or error
             kind = AgentEnded if isinstance(error, ConnectionRefusedError) else AgentUnavailable
             raise kind(f"no response from the agent at {self._host}:{self._port}: {reason}; retrying") from error
-        finally:
-            connection.close()
+
+    def _exchange(self, method: str, headers: dict[str, str], body: str) -> Response:
+        address = self._host, self._port
+        connected = socket.create_connection(address, _TIMEOUT_S)
+        with contextlib.closing(AgentConnection(connected, address, _TIMEOUT_S, self._tls, self._host)) as connection:
+            connection.send(method, "/v1/application", headers, body)
+            return connection.receive()
 
 
 def _authorization(token_file: Path | None) -> dict[str, str]:
@@ -272,9 +287,9 @@ class RunFollower:
 
 def main() -> int:
     nonblocking_output.install()
-    url, token_file, descriptor = sys.argv[1:]
+    url, token_file, *ca_file, descriptor = sys.argv[1:]
     try:
-        agent = ApplicationClient(url, token_file)
+        agent = ApplicationClient(url, token_file, ca_file=ca_file[0] if ca_file else None)
     except ValueError as error:
         print(f"raftq run: --server: {error}", file=sys.stderr)
         return 2

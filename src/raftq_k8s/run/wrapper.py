@@ -36,8 +36,18 @@ _REPORT_SHARE = 0.1
 The kubelet kills the container at the end of the grace period, after which the wrapper can no longer report the exit.
 """
 _ANSWER_MS = 1000.0
+_SHORTEST_ANSWER_MS = 600.0
+"""Shortest timeout of a renewal. It exceeds the 0.5 seconds for which a healthy agent waits for a Raft election."""
 _RENEWALS = 10
 """Number of renewals per lease duration."""
+_CONNECT_SHARE = 0.05
+"""Fraction of the lease duration that a connection attempt may take, up to `_ANSWER_MS`.
+
+A lost node drops packets, so each attempt to reach its agent takes this long. Several must fit into one lease.
+"""
+_PAUSE_SHARE = 0.1
+"""Fraction of the program's remaining time that a pause between two attempts to renew its lease may take."""
+_SHORTEST_PAUSE_MS = 50.0
 _STOP_SHARE = 0.3
 """Fraction of the lease duration that the program gets for a graceful shutdown if renewals fail."""
 _LATE_SHARE = 0.7
@@ -117,7 +127,9 @@ class Wrapper:
             is_on_time = self._may_run and self._kill_at - now > _LATE_SHARE * self._lease_ms
             hold_ms = self.renewal_interval_ms if is_on_time else 0.0
             renewal = {**self._election_of_start, "hold_ms": hold_ms}
-            return Request("renew", renewal, hold_ms + min(_ANSWER_MS, self.renewal_interval_ms))
+            return Request(
+                "renew", renewal, hold_ms + min(_ANSWER_MS, max(_SHORTEST_ANSWER_MS, self.renewal_interval_ms))
+            )
         if self._may_run or self._is_ending:
             return None
         hold_ms = self._pace_ms / 2
@@ -128,6 +140,22 @@ class Wrapper:
     def renewal_interval_ms(self) -> float:
         """Milliseconds between two lease renewals in normal operation."""
         return self._pace_ms / _RENEWALS
+
+    @property
+    def connect_timeout_ms(self) -> float:
+        """Milliseconds to wait for a connection before trying another agent."""
+        return min(_ANSWER_MS, _CONNECT_SHARE * self._lease_ms)
+
+    def retry_at(self, now: float, pause_ms: float) -> float:
+        """Return when to retry after a failure. The pause is shortened if the program's lease is about to run out."""
+        left_ms = (self._terminate_at if self.is_wanted else self._kill_at) - now
+        if self._may_run and left_ms > 0:
+            pause_ms = min(pause_ms, max(_SHORTEST_PAUSE_MS, _PAUSE_SHARE * left_ms))
+        return now + pause_ms
+
+    @property
+    def _terminate_at(self) -> float:
+        return self._kill_at - _STOP_SHARE * self._lease_ms
 
     @property
     def _election_of_start(self) -> dict[str, Any]:
@@ -194,7 +222,7 @@ class Wrapper:
         return {
             "start": self._start,
             "start_by": self._start_by,
-            "terminate_at": self._kill_at - _STOP_SHARE * self._lease_ms,
+            "terminate_at": self._terminate_at,
             "kill_at": self._kill_at,
             "stop_timeout_ms": self._stop_timeout_ms,
             "environment": {**self._environment, "RAFTQ_ROLE": "leader", "RAFTQ_TERM": str(self._token)},

@@ -7,10 +7,10 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 
 class FakeAgent:
-    """Answers each request with `status` and `body`."""
+    """Answers each request with `status`, `headers` and `body`. With `tls`, a server's context, it serves HTTPS."""
 
-    def __init__(self):
-        self.status, self.body = 200, {}
+    def __init__(self, tls=None):
+        self.status, self.headers, self.body = 200, {}, {}
         self.closes = False
         """Whether it ends each connection after the answer, as an agent that shuts down does."""
         self.requests = []
@@ -28,6 +28,8 @@ class FakeAgent:
                 content = json.dumps(answer).encode()
                 self.send_response(status)
                 self.send_header("Content-Length", str(len(content)))
+                for name, value in agent.headers.items():
+                    self.send_header(name, value)
                 if agent.closes:
                     self.send_header("Connection", "close")
                 self.end_headers()
@@ -44,6 +46,8 @@ class FakeAgent:
                 """A client that has gone is no error."""
 
         self.server = Server(("127.0.0.1", 0), Handler)
+        if tls is not None:
+            self.server.socket = tls.wrap_socket(self.server.socket, server_side=True, do_handshake_on_connect=False)
         self.server.daemon_threads = True
         self.thread = threading.Thread(target=self.server.serve_forever, args=(0.01,))
         self.thread.start()

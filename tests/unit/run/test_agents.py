@@ -2,16 +2,20 @@
 
 import socket
 import threading
+from types import SimpleNamespace
 
 import pytest
 
 from raftq_k8s.release import VERSION
+from raftq_k8s.run import agents as agents_module
+from raftq_k8s.run import names as names_module
 from raftq_k8s.run.agents import Agents, AgentUnavailable, RequestRefused
 from raftq_k8s.run.wrapper import Request
 from tests.support.programs.fake_agent import FakeAgent
 
 RENEW = Request("renew", {"token": 1}, 1000.0)
 JOIN = Request("join", {}, 1000.0)
+LONG_POLL = Request("renew", {"token": 1, "hold_ms": 1.0}, 1000.0)
 SERVICE = "raftq.invalid"
 
 
@@ -148,7 +152,7 @@ def test_other_server_is_named_with_what_to_change(answer, snapshot):
 def test_refusal_names_the_reason_and_the_next_agent_is_asked(fakes):
     agents = agents_at(fakes[0])
     fakes[0].status, fakes[0].body = 403, {"type": "urn:raftq:problem:invalid-token", "detail": "its key is not known"}
-    agents._members = [("127.0.0.1", each.port) for each in fakes[:3]]
+    agents._choice.members = [("127.0.0.1", each.port) for each in fakes[:3]]
     agents.send(JOIN, urgent=False)
     with pytest.raises(RequestRefused, match="its key is not known"):
         agents.receive()
@@ -207,8 +211,8 @@ def test_member_without_ip_address_is_passed_over_while_the_program_runs(fakes, 
     asked(agents)
     fakes[0].leave()
     agents.drop()
-    answers = [asked(agents, urgent=True) for _ in range(3)]
-    assert answers == [None, None, fakes[2].address]
+    answers = [asked(agents, urgent=True) for _ in range(4)]
+    assert answers == [None, None, None, fakes[2].address]  # `--server` is tried before and after that member
     assert resolver == []
 
 
@@ -228,3 +232,100 @@ def test_search_finds_a_new_address_without_waiting(fakes, resolver):
     assert resolver == [SERVICE]
     assert asked(agents, urgent=True) == fakes[3].address
     assert resolver == [SERVICE]
+
+
+# ------------------------------------------------------------------------------------------------------- other clusters
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    now = SimpleNamespace(ms=0.0)
+    for module in (agents_module, names_module):
+        monkeypatch.setattr(module, "boottime", lambda: now.ms)
+    return now
+
+
+@pytest.fixture
+def named(fakes):
+    for each in fakes:
+        each.headers = {"Raftq-Cluster": "a"}
+    return fakes
+
+
+@pytest.mark.parametrize("headers", [{"Raftq-Cluster": "b"}, {}], ids=["current", "0.2.0"])
+@pytest.mark.parametrize("status", [200, 403, 409, 421, 429, 503])
+def test_response_of_another_cluster_has_no_effect(named, clock, headers, status):
+    agents = agents_at(named[3])
+    asked(agents)
+    members = agents._choice.members
+    agents.timed_out()
+    clock.ms = 5000.0
+    named[0].status, named[0].headers = status, headers
+    named[0].body = {"members": [named[0].address], "leader": named[0].address, "asked": "other"}
+    assert asked(agents, JOIN) is None
+    assert named[0].requests[-1][2]["Raftq-Cluster"] == agents.cluster == "a"
+    assert agents._choice.members[-2:] == members[1:]
+    assert asked(agents) == named[3].address
+
+
+def test_cached_address_of_server_introduces_a_cluster_only_after_a_new_lookup(named, clock, resolver):
+    agents = agents_at(named[3], SERVICE)
+    named[3].body = {"members": [], "asked": "server"}
+    asked(agents, JOIN)
+    clock.ms, named[3].headers = 60_000.0, {"Raftq-Cluster": "b"}
+    assert (asked(agents, urgent=True), agents.cluster) == (None, "a")
+    agents._names._searches[SERVICE].join()
+    assert (asked(agents, urgent=True), agents.cluster) == ("server", "b")
+
+
+def test_long_poll_returns_to_server_after_a_while(named, clock):
+    agents = agents_at(named[3])
+    asked(agents)
+    agents.timed_out()
+    assert asked(agents, LONG_POLL) == named[0].address
+    clock.ms = 10_000.0
+    assert [asked(agents, each) for each in (RENEW, LONG_POLL)] == [named[0].address, named[3].address]
+
+
+def test_standby_that_knows_the_members_does_not_wait_for_dns(fakes, resolver, monkeypatch):
+    agents = agents_at(fakes[3], SERVICE)
+    asked(agents, JOIN)
+    fakes[3].leave()
+    agents.drop()
+    resolver.clear()
+    searched = []
+    monkeypatch.setattr(agents._names, "search", searched.append)
+    assert [asked(agents, JOIN) for _ in range(2)] == [None, fakes[0].address]
+    assert (resolver, searched) == ([], [SERVICE])
+
+
+# --------------------------------------------------------------------------------------------------------------- limits
+
+
+def refusal(agents, fake, request, status, headers):
+    asked(agents)
+    fake.status, fake.headers, fake.body = status, headers, {"type": "urn:raftq:problem:limit-reached"}
+    agents.send(request, urgent=False)
+    with pytest.raises(RequestRefused) as refused:
+        agents.receive()
+    return refused.value
+
+
+@pytest.mark.parametrize(
+    ("status", "header", "wait_ms"),
+    [(429, "7", 7000), (429, "0", 1000), (429, "86400", 60_000), (429, "soon", 1000), (409, None, 1000)],
+)
+def test_refused_standby_disconnects_and_stays_with_its_agent(fakes, status, header, wait_ms):
+    agents = agents_at(fakes[0])
+    headers = {} if header is None else {"Retry-After": header}
+    assert refusal(agents, fakes[0], JOIN, status, headers).retry_after_ms == wait_ms
+    assert agents._connection is None
+    fakes[0].status, fakes[0].body = 200, {"members": [], "asked": "same"}
+    assert asked(agents, JOIN) == "same"
+
+
+def test_refused_renewal_goes_to_the_next_agent_at_once(fakes):
+    agents = agents_at(fakes[0])
+    assert refusal(agents, fakes[0], RENEW, 429, {"Retry-After": "7"}).retry_after_ms is None
+    assert not agents.begins_round
+    assert asked(agents) == fakes[1].address

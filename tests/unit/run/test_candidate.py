@@ -2,6 +2,7 @@
 
 import json
 import math
+from itertools import pairwise
 from types import SimpleNamespace
 
 import pytest
@@ -40,6 +41,10 @@ class FakeAgents:
         """Time at which the response arrives."""
         self.searches = 0
         self.size, self.failures = 1, 0
+        self.cluster = None
+
+    def has_response(self):
+        return True
 
     @property
     def begins_round(self):
@@ -361,3 +366,30 @@ def test_agents_that_do_not_know_the_option_are_named(scene, capsys):
     made.agents.answers["join"] = RequestRefused(detail)
     made.run(until=5000.0)
     assert candidate._KEEP_IS_UNKNOWN in capsys.readouterr().err
+
+
+def test_refused_standby_waits_as_long_as_it_is_told_plus_a_random_time(scene):
+    made = scene()
+    made.agents.size = 3
+    made.agents.answers["join"] = RequestRefused("the limit is reached", 429, retry_after_ms=4000.0)
+    made.run(until=120_000.0)
+    pauses = [round(later - former) for former, later in pairwise(made.sent("join"))]
+    assert 4000 <= min(pauses) < max(pauses) <= 6000
+
+
+@pytest.mark.parametrize("failure", [AWAY, RequestRefused("the limit is reached", 429)], ids=["away", "refused"])
+def test_renewal_is_retried_until_just_before_the_program_must_stop(scene, failure):
+    made = scene(5000)
+    made.at(1200.0, lambda: made.agents.answers.update(renew=failure))
+    made.run(until=10_000.0)
+    terminate_at = made.watchdog.order["terminate_at"]
+    assert any(terminate_at - 100 <= at < terminate_at for at in made.sent("renew"))
+
+
+def test_change_of_the_cluster_is_logged_with_both_ids(scene, capsys):
+    made = scene()
+    for at, cluster in ((500.0, "id-1"), (1500.0, None), (2500.0, "id-1"), (3500.0, "id-2")):
+        made.at(at, lambda cluster=cluster: setattr(made.agents, "cluster", cluster))
+    made.run(until=9000.0)
+    (line,) = [each for each in capsys.readouterr().err.splitlines() if "id-1" in each]
+    assert "id-2" in line

@@ -208,7 +208,7 @@ def test_program_waits_while_another_one_runs(sockets, snapshot):
         watchdog.recv(PACKET_BYTES)
 
 
-@pytest.mark.parametrize("url", ["", "http://", "ftp://raftq", "https://raftq", "http://raftq:http", "http://[::1"])
+@pytest.mark.parametrize("url", ["", "http://", "ftp://raftq", "http://raftq:http", "http://[::1"])
 def test_invalid_address_is_rejected(url):
     with pytest.raises(ValueError, match="http://HOST:PORT"):
         ApplicationClient(url, "")
