@@ -52,6 +52,8 @@ nav:
       - backup.md
       - recovery.md
       - security.md
+      - tls.md
+      - hardening.md
       - troubleshooting.md
       - Alert runbooks:
           - runbooks/RaftqApplicationHookFailing.md
@@ -66,6 +68,7 @@ nav:
           - runbooks/RaftqLeaderServiceNoLeader.md
           - runbooks/RaftqLeaderServiceNoSpare.md
           - runbooks/RaftqLeasesRunOut.md
+          - runbooks/RaftqLimitReached.md
           - runbooks/RaftqMemberDown.md
           - runbooks/RaftqMetricsAbsent.md
           - runbooks/RaftqNoFaultTolerance.md

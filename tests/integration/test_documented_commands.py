@@ -17,7 +17,7 @@ from raftq_k8s.client import Client
 from tests.support import processes
 from tests.support.agents.forked_shell_command import forked_raftq
 from tests.support.agents.patient_cluster import PatientCluster
-from tests.support.documented_commands import EXCEPTIONS, blocks, command_blocks
+from tests.support.documented_commands import EXCEPTIONS, REUSED_VALUES, blocks, command_blocks
 from tests.support.paths import REPOSITORY
 from tests.support.prerequisites import CURL, HELM
 
@@ -34,12 +34,13 @@ HELM_COMMAND = re.compile(r"^helm (?:install|upgrade) raftq (?P<options>(?:.*\\\
 def test_the_chart_accepts_the_values_in_documented_commands() -> None:
     """Without a cluster, `helm template` checks them."""
     found = {match["options"] for block in command_blocks() for match in HELM_COMMAND.finditer(block.commands)}
-    values = {tuple(re.findall(r"--set \S+", re.sub(r"\\\n", " ", options))) for options in found}
+    values = {tuple(re.findall(r"--set \S+|--values deploy/\S+", re.sub(r"\\\n", " ", options))) for options in found}
     assert len(values) > 3
     for given in values:
-        arguments = [word for value in given for word in shlex.split(value)]
+        arguments = [word for value in (*REUSED_VALUES.get(given, ()), *given) for word in shlex.split(value)]
         rendered = processes.run(
             ["helm", "template", "raftq", REPOSITORY / "deploy/helm/raftq", *arguments],
+            cwd=REPOSITORY,
             capture_output=True,
             check=False,
         )

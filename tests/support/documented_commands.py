@@ -48,6 +48,8 @@ NEED_A_CLUSTER = (
     ("docs/data.md", "kubectl"),
     ("docs/direct-route.md", ""),
     ("docs/gitops.md", ""),
+    ("docs/hardening.md", "helm"),
+    ("docs/hardening.md", "kubectl"),
     ("docs/http.md", "kubectl"),
     ("docs/install.md", "helm install"),
     ("docs/install.md", "kubectl"),
@@ -70,6 +72,8 @@ NEED_A_CLUSTER = (
     ("docs/security.md", "kubectl"),
     ("docs/singletons.md", "kubectl"),
     ("docs/subchart.md", ""),
+    ("docs/tls.md", "helm upgrade"),
+    ("docs/tls.md", "kubectl"),
     ("docs/upgrade.md", ""),
 )
 """Commands that need a Kubernetes cluster, and some a registry."""
@@ -88,6 +92,10 @@ TESTED_ELSEWHERE = {
     ("docs/http.md", "curl localhost:7480/v1/leases"): "unit/api/test_leases.py",
     ("docs/http.md", "curl localhost:7480/v1/elections"): "unit/api/test_elections.py",
     ("docs/singletons.md", "raftq --namespace raftq adopt"): "e2e/test_adopt.py",
+    ("docs/tls.md", "raftq --namespace raftq adopt"): "unit/cli/adopt/test_command.py",
+    ("docs/tls.md", "curl"): "unit/api/test_tls.py",
+    ("docs/hardening.md", "raftq --namespace raftq adopt"): "e2e/test_hardened.py",
+    ("docs/hardening.md", "curl"): "e2e/test_hardened.py",
     ("docs/without-kubernetes.md", ".venv/bin/raftq run"): "integration/test_run_election.py",
     ("docs/recovery.md", "raftq recover"): "integration/test_agents_recover.py",
     ("docs/without-kubernetes.md", ".venv/bin/raftq proxy"): "unit/cli/test_proxy.py",
@@ -98,6 +106,9 @@ TESTED_ELSEWHERE = {
     ("examples/four_nodes/README.md", ""): "integration/test_four_nodes.py",
 }
 """Those that run until they are stopped, change a cluster for good, or take minutes, with the tests of what they do."""
+
+REUSED_VALUES = {("--set tls.only=true",): ("--set tls.enabled=true,tls.issuerRef.name=raftq-http",)}
+"""For a `helm upgrade` that builds on an earlier step of its guide, the options that the earlier step has set."""
 
 MEASUREMENTS = (("docs/benchmarks.md", "python -m benchmarks"),)
 """They take half an hour of a quiet machine."""
