@@ -152,7 +152,7 @@ def module_table(_: str) -> str:
     return "\n".join(["| Module | Subject |", "| --- | --- |", *rows]) + "\n"
 
 
-_EVERYWHERE = {"--help", "--server", "--token-file", "--json"}
+_EVERYWHERE = {"--help", "--server", "--token-file", "--ca-file", "--json"}
 _MARKUP = re.compile(r"\[/?(?:bold)?\]")
 
 

@@ -173,7 +173,7 @@ auth:
   # go-template='{{base64decode .data.token}}'`.
   secretName: ""
 
-# TLS for the HTTP API on port 7480 (docs/security.md). The agents load a renewed certificate without a restart.
+# TLS for the HTTP API on port 7480 (docs/tls.md). The agents load a renewed certificate without a restart.
 tls:
   # Serve TLS as well as plain HTTP. This needs `tls.issuerRef` or `tls.secretName`.
   enabled: false
@@ -200,14 +200,16 @@ tls:
 limits:
   # Maximum number of singletons in one namespace.
   namespaceElections: 0
-  # Maximum number of standbys that may wait for the singletons of one namespace.
+  # Maximum number of standbys that may wait for the singletons of one namespace. Each singleton may have one standby
+  # even beyond this limit.
   namespaceCandidates: 0
   # Maximum number of requests per second with which the pods of one namespace may join elections. A standby sends such
   # a request twice per lease duration.
   namespaceJoinsPerSecond: 0
   # Maximum number of requests about singletons that one client IP address may send to one agent per second.
   clientRequestsPerSecond: 0
-  # Maximum number of concurrent connections from one client IP address to one agent.
+  # Maximum number of concurrent connections from one client IP address to one agent, and of its TLS handshakes in 5
+  # seconds.
   clientConnections: 0
 
 # Authentication between the members, on the Raft port 7400.

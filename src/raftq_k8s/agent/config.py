@@ -216,8 +216,9 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     client_connection_limit: Annotated[
         int,
         _doc(
-            "maximum number of concurrent connections to this agent's HTTP API from one client IP address. The other "
-            "members and this agent's own pod are exempt. The value 0 means no limit",
+            "maximum number of concurrent connections to this agent's HTTP API from one client IP address, and of its "
+            "TLS handshakes in 5 seconds. The other members and this agent's own pod are exempt. The value 0 means no "
+            "limit",
             ge=0,
             le=65536,
         ),
@@ -243,8 +244,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     namespace_candidate_limit: Annotated[
         int,
         _doc(
-            "maximum number of standbys that may wait for the singletons of one namespace. The value 0 means no "
-            "limit. Use the same value on all members",
+            "maximum number of standbys that may wait for the singletons of one namespace. Each singleton may have "
+            "one standby even beyond this limit. The value 0 means no limit. Use the same value on all members",
             ge=0,
             le=1_000_000,
         ),

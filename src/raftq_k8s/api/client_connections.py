@@ -3,6 +3,9 @@
 A connection beyond the limit is *refused*. It does not count against any other limit, and gets no TLS handshake. It
 stays open for one plain HTTP request, for two reasons. The response 429 tells the client the cause. And the request may
 be a health probe, which is served, because the kubelet shares its address with all pods that use the node's network.
+
+The same number limits the TLS handshakes of an address in 5 seconds. A handshake costs the agent milliseconds, so a
+client that opened one connection after another could otherwise keep the agent busy without exceeding any limit.
 """
 
 from collections import Counter
@@ -10,6 +13,8 @@ from collections.abc import Callable, Hashable
 from typing import Final, Generic, TypeVar
 
 from raftq_k8s.api.problems import RETRY_AFTER, Problem
+from raftq_k8s.programs.limits import BURST, RateLimit
+from raftq_k8s.raft.types import Instant
 
 SETTING: Final = "client_connection_limit"
 REFUSED_CONNECTIONS: Final = 64
@@ -30,6 +35,7 @@ class ClientConnections(Generic[_C]):
         self._counts: Counter[str] = Counter()
         self._addresses: dict[_C, str] = {}
         self._refused: dict[_C, None] = {}
+        self._handshakes = RateLimit(limit / (BURST / 1000))
 
     def admit(self, connection: _C, address: str | None) -> bool:
         """Record a new connection, and return whether it is within the limit. `None` is the address of this pod."""
@@ -42,6 +48,14 @@ class ClientConnections(Generic[_C]):
         self._counts[address] += 1
         self._addresses[connection] = address
         return True
+
+    def admits_handshake(self, connection: _C, now: Instant) -> bool:
+        """Count a TLS handshake on an admitted connection, and return whether it is within the limit."""
+        address = self._addresses.get(connection)
+        if address is None or self._handshakes.admits(address, now) or self._is_exempt(address):
+            return True
+        self._refusals[SETTING, ""] += 1
+        return False
 
     def refused_to_close(self) -> _C | None:
         """Return the oldest refused connection if too many of them are open."""

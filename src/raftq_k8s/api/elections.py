@@ -13,7 +13,7 @@ requests are ignored.
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from hashlib import sha256
 from typing import Annotated, Final, Protocol
@@ -52,6 +52,7 @@ _PLAIN: Final = r"^[A-Za-z0-9_./-]*\Z"
 
 _Key = Annotated[str, msgspec.Meta(min_length=16, max_length=64)]
 _Place = Annotated[str, msgspec.Meta(max_length=256, pattern=_PLAIN)]
+_Token = Annotated[int, msgspec.Meta(ge=1, le=2**63 - 1)]
 _Hold = Annotated[Milliseconds, msgspec.Meta(ge=0, le=_MAX_HOLD)]
 
 
@@ -108,7 +109,7 @@ class JoinAnswer(msgspec.Struct, frozen=True):
 
 
 class RenewRequest(msgspec.Struct, frozen=True):
-    token: Annotated[int, msgspec.Meta(ge=1)]
+    token: _Token
     key: _Key
     hold_ms: _Hold = 0.0
     namespace: _Place = ""
@@ -125,7 +126,7 @@ class RenewAnswer(msgspec.Struct, frozen=True):
 
 
 class StopReport(_Whereabouts, frozen=True, kw_only=True):
-    token: Annotated[int, msgspec.Meta(ge=1)]
+    token: _Token
     key: _Key | None = None
     """Secret key of the candidate that ran the program.
 
@@ -180,9 +181,9 @@ class ElectionApi:
 
     def routes(self) -> Iterator[Route]:
         yield Route("GET", "/v1/elections", Access.NAMESPACE_READ, self.get_elections)
-        for action, handler in (("join", self.join), ("renew", self.renew), ("stopped", self.report_stopped)):
-            path = f"/v1/elections/{{name}}/{action}"
-            yield Route("POST", path, Access.CANDIDATE, partial(self._serve_candidate, handler))
+        yield Route("POST", "/v1/elections/{name}/join", Access.CANDIDATE, self.join)
+        yield Route("POST", "/v1/elections/{name}/renew", Access.CANDIDATE, self.renew)
+        yield Route("POST", "/v1/elections/{name}/stopped", Access.CANDIDATE, self.report_stopped)
         yield Route("POST", "/v1/elections/{name}/move", Access.ADMINISTER, self.move)
         yield Route("POST", "/v1/elections/{name}/release", Access.ADMINISTER, self.release)
 
@@ -199,28 +200,24 @@ class ElectionApi:
 
     # ------------------------------------------------------------------------------------------------------- candidates
 
-    async def _serve_candidate(
-        self, handler: Callable[[web.BaseRequest], Awaitable[web.StreamResponse]], request: web.BaseRequest
-    ) -> web.StreamResponse:
-        """Call `handler` unless the request is meant for another cluster, and name this cluster in the response."""
-        try:
-            self._limits.check_client(request)
-            own = self._cluster_header().get(CLUSTER_HEADER)
-            if own is not None and request.headers.get(CLUSTER_HEADER, own) != own:
-                detail = (
-                    f"this agent belongs to the cluster {own}, but the request is for another cluster; nothing was done"
-                )
-                raise Problem(421, "wrong-cluster", "Wrong cluster", detail)
-            response = await handler(request)
-        except Problem as problem:
-            problem.headers = {**problem.headers, **self._cluster_header()}
-            raise
-        response.headers.update(self._cluster_header())
-        return response
+    def name_cluster(self, request: web.BaseRequest, response: web.StreamResponse) -> None:
+        """Add the cluster ID to the response if the request is about an election.
 
-    def _cluster_header(self) -> dict[str, str]:
+        The server calls this for every response, because a wrapper ignores even an error that names no cluster.
+        """
+        if request.rel_url.raw_path.startswith("/v1/elections/") and (record := self._raftq.bootstrap_record):
+            response.headers[CLUSTER_HEADER] = record.cluster
+
+    def _check_candidate(self, request: web.BaseRequest) -> None:
+        """Raise `Problem` if the client has exceeded its limit, or if the request is meant for another cluster."""
+        self._limits.check_client(request)
         record = self._raftq.bootstrap_record
-        return {} if record is None else {CLUSTER_HEADER: record.cluster}
+        if record is not None and request.headers.get(CLUSTER_HEADER, record.cluster) != record.cluster:
+            detail = (
+                f"this agent belongs to the cluster {record.cluster}, but the request is for another cluster; nothing "
+                "was done"
+            )
+            raise Problem(421, "wrong-cluster", "Wrong cluster", detail)
 
     async def _call(self, request: web.BaseRequest, call: Call) -> Reply:
         """Serve a candidate's call on the Raft leader, which may be another member. Raise `Problem` on failure."""
@@ -239,6 +236,7 @@ class ElectionApi:
         """Add a candidate to a singleton's election. Wait up to `hold_ms` for the candidate to be chosen, and then
         respond.
         """
+        self._check_candidate(request)
         asked = await self._joins.read(request)
         if LONGEST_LEASE < asked.stops_within_ms < KEEPS_MS:
             detail = (
@@ -262,6 +260,7 @@ class ElectionApi:
         """Renew a singleton's lease. The response may be delayed for up to `hold_ms` (long polling). If the program
         should stop, respond immediately.
         """
+        self._check_candidate(request)
         asked = await self._renewals.read(request)
         name, digest = _named(request, asked.namespace), _digest(asked.key)
         _end_with_connection(request)
@@ -273,6 +272,7 @@ class ElectionApi:
 
         If the request's fencing token is not the current holder's, record nothing and respond with success.
         """
+        self._check_candidate(request)
         report = await self._stops.read(request)
         namespace, digest = report.namespace, None if report.key is None else _digest(report.key)
         container = ""

@@ -223,6 +223,8 @@ class HttpApi:
         """Find the handler, check access, and turn errors into problem details."""
         received_at, route, connection = time.perf_counter(), None, request.protocol
         assert isinstance(connection, Connection)
+        if connection.has_pipelined_requests:
+            await asyncio.sleep(0)  # from Python 3.12, aiohttp would serve them all before Raft gets its turn
         try:
             if not _is_well_formed(request):
                 raise bad_request()
@@ -250,6 +252,8 @@ class HttpApi:
                 log.exception("%s %s failed with an unexpected error", request.method, request.rel_url.raw_path)
             response = self._respond(problem)
         response.headers[hdrs.SERVER] = SERVER
+        if self._elections is not None:
+            self._elections.name_cluster(request, response)
         if request.method in _READS:
             response.headers.setdefault(hdrs.CACHE_CONTROL, REVALIDATE)
         if connection.closes_after_response:

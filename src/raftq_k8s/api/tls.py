@@ -200,7 +200,7 @@ class TlsApi:
         self._tls = tls
 
     def routes(self) -> Iterator[Route]:
-        yield Route("GET", TLS_PATH, Access.PROBE, self.get_tls)
+        yield Route("GET", "/v1/tls", Access.PROBE, self.get_tls)
 
     async def get_tls(self, request: web.BaseRequest) -> web.StreamResponse:
         return json_response(TlsReport() if self._tls is None else self._tls.report())

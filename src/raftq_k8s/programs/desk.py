@@ -260,7 +260,8 @@ class Desk:
         if not limits.elections and not limits.candidates:
             return
         waiting = {key: len(each.waiting) for key, each in _in_namespace(self.elections, namespace) if each.waiting}
-        if 0 < limits.candidates <= sum(waiting.values()):
+        # An election always admits one candidate, because otherwise its singleton could not start or fail over.
+        if name in waiting and 0 < limits.candidates <= sum(waiting.values()):
             raise LimitReached(
                 "namespace_candidate_limit",
                 f"cannot join the election, because this namespace already has the maximum of {limits.candidates} "

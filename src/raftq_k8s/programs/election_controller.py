@@ -336,7 +336,9 @@ class Elections:
         return renewal
 
     async def _renew(self, name: str, token: int, key_digest: bytes, hold_s: float) -> Renewal:
-        if hold_s > 0 and self._look().leads and self._desk.may_wait(self._table, name, token):
+        # A long poll with a wrong key must not reveal whether the election and its fencing token exist.
+        is_holder = name in self._table.holders and self._table.holders[name].key_digest == key_digest
+        if hold_s > 0 and is_holder and self._look().leads and self._desk.may_wait(self._table, name, token):
             await _hold(self._requests.setdefault(name, _Requests()).held, hold_s)
         renewal = self._desk.renew(await self._look_as_leader(), self._table, name, token, key_digest)
         if isinstance(renewal, Renewed) and renewal.is_first:

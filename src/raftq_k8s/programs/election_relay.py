@@ -26,7 +26,7 @@ from raftq_k8s.control_loop import loop_time
 from raftq_k8s.node.errors import NotStarted
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.programs.desk import Refused
-from raftq_k8s.programs.election_calls import Call, JoinCall, RenewCall, Reply, carry_out
+from raftq_k8s.programs.election_calls import Call, JoinCall, RenewCall, Reply, StopCall, carry_out
 from raftq_k8s.programs.election_controller import ELECTION_S, Elections, NotServing
 from raftq_k8s.programs.limits import LimitReached
 from raftq_k8s.programs.program_record import COMMIT_ERRORS
@@ -154,7 +154,7 @@ class ElectionRelay:
         finally:
             replaced.cancel()
             del self._sent[leader, number]
-            if not outcome.done():
+            if not outcome.done() and not isinstance(call, StopCall):  # an exit must still wake the standbys
                 self._peers.relay(leader, _encode(Cancelled(number)))
 
     async def _wait_until_replaced(self, known: LeadershipState) -> None:

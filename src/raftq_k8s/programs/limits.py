@@ -11,6 +11,7 @@ BURST: Final[Milliseconds] = 5000.0
 
 All candidates send a request at the same moment after a change of the Raft leader, and must not be refused for that.
 """
+_ROUNDING: Final[Milliseconds] = 1e-4
 _PRUNE_FROM: Final = 1024
 
 
@@ -36,7 +37,7 @@ class LimitReached(Exception):
 class RateLimit:
     """Limits the rate of each sender's requests, with the generic cell rate algorithm (a form of token bucket)."""
 
-    def __init__(self, per_s: int) -> None:
+    def __init__(self, per_s: float) -> None:
         """Allow each sender `per_s` requests per second. The value 0 allows any number."""
         self.per_s = per_s
         self._paid_until: dict[str, Instant] = {}
@@ -48,7 +49,7 @@ class RateLimit:
         if not self.per_s:
             return True
         paid_until = max(self._paid_until.get(sender, now), now) + 1000 / self.per_s
-        if paid_until > now + BURST:
+        if paid_until > now + BURST + _ROUNDING:
             return False
         self._paid_until[sender] = paid_until
         if len(self._paid_until) > self._prune_at:

@@ -8,7 +8,13 @@ from pathlib import Path
 from raftq_k8s.text_input import read_text, trim
 
 MOUNTED_CA = Path("/var/run/secrets/raftq/ca.crt")
-_SYSTEM_BUNDLES = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem")
+_SYSTEM_BUNDLES = (
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+)
 """Where Linux distributions keep their CAs. The OpenSSL that is copied into an image knows only its own default."""
 _CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\s]+-----END CERTIFICATE-----", re.ASCII)
 _SET_CA = "set --ca-file or RAFTQ_CA_FILE to the ca.crt of the agents' TLS Secret"

@@ -1,11 +1,15 @@
 """What a client of one namespace or one cluster can do to the singletons of another, over HTTP."""
 
 import asyncio
+from collections import Counter
+from itertools import pairwise
 
 import pytest
 
 from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.callers import SERVICE_ACCOUNT_HEADER
+from raftq_k8s.api.client_connections import ClientConnections
+from raftq_k8s.api.server import HttpLimits
 from raftq_k8s.programs import desk, election_controller
 from raftq_k8s.programs.limits import NamespaceLimits
 from raftq_k8s.run.wrapper import KEEPS_MS
@@ -108,6 +112,44 @@ async def test_refusals_share_one_sweep_of_a_full_table(monkeypatch):
         assert len(visited) == 4
 
 
+async def test_pipelined_requests_take_turns_with_other_work(agent):
+    """From Python 3.12, aiohttp starts handlers eagerly, and would serve these without a pause."""
+    counts, served = agent.api._requests.counts, [0]
+    _, writer = await asyncio.open_connection("127.0.0.1", agent.api.port)
+    writer.write(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n" * 200)
+    async with asyncio.timeout(60):
+        while served[-1] < 200:
+            await asyncio.sleep(0)
+            served.append(counts.total())
+    writer.close()
+    assert max(after - before for before, after in pairwise(served)) <= 2
+
+
+async def test_refused_connection_names_the_cluster():
+    async with election_members(1, http_limits=HttpLimits(client_connections=1)) as cluster:
+        agent = cluster.leader
+        _, writer = await asyncio.open_connection("127.0.0.1", agent.api.port, local_addr=("127.0.0.2", 0))
+        refused = await agent.ask("join", {"key": ANNA}, source="127.0.0.2")
+        writer.close()
+        assert (refused.status, refused.headers["Raftq-Cluster"]) == (429, agent.node.status().cluster)
+
+
+def test_handshakes_of_a_client_are_limited_although_it_closes_its_connections():
+    refusals = Counter()
+    clients = ClientConnections(3, lambda address: address == "member", refusals)
+
+    def handshake(address, now):
+        assert clients.admit("connection", address)
+        is_admitted = clients.admits_handshake("connection", now)
+        clients.closed("connection")
+        return is_admitted
+
+    assert [handshake("client", 0.0) for _ in range(4)] == [True, True, True, False]
+    assert refusals.total() == 1
+    assert all(handshake(address, 0.0) for address in ("other", *["member", None] * 4))
+    assert handshake("client", 5000.0)
+
+
 async def test_keys_of_standbys_are_not_kept(agent, monkeypatch):
     monkeypatch.setattr(desk, "MAX_WAITING", 2)
     await agent.start_program(ANNA)
@@ -151,6 +193,12 @@ async def test_others_see_no_elections(hardened, token, status):
 async def test_service_account_reads_nothing_else(hardened):
     for path in "/v1/data", "/v1/snapshot", "/v1/status", "/ui/workloads", "/metrics":
         assert (await hardened.send("GET", path, token=SHOP)).status == 403, path
+
+
+async def test_renewal_with_a_wrong_key_is_not_held_even_if_its_fencing_token_is_right(agent):
+    held = await agent.start_program(ANNA)
+    async with asyncio.timeout(20):
+        assert (await agent.ask("renew", held | {"key": BERT, "hold_ms": 30_000})).body["lease_ms"] is None
 
 
 async def test_data_token_has_no_power_over_elections(hardened):

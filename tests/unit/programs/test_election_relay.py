@@ -53,6 +53,11 @@ async def test_leader_learns_the_pod_that_the_follower_has_verified(cluster):
     assert restarted.body["previous"] == held["token"]
 
 
+@pytest.mark.parametrize("action", ["renew", "stopped"])
+async def test_fencing_token_that_no_message_can_hold_is_refused(cluster, action):
+    assert (await cluster.followers[0].ask(action, {"token": 2**64, "key": ANNA})).status == 422
+
+
 async def test_forwarded_renewal_ends_when_its_client_disconnects(cluster):
     """The leader looks for a crash only while the holder has no request open."""
     held = await cluster.leader.start_program(ANNA)

@@ -70,6 +70,7 @@ def test_namespace_has_only_its_number_of_standbys():
     assert raised.value.setting == "namespace_candidate_limit"
     assert leader.join(ANNA, "shop/first") is None, "a standby that asks again keeps its place"
     assert leader.join(CARL, "other/first") is None
+    assert leader.join(CARL, "shop/third") is None, "a singleton without a candidate could not start"
 
 
 def test_restarted_holder_can_report_its_exit_in_a_full_namespace():

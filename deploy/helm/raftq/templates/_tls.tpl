@@ -68,7 +68,7 @@ carries both plain HTTP and TLS must be declared as `tcp`.
 {{- end -}}
 {{- end -}}
 {{- if and $tls.enabled (not $tls.secretName) (not $tls.issuerRef) -}}
-{{- fail (printf "tls.enabled is true, but no certificate is configured: set tls.issuerRef.name to a cert-manager issuer, or set tls.secretName to a Secret with a certificate for %s (docs/security.md)" (include "raftq.serverName" .)) -}}
+{{- fail (printf "tls.enabled is true, but no certificate is configured: set tls.issuerRef.name to a cert-manager issuer, or set tls.secretName to a Secret with a certificate for %s (docs/tls.md)" (include "raftq.serverName" .)) -}}
 {{- end -}}
 {{- if and $tls.issuerRef (not $tls.issuerRef.name) -}}
 {{- fail "tls.issuerRef has no name: set tls.issuerRef.name to the name of a cert-manager issuer" -}}
@@ -94,6 +94,6 @@ be refused, and all singletons would stop. Arguments: context, running StatefulS
 {{- range .env }}{{ if eq .name "RAFTQ_HTTP_TLS_CERT" }}{{ $servesTls = true }}{{ end }}{{ end -}}
 {{- end -}}
 {{- if and (index . 0).Values.tls.only (int $statefulset.spec.replicas) (not $servesTls) -}}
-{{- fail "tls.only is true, but the running agents do not serve TLS yet, so this upgrade would lock out their clients and stop their singletons. First upgrade with tls.only=false, then switch all clients and singletons to https, and then set tls.only=true (docs/security.md)" -}}
+{{- fail "tls.only is true, but the running agents do not serve TLS yet, so this upgrade would lock out their clients and stop their singletons. First upgrade with tls.only=false, then switch all clients and singletons to https, and then set tls.only=true (docs/tls.md)" -}}
 {{- end -}}
 {{- end -}}
