@@ -20,13 +20,17 @@ import msgspec
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 
-from benchmarks import application, elections, leader_services, leases, web
+from benchmarks import application, elections, leader_services, leases, lost_nodes, tenants, web
+from benchmarks.footprint import measure_footprint
+from benchmarks.progress import say
 from tests.support import timeouts
 from tests.support.cluster import cluster_access, cluster_faults, web_example
 from tests.support.cluster.acknowledged_writes import AcknowledgedWrites
 from tests.support.cluster.cluster_access import CHART, Access, Image, Object, Place, helm
 from tests.support.cluster.cluster_faults import Faults
-from tests.support.cluster.elected_workload import elected
+from tests.support.cluster.cluster_internals import Internals
+from tests.support.cluster.elected_workload import ElectedWorkload, elected
+from tests.support.cluster.hardened_singletons import hardened
 from tests.support.cluster.leasing_workload import LeasingWorkload, releasing
 from tests.support.cluster.led_workload import LedWorkload
 from tests.support.cluster.program_reports import Run
@@ -77,6 +81,10 @@ class Stage(NamedTuple):
     @property
     def few_rounds(self) -> int:
         return max(1, self.rounds // 10)
+
+    @property
+    def internals(self) -> Internals:
+        return Internals(self.faults.program)
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -173,14 +181,45 @@ def _measure_kills(stage: Stage) -> Iterator[Figure]:
         yield figure(f"leader elected → its pod listed in the EndpointSlice of {service}", "s", "slowest 0.6", lags)
 
 
+@contextmanager
+def _lease_election(stage: Stage) -> Iterator[str]:
+    """Start three candidates for a Kubernetes Lease, and yield their namespace."""
+    folder = Path(__file__).parent / "lease"
+    manifests = (folder / "manifests.yaml").read_text().replace("IMAGE", stage.faults.build(folder, "raftq-lease:1"))
+    with namespace("lease") as name:
+        cluster_access.kubectl("--namespace", name, "apply", "--filename", "-", feed=manifests)
+        yield name
+
+
+def _measure_lease_node(stage: Stage) -> Iterator[Figure]:
+    """Measure the failover of a Kubernetes Lease election without raftq after the holder's node is isolated."""
+    seconds, internals = [], stage.internals
+    with _lease_election(stage) as name:
+
+        def holder(other_than: str = "") -> str:
+            lease = stage.access.get(f"/apis/coordination.k8s.io/v1/namespaces/{name}/leases/election")
+            pod: str = lease["spec"]["holderIdentity"].partition("_")[0]
+            return "" if pod == other_than else pod
+
+        for _ in range(stage.few_rounds):
+            cluster_access.kubectl("--namespace", name, "rollout", "status", "statefulset/election", "--timeout=150s")
+            lost = eventually(holder, "a holder of the Lease")
+            time.sleep(_CALM_S)
+            node = stage.access.get(f"/api/v1/namespaces/{name}/pods/{lost}")["spec"]["nodeName"]
+            with internals.lost_node(node) as start:
+                eventually(partial(holder, lost), "the next holder of the Lease")
+                seconds.append(time.monotonic() - start)
+            say(f"lost {node} with the holder of the Lease: acquired again after {seconds[-1]:.2f} s")
+    yield figure(
+        "without raftq: Lease holder's node isolated → next holder acquires the Lease (lease 15 s)", "s", "", seconds
+    )
+
+
 def _measure_lease(stage: Stage) -> Iterator[Figure]:
     """Measure the failover of a Kubernetes Lease election without raftq, with new pods and a new Lease each round."""
-    folder = Path(__file__).parent / "lease"
-    image = stage.faults.build(folder, "raftq-lease:1")
     seconds = []
-    with namespace("lease") as name:
+    with _lease_election(stage) as name:
         kubectl = partial(cluster_access.kubectl, "--namespace", name)
-        kubectl("apply", "--filename", "-", feed=(folder / "manifests.yaml").read_text().replace("IMAGE", image))
         address = kubectl("get", "service", "election-leader", "--output", "jsonpath={.spec.clusterIP}")
         service = Place("services", name, "election-leader", address)
 
@@ -374,16 +413,89 @@ def _measure_many_namespaces(stage: Stage) -> Iterator[Figure]:
         yield figure(f"Raft elections with {what}", "elections", "0", [elections])
 
 
+def _measure_container_kills(stage: Stage, workload: ElectedWorkload, *, tls: bool) -> Iterator[Figure]:
+    """Measure the failover after the holder's container is killed, and the size of each holder's wrapper."""
+    internals, sizes, how = stage.internals, [], "with TLS" if tls else "without TLS"
+
+    def killed(run: Run) -> Callable[[], None]:
+        sizes.append(measure_footprint(internals.processes(workload.namespace, run.pod)))
+        say(f"killing a singleton's container {how}: round {len(sizes)} of {stage.rounds}")
+        return stage.faults.killer(workload.namespace, [run.pod])
+
+    seconds = elections.time_starts(workload, stage.rounds, killed)
+    yield figure(f"singleton's container killed → singleton runs in another pod, {how}", "s", "median 0.9", seconds)
+    pss, anonymous, folder = zip(*sizes, strict=True)
+    yield figure(f"memory usage of a holder's wrapper {how} (PSS)", "MB", "40" if tls else "32", pss)
+    yield figure(f"anonymous memory of a holder's wrapper {how}", "MB", "", anonymous)
+    yield figure("size of the wrapper's folder", "MB", "25", folder[:1])
+
+
+def _measure_tls_crashes(stage: Stage) -> Iterator[Figure]:
+    with hardened(stage.access, stage.image) as installed, namespace("jobs") as shop:
+        workload = installed.create_singleton(shop, "jobs")
+        yield from _measure_container_kills(stage, workload, tls=True)
+        overlaps = elections.check_runs(installed.reports, [workload])
+        yield figure("two instances ran at the same time", "times", "0", [len(overlaps)])
+
+
+def _lose_nodes(stage: Stage, lease_s: int, *cases: tuple[bool, int, str]) -> Iterator[Figure]:
+    """Each case gives whether Raft's leader is on the lost node, the number of rounds, and the goal."""
+    options = ("--lease", str(lease_s))
+    with lost_nodes.spread_singletons(stage.access, stage.image, stage.release, stage.internals, *options) as spread:
+        for of_leader, rounds, goal in cases:
+            losses = [spread.lose_node(of_leader=of_leader) for _ in range(rounds)]
+            what = (
+                f"node with a Raft {'leader' if of_leader else 'follower'} isolated {rounds} times, lease {lease_s} s"
+            )
+            seconds = [each for loss in losses for each in loss.seconds]
+            yield figure(f"{what} → its singletons run on another node", "s", goal, seconds)
+            healthy, attached = sum(loss.healthy for loss in losses), sum(loss.attached for loss in losses)
+            yield figure(
+                f"{what}: stopped singletons on other nodes",
+                f"of {healthy}, of which {attached} used the lost agent",
+                "0",
+                [sum(len(loss.stopped) for loss in losses)],
+            )
+        overlaps = elections.check_runs(spread.reports, spread.workloads)
+        yield figure("two instances ran at the same time", "times", "0", [len(overlaps)])
+
+
+def _measure_short_lease_nodes(stage: Stage) -> Iterator[Figure]:
+    return _lose_nodes(stage, 5, (True, stage.rounds, "median 6.5"))
+
+
+def _measure_default_lease_nodes(stage: Stage) -> Iterator[Figure]:
+    return _lose_nodes(stage, 10, (True, stage.few_rounds, ""), (False, stage.few_rounds, ""))
+
+
+def _measure_flood(stage: Stage) -> Iterator[Figure]:
+    seconds = min(60.0, stage.idle_seconds)
+    found = tenants.measure_flood(stage.access, stage.image, stage.internals, seconds)
+    what = f"while another namespace sends {tenants.FACTOR} times its limits for {seconds:g} s"
+    yield figure(f"stopped singletons {what}", f"of {tenants.SINGLETONS}", "0", [found.stopped])
+    yield figure("failed requests of the simulated singletons", "requests", "", [found.failed_requests])
+    yield figure("least time that a simulated singleton had left before a stop", "s", "", [found.least_margin_s])
+    yield figure("new Raft terms", "terms", "0", [found.terms])
+    yield figure("another agent leads afterwards", "times", "0", [found.has_other_leader])
+    yield figure("joins of the flood", "per second", f"{found.wanted_per_s:g}", [found.outcomes.total() / seconds])
+    for outcome, count in found.outcomes.most_common():
+        yield figure(f"joins of the flood with the outcome {outcome}", "requests", "", [count])
+    for usage, unit, (leader, *followers) in (
+        ("CPU usage before the flood", "% of a core", found.quiet_cpu),
+        ("CPU usage during the flood", "% of a core", found.cpu),
+        ("memory usage at the end of the flood", "MiB", found.memory_mib),
+    ):
+        yield figure(f"leader's {usage}", unit, "", [leader])
+        yield figure(f"a follower's {usage}", unit, "", followers)
+
+
 def _measure_program_crashes(stage: Stage) -> Iterator[Figure]:
-    def killed(process: int | None, run: Run) -> Callable[[], None]:
-        return stage.faults.killer(workload.namespace, [run.pod], process=process or run.process)
+    def killed(run: Run) -> Callable[[], None]:
+        return stage.faults.killer(workload.namespace, [run.pod], process=run.process)
 
     with elected(stage.access, stage.image, "jobs") as (release, reports, (workload,)):
-        seconds = elections.time_starts(workload, stage.rounds, partial(killed, 1))
-        yield figure(
-            "singleton's container killed → singleton runs in another pod", "s", "median 1.5, slowest 3", seconds
-        )
-        seconds = elections.time_starts(workload, stage.few_rounds, partial(killed, None))
+        yield from _measure_container_kills(stage, workload, tls=False)
+        seconds = elections.time_starts(workload, stage.few_rounds, killed)
         yield figure("singleton's program killed → singleton runs in another pod", "s", "0.2", seconds)
 
         def moved(run: Run) -> Callable[[], object]:
@@ -682,11 +794,16 @@ ROWS: dict[str, Callable[[Stage], Iterator[Figure]]] = {
     "service-many": _measure_many_services,
     "service-namespaces": _measure_many_namespaces,
     "program-kill": _measure_program_crashes,
+    "program-kill-tls": _measure_tls_crashes,
     "program-kill-again": _measure_second_crashes,
     "program-outage": _measure_program_outages,
     "program-many": _measure_many_elections,
+    "program-flood": _measure_flood,
     "rollout": _measure_rollout,
     "node": _measure_lost_node,
+    "program-node": _measure_default_lease_nodes,
+    "program-node-short": _measure_short_lease_nodes,
+    "lease-node": _measure_lease_node,
     "api": _measure_api_outage,
     "idle": _measure_idle,
     "throttled": _measure_throttled,

@@ -36,6 +36,11 @@ spec:
       serviceAccountName: election
       terminationGracePeriodSeconds: 1
       securityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          labelSelector: {matchLabels: {app: election}}
       containers:
         - name: candidate
           image: IMAGE
