@@ -9,6 +9,7 @@ from tests.soak.program_faults import (
     kill_leader,
     kill_programs,
     partition_from_agents,
+    reuse_addresses,
     stop_api_server,
 )
 from tests.soak.soak_programs import staged
@@ -32,3 +33,13 @@ def test_programs_run_once_under_random_faults(
         soak.run(faults=100, seconds=60)
     figures.append(f"faults at programs that run once: {soak.caused.total()} of {len(soak.caused)} kinds")
     assert not soak.problems, "\n".join(map(str, soak.problems.values()))
+
+
+@pytest.mark.timeout(timeouts.LONG_CLUSTER_TEST_S)
+def test_no_singleton_joins_a_release_that_reuses_the_agents_addresses(
+    access: Access, image: Image, faults: Faults
+) -> None:
+    with staged(access, image, faults, seed=1, names=[reuse_addresses.__name__]) as soak:
+        soak.run(faults=1, seconds=timeouts.RECOVERY_S)
+    assert not soak.problems, "\n".join(map(str, soak.problems.values()))
+    assert soak.result()["reused addresses"] > 0

@@ -7,6 +7,8 @@ from collections.abc import Callable, Collection, Sequence
 from typing import NamedTuple
 
 from tests.soak.program_history import ProgramHistory
+from tests.soak.second_release import SecondRelease
+from tests.support import timeouts
 from tests.support.cluster.cluster_access import Access, Image
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.elected_workload import ElectedWorkload
@@ -42,6 +44,8 @@ LEASE = Promise("after the lease", LEASE_S)
 NOTHING_STOPS = Promise("nothing stops", 0.0)
 NEW_CLUSTER = Promise("60 s after the first election", 60.0)
 """The time until the agents are ready is added."""
+AGENTS_BACK = Promise("a lease after the agents are back", LEASE_S)
+"""The time until the agents are ready is added."""
 
 
 class Scene(NamedTuple):
@@ -52,6 +56,8 @@ class Scene(NamedTuple):
     release: Release
     faults: Faults
     interrupted: threading.Event
+    second: SecondRelease | None = None
+    """Installed only if the fault `reuse_addresses` is to be caused."""
 
     def sleep(self, seconds: float) -> None:
         """Raises `Interrupted`."""
@@ -247,6 +253,35 @@ def install_agents_again(scene: Scene, targets: Sequence[Target]) -> Names:
     return [target.workload.name for target in targets]
 
 
+def reuse_addresses(scene: Scene, targets: Sequence[Target]) -> Names:
+    """Stop the agents, and let those of a second Helm release respond at their addresses for longer than the lease.
+
+    Then start the agents again, and replace one standby of each singleton. The new pod finds the agents through their
+    Service, so it would run beside a wrapper that had joined the second release.
+    """
+    first, second = scene.release, scene.second
+    assert second is not None
+    former = {pod.node: pod.address for pod in first.pods.values() if pod.node and pod.address}
+    try:
+        second.release.scale(0)
+        first.scale(0)
+        scene.wait("all agents to stop", lambda: not first.pods and not second.release.pods, timeouts.RECOVERY_S)
+        second.start_at(former)
+        scene.wait("the second release", second.release.settled, timeouts.RECOVERY_S)
+        scene.sleep(LEASE_S + 2)
+        second.count_reuses(set(former.values()))
+    finally:
+        first.scale(len(MEMBERS))
+        second.release.scale(len(MEMBERS))
+    scene.wait("healthy agents", first.settled, timeouts.RECOVERY_S)
+    for target in targets:
+        if standbys := [name for name in target.workload.pods() if name != target.run.pod]:
+            target.workload.delete_pod(standbys[0])
+    for target in targets:
+        target.workload.wait_ready()
+    return [target.workload.name for target in targets]
+
+
 # ---------------------------------------------------------------------------------------------------------------- kinds
 
 
@@ -270,6 +305,8 @@ class SharedFault(NamedTuple):
     """Number of elections that have no other faults meanwhile, and are held to the promise."""
     disturbs_s: float | None = None
     """For so long after it, other faults may take longer than documented. `None`: not even while it lasts."""
+    is_first: bool = False
+    """Whether it comes before the others, so that even a short run has it."""
 
 
 OWN_FAULTS = (
@@ -298,4 +335,5 @@ SHARED_FAULTS = (
     SharedFault(lose_volume, NOTHING_STOPS, 4, disturbs_s=0.0),
     SharedFault(lose_all_volumes, NEW_CLUSTER, disturbs_s=0.0),
     SharedFault(install_agents_again, NEW_CLUSTER, disturbs_s=0.0),
+    SharedFault(reuse_addresses, AGENTS_BACK, 3, watched=8, disturbs_s=0.0, is_first=True),
 )

@@ -7,6 +7,9 @@ token, and storage that checks tokens must never accept a write after one of a l
 in the time that `docs/failures.md` gives for the fault. A program that was frozen with its whole pod may go on for an
 instant after it resumes: then its token alone protects, and its writes must be rejected.
 
+A second Helm release runs beside the first, and one fault gives the first release's pod addresses to its agents. No
+singleton may ever appear in the second release. A run fails if no wrapper reached it at a reused address.
+
 Each election has faults of its own. Others hit the agents, the nodes and the control plane, while some elections have
 no other fault: those are held to the documented time. The exit code is 1 if a promise was broken, and 130 after Ctrl-C.
 All faults are undone at the end, whatever the end is. The seed determines the faults, but not their timing.
@@ -31,6 +34,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from tests.soak import soak_options
 from tests.soak.program_faults import (
+    AGENTS_BACK,
     AT_ONCE,
     NEW_CLUSTER,
     NOTHING_STOPS,
@@ -44,13 +48,16 @@ from tests.soak.program_faults import (
     Scene,
     SharedFault,
     Target,
+    reuse_addresses,
     slack_s,
 )
 from tests.soak.program_history import ProgramHistory
+from tests.soak.second_release import second_release
 from tests.support import timeouts
 from tests.support.cluster import cluster_access
 from tests.support.cluster.cluster_access import Access, Image
 from tests.support.cluster.cluster_faults import Faults
+from tests.support.cluster.cluster_internals import Internals
 from tests.support.cluster.elected_workload import ElectedWorkload, elected
 from tests.support.cluster.program_reports import Reports, Run
 from tests.support.cluster.raftq_release import STEADY
@@ -69,6 +76,8 @@ _REPLACED = 0.7
 """Share of the pods that are replaced after their first crash. Those that stay wait for their next restart."""
 _MAX_RESTARTS = 1
 """The kubelet waits longer after each restart, so that pods with more of them are replaced."""
+_SECOND_S = 2.0
+"""Interval at which the second release is asked for its elections."""
 
 Fault = TypeVar("Fault", bound=OwnFault | SharedFault)
 
@@ -80,6 +89,7 @@ class Deck(Generic[Fault]):
         self._all = [fault for fault in faults for _ in range(fault.share)]
         self._rng = rng
         self._left = rng.sample(faults, len(faults))
+        self._left.sort(key=lambda fault: isinstance(fault, SharedFault) and fault.is_first)
         self._lock = threading.Lock()
 
     def draw(self) -> Fault:
@@ -131,6 +141,7 @@ class Soak:
         self.recoveries: list[Recovery] = []
         self.problems: dict[object, Problem] = {}
         self._scene = scene
+        self._second = scene.second
         self._elections = elections
         self._seed = seed
         self._say = say
@@ -151,6 +162,7 @@ class Soak:
         work: list[Callable[[], None]] = []
         work += [partial(self._disturb, each) for each in self._elections] if self._own else []
         work += [self._disturb_all] if self._shared else []
+        work += [self._watch_second] if self._second else []
         threads = [threading.Thread(target=self._guarded, args=(each,)) for each in work]
         for thread in threads:
             thread.start()
@@ -168,6 +180,26 @@ class Soak:
             for thread in threads:
                 thread.join()
         self.check()
+        if self._second is not None:
+            self._scene.wait("the elections of the second release", self._check_second, timeouts.RECOVERY_S)
+            if not self._second.requests:
+                text = "no wrapper reached the second release at a reused address, so this run did not test that"
+                self.problems["no reuse"] = Problem(text, f"{self.caused[reuse_addresses.__name__]} attempts")
+
+    def _watch_second(self) -> None:
+        while not self._finished.wait(_SECOND_S):
+            with suppress(Unanswered):
+                self._check_second()
+
+    def _check_second(self) -> bool:
+        """Report the singletons that appear in the second release. Return whether its leader has responded."""
+        assert self._second is not None
+        found = self._second.singletons()
+        for name, text in (found or {}).items():
+            if ("second", name) not in self.problems:
+                self.problems["second", name] = Problem(text, self._latest.get(_SHARED, "no shared fault"))
+                self._say(f"{time.strftime('%X')} BROKEN: {self.problems['second', name]}")
+        return found is not None
 
     def check(self) -> None:
         for election in self._elections:
@@ -201,6 +233,8 @@ class Soak:
             "programs": sum(len(election.history.runs) for election in self._elections),
             "accepted writes": sum(store.accepted for store in stores),
             "rejected writes": sum(store.rejected.total() for store in stores),
+            "reused addresses": self._second.reused if self._second else 0,
+            "requests at reused addresses": self._second.requests if self._second else 0,
             "problems": [str(each) for each in self.problems.values()],
         }
 
@@ -298,7 +332,7 @@ class Soak:
         self._count(name, len(reached) if fault.promise in (AT_ONCE, STOPPED) else 1)
         for election, target in targets.items():
             promise = fault.promise if election.workload.name in reached else NOTHING_STOPS
-            if promise is NEW_CLUSTER:
+            if promise in (NEW_CLUSTER, AGENTS_BACK):
                 promise = promise._replace(seconds=promise.seconds + settled - start)
             self._wait_back(name, promise, election, start, None, lambda: True)
             if promise is NOTHING_STOPS and (now := election.history.working()) != target.run:
@@ -398,13 +432,17 @@ def staged(
     def report_to(pod_address: str) -> Reports:
         return Reports(pod_address, faults.sockets_on_nodes, observe)
 
-    with elected(access, image, *ELECTIONS, values=STEADY, replicas=replicas, report_to=report_to) as stage:
-        release, _, workloads = stage
+    with ExitStack() as stack:
+        second = None
+        if not names or reuse_addresses.__name__ in names:
+            second = stack.enter_context(second_release(access, image, Internals(faults.program)))
+        stage = elected(access, image, *ELECTIONS, values=STEADY, replicas=replicas, report_to=report_to)
+        release, _, workloads = stack.enter_context(stage)
         elections = [
             Election(each, histories[each.name], replicas[number % len(replicas)], threading.Lock())
             for number, each in enumerate(workloads)
         ]
-        scene = Scene(access, image, release, faults, threading.Event())
+        scene = Scene(access, image, release, faults, threading.Event(), second)
         try:
             yield Soak(scene, elections, seed, names, say)
         finally:
@@ -450,6 +488,8 @@ def table(result: Mapping[str, Any]) -> str:
         f"{sum(result['faults'].values())} faults: {', '.join(f'{k} {v}' for k, v in result['faults'].items())}",
         f"{result['programs']:,} programs, {result['accepted writes']:,} writes accepted, and "
         f"{result['rejected writes']:,} of earlier programs rejected",
+        f"{result['reused addresses']} addresses of agents reused by the second release, which received "
+        f"{result['requests at reused addresses']:,} requests from wrappers there",
         f"seed {result['seed']}: {len(result['problems']) or 'no'} broken promises",
         *(f"  {each}" for each in result["problems"]),
     ]
