@@ -75,10 +75,10 @@ def fail(message: str, code: int) -> int:
     return code
 
 
-def confirm(facts: Sequence[str], consequence: str, *, is_confirmed: bool) -> int | None:
+def confirm(facts: Sequence[str], consequence: str, *, is_confirmed: bool, untouched: str = "nothing") -> int | None:
     """Ask the user for confirmation. Return `None` to proceed, or the exit code if the command must stop.
 
-    `is_confirmed` is the value of `--yes`, which skips the prompt.
+    `is_confirmed` is the value of `--yes`, which skips the prompt. `untouched` says what a refusal leaves unchanged.
     """
     if is_confirmed:
         return None
@@ -87,7 +87,7 @@ def confirm(facts: Sequence[str], consequence: str, *, is_confirmed: bool) -> in
     print("\n".join(f" {fact}" for fact in facts))
     print(f"\n {consequence}\n")
     print("Type yes to continue: ", end="", flush=True)
-    return None if sys.stdin.readline().strip() == "yes" else fail("cancelled; nothing was changed", Exit.FAILURE)
+    return None if sys.stdin.readline().strip() == "yes" else fail(f"cancelled; {untouched} was changed", Exit.FAILURE)
 
 
 def broken_pipe_exit_code() -> int:

@@ -6,10 +6,13 @@ and delete. The certificate is public, so it is stored in an annotation of the p
 that annotation into the file. Alternatively, the file comes from a ConfigMap that the user maintains.
 """
 
-from collections.abc import Iterable
+import posixpath
+from collections.abc import Sequence
 from typing import Final, NamedTuple, TypeAlias
 
 from raftq_k8s.cli.adopt.patches import Manifest
+from raftq_k8s.cli.wrapper_options import is_wrapper, read_options, words_of
+from raftq_k8s.text_input import trim
 
 CA_ANNOTATION: Final = "raftq.io/ca"
 """Annotation of an adopted Deployment's pod template that holds the agents' CA certificate in PEM format."""
@@ -52,15 +55,37 @@ def find_volume(pod: Manifest, container: Manifest) -> Manifest | None:
 
 
 def provides_ca(source: Manifest) -> bool:
-    """Return whether a source of a projected volume provides the file `ca.crt`."""
-    return any(each.get("path") == FILE for kind in source.values() for each in kind.get("items") or [kind])
+    """Return whether a source of a projected volume provides the file `ca.crt`, or may provide it."""
+    files = (each for kind in source.values() for each in kind.get("items") or [kind])
+    return has_unlisted_files(source) or any(each.get("path") == FILE for each in files)
 
 
-def choose_ca(ca: Ca, present: Iterable[Manifest]) -> Ca:
+def has_unlisted_files(source: Manifest) -> bool:
+    """Return whether a source is a ConfigMap or a Secret without `items`, which provides a file for each key."""
+    return any(kind in source and not source[kind].get("items") for kind in ("configMap", "secret"))
+
+
+def find_ca_sources(sources: Sequence[Manifest]) -> list[Manifest]:
+    """Return the sources that list the file `ca.crt`. If there are none, return the first one that may provide it."""
+    found = [each for each in sources if provides_ca(each)]
+    return [each for each in found if not has_unlisted_files(each)] or found[:1]
+
+
+def has_own_file(container: Manifest) -> bool:
+    """Return whether `--ca-file` or RAFTQ_CA_FILE makes the wrapper read another file than the projected `ca.crt`."""
+    variable = {each["name"]: each for each in container.get("env") or ()}.get("RAFTQ_CA_FILE", {})
+    options = dict(read_options(container)) if is_wrapper(words_of(container)) else {}
+    if "--ca-file" not in options and variable.get("valueFrom"):
+        return True
+    path = trim(options.get("--ca-file", variable.get("value") or ""))
+    return path != "" and posixpath.normpath(path) != f"{FOLDER}/{FILE}"
+
+
+def choose_ca(ca: Ca, present: Sequence[Manifest]) -> Ca:
     """Return the CA for a projected volume whose sources are `present`.
 
     A source that the user has chosen earlier is replaced only by another source, and not by the annotation.
     """
     if isinstance(ca, dict):
         return ca
-    return next((each for each in present if provides_ca(each) and "downwardAPI" not in each), ca)
+    return next((each for each in find_ca_sources(present) if "downwardAPI" not in each), ca)

@@ -69,6 +69,8 @@ class Changeover:
         """The Deployment as it was last read or written."""
         self.has_begun = False
         """Whether this object may already have modified the Deployment. An update with an unknown outcome counts."""
+        self.deleted: set[str] = set()
+        """Names of the ReplicaSets that this object has deleted."""
         self._api = api
         self._report = report
         self._sleep = sleep
@@ -148,6 +150,7 @@ class Changeover:
             for each in strangers:
                 try:
                     await self._asked(partial(self._api.delete, self._path_of(each), each["metadata"]["uid"]))
+                    self.deleted.add(each["metadata"]["name"])
                 except RequestRefused as error:
                     if error.status not in (HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT):
                         raise StepFailed(f"cannot delete an old ReplicaSet: {error}") from error

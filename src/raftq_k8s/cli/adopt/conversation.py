@@ -58,6 +58,10 @@ class Unfinished(Exception):
     """The command failed after it may have changed the Deployment, so the program may be stopped."""
 
 
+class OnlyCleanedUp(Exception):
+    """The command deleted old ReplicaSets, and then failed without changing the Deployment."""
+
+
 class Choices(NamedTuple):
     """What the user has chosen on the command line of `raftq adopt`."""
 
@@ -89,7 +93,8 @@ class Conversation:
             async with self._hinted(changeover):
                 plan = decide(found, connection.agents, choices.container, choices.command, choices.stop_signal)
             if plan is None:
-                return await self._revisit(found, changeover, connection, choices)
+                with _mentioning_deletions(changeover):
+                    return await self._revisit(found, changeover, connection, choices)
             if isinstance(plan, Advice):
                 return self._advise(plan)
             pods = {pod["metadata"]["name"] for pod in await changeover.pods()}
@@ -253,7 +258,8 @@ class Conversation:
         self._show_plan(f"Planned changes to update {self._title}:", changeover.current, update.patch, update.notes)
         facts = [f"The pods of {self._title} will be replaced by an ordinary rollout."]
         consequence = "If the program does not start in a new pod, it will be down until the change has been undone."
-        if (refused := confirm(facts, consequence, is_confirmed=self._is_confirmed)) is not None:
+        untouched = "the old ReplicaSets were deleted, but nothing else" if changeover.deleted else "nothing"
+        if (refused := confirm(facts, consequence, is_confirmed=self._is_confirmed, untouched=untouched)) is not None:
             return refused
         advice = (
             f"The Deployment {self._title} may have been updated. Check with raftq elections that its program runs. "
@@ -334,6 +340,20 @@ class Conversation:
         return "\n".join([*lines, *(f"· {note}" for note in advice.notes)])
 
 
+@contextmanager
+def _mentioning_deletions(changeover: Changeover) -> Iterator[None]:
+    """Turn an error into `OnlyCleanedUp` if ReplicaSets have already been deleted."""
+    try:
+        yield
+    except (KubernetesError, ChangedMeanwhile, StepFailed, ClientError) as error:
+        if not changeover.deleted:
+            raise
+        raise OnlyCleanedUp(
+            f"these old ReplicaSets were deleted ({', '.join(sorted(changeover.deleted))}), but the Deployment was not "
+            f"updated: {error}"
+        ) from error
+
+
 def _describe_change(before: Any, after: Any) -> str:
     if after is None:
         return "removed"
@@ -388,6 +408,8 @@ async def converse(
             return await work(Conversation(api, api.namespace, name, is_confirmed=is_confirmed, as_json=as_json))
     except (CannotAdopt, InvalidRecord, KubernetesError, PodsRemain, ChangedMeanwhile, StepFailed) as error:
         return fail(f"adopt failed for {name}, and nothing was changed: {error}", Exit.FAILURE)
+    except OnlyCleanedUp as error:
+        return fail(f"adopt failed for {name}: {error}", Exit.FAILURE)
     except GuardRemoved as error:
         return fail(f"could not adopt {name}, so the original Deployment was restored: {error}", Exit.FAILURE)
     except UpdateUndone as error:

@@ -29,8 +29,9 @@ from raftq_k8s.cli.adopt.guard import (
 )
 from raftq_k8s.cli.adopt.notes import describe_effects, describe_limitations, describe_removal, selects
 from raftq_k8s.cli.adopt.patches import Manifest, merge
-from raftq_k8s.cli.adopt.update import Update, plan_update
+from raftq_k8s.cli.adopt.update import Update, find_tls_loss, plan_update
 from raftq_k8s.cli.adopt.writers import find_scaler, find_writer
+from raftq_k8s.cli.wrapper_options import find_wrapped
 from raftq_k8s.leader_services.definition import SOURCE_LABEL
 
 _LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
@@ -158,6 +159,9 @@ def decide_again(
             "cannot generate a manifest, because raftq run was added to this Deployment by hand; keep using your "
             "own manifest"
         )
+    wrapped = find_wrapped(found.deployment["spec"]["template"]["spec"])
+    if wrapped is not None and (obstacle := find_tls_loss(wrapped, agents)) is not None:
+        raise CannotAdopt(obstacle.removesuffix("."))
     _check_pods(original, found)
     program = _choose_program(original, container, command, record)
     _check_stop_signal(agents, stop_signal)

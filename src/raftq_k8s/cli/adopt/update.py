@@ -1,8 +1,8 @@
 """Decides how to update a Deployment that already uses `raftq run`: to TLS, to a new CA, or to another stop signal.
 
-The old and the new pods take part in the same election, so an ordinary rollout is safe. For that reason, `--server` is
-changed only if it already names the selected Helm release. An update never replaces `https` with `http`. This module
-performs no I/O.
+The old and the new pods take part in the same election, so an ordinary rollout is safe. For that reason, a Deployment
+is changed only if its `--server` already names the selected Helm release. An update never replaces `https` with `http`.
+This module performs no I/O.
 """
 
 from typing import NamedTuple
@@ -32,7 +32,15 @@ def plan_update(deployment: Manifest, agents: Agents, stop_signal: str = "") -> 
     present = read_options(container)
     options, notes = present, []
     patch: Manifest = {}
-    if (obstacle := _find_obstacle(template["spec"], container, agents)) is not None:
+    keeps = dict(present).get("--on-outage", "").strip().lower() == "keep"
+    if not _uses_agents(container, agents):
+        note = (
+            "The Deployment was not updated, because the option --server of raftq run does not name just the Service "
+            f"of the agents at {agents.server}. If the singleton uses another Helm release, select it with --namespace "
+            "and --release. Otherwise, check the options of raftq run and its CA by hand."
+        )
+        return Update(container["name"], {}, (note,) if agents.has_tls or stop_signal else (), keeps)
+    if (obstacle := find_tls_loss(container, agents) or _find_ca_obstacle(template, container, agents)) is not None:
         notes.append(obstacle)
     elif agents.has_tls:
         options = _with_option(options, "--server", agents.server)
@@ -57,28 +65,45 @@ def plan_update(deployment: Manifest, agents: Agents, stop_signal: str = "") -> 
             f"raftq run has no --election with a fixed name. The agents' URL is {agents.server}. Change the options of "
             "raftq run by hand."
         ]
-    keeps = dict(present).get("--on-outage", "").strip().lower() == "keep"
     return Update(container["name"], {"spec": {"template": patch}} if patch else {}, tuple(notes), keeps)
 
 
-def _find_obstacle(pod: Manifest, container: Manifest, agents: Agents) -> str | None:
-    """Return a note if the wrapper's connection should be changed, but `raftq adopt` cannot do that safely."""
-    options = read_options(container)
-    servers = [value for name, value in options if name == "--server"]
-    if len(servers) != 1 or agents_of(servers[0]) not in map(agents_of, (agents.server, agents.service)):
-        if not agents.has_tls:
-            return None
-        return (
-            f"The agents at {agents.server} serve TLS, but the option --server of raftq run does not name just their "
-            "Service, so the connection was left as it is. If the singleton uses these agents, check its --server "
-            "and its CA by hand."
-        )
-    if uses_tls(servers) and not agents.has_tls:
+def _servers_of(container: Manifest) -> list[str]:
+    return [value for name, value in read_options(container) if name == "--server"]
+
+
+def _uses_agents(container: Manifest, agents: Agents) -> bool:
+    servers = _servers_of(container)
+    return len(servers) == 1 and agents_of(servers[0]) in map(agents_of, (agents.server, agents.service))
+
+
+def find_tls_loss(container: Manifest, agents: Agents) -> str | None:
+    """Return a note if the wrapper in `container` reaches `agents` with https, although their URL is now plain HTTP."""
+    if _uses_agents(container, agents) and uses_tls(_servers_of(container)) and not agents.has_tls:
         return (
             "raftq run uses https, but not all of the agents serve TLS. Enable TLS in the Helm release, or change "
             f"--server to {agents.server} by hand."
         )
-    if agents.ca is not None and agents_ca.find_volume(pod, container) is None:
+    return None
+
+
+def _find_ca_obstacle(template: Manifest, container: Manifest, agents: Agents) -> str | None:
+    """Return a note if the agents serve TLS, but `raftq adopt` cannot decide which CA the wrapper trusts."""
+    if agents.has_tls and agents_ca.has_own_file(container):
+        return (
+            "The agents serve TLS, but raftq run reads its CA certificate from the file in --ca-file or RAFTQ_CA_FILE, "
+            "so the connection was left as it is. Either remove that setting and run raftq adopt again, or make sure "
+            f"that the file has the agents' CA and that --server is {agents.server}."
+        )
+    volume = agents_ca.find_volume(template["spec"], container)
+    present = agents_ca.find_ca_sources(volume["projected"].get("sources") or []) if volume else []
+    if isinstance(agents.ca, dict) and any(map(agents_ca.has_unlisted_files, present)):
+        return (
+            f"The volume at {agents_ca.FOLDER} has a ConfigMap or Secret without items, which may already provide "
+            f"{agents_ca.FILE}, so the connection was left as it is. To use --ca-configmap, first list the items of "
+            "that source, or remove it."
+        )
+    if agents.ca is not None and volume is None:
         return (
             f"The agents serve TLS, but the container has no projected volume at {agents_ca.FOLDER} for their CA "
             f"certificate, so the connection was left as it is. To use TLS, set --server to {agents.server}, mount "
@@ -99,7 +124,7 @@ def _ca_patch(template: Manifest, container: Manifest, ca: agents_ca.Ca) -> Mani
     sources = volume["projected"].get("sources") or []
     ca = agents_ca.choose_ca(ca, sources)
     patch = agents_ca.annotation_patch(template, ca)
-    if [each for each in sources if agents_ca.provides_ca(each)] != (wanted := agents_ca.ca_sources(ca)):
-        others = [each for each in sources if not agents_ca.provides_ca(each)]
+    if (present := agents_ca.find_ca_sources(sources)) != (wanted := agents_ca.ca_sources(ca)):
+        others = [each for each in sources if each not in present]
         patch["spec"] = {"volumes": [{"name": volume["name"], "projected": {"sources": [*others, *wanted]}}]}
     return patch

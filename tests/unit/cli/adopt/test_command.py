@@ -1,5 +1,6 @@
 """`raftq adopt` as people type it, against a Kubernetes API."""
 
+import io
 import json
 import re
 import sys
@@ -12,6 +13,7 @@ from raftq_k8s.cli.adopt.agents_ca import CA_ANNOTATION
 from raftq_k8s.cli.adopt.guard import find_container, guard_of
 from raftq_k8s.cli.adopt.patches import merge
 from raftq_k8s.cli.app import run
+from raftq_k8s.cli.kubernetes_api import RequestRefused
 from tests.support.agents.http_tls import HttpCertificate
 from tests.support.cli.fake_pods_api import kubeconfig
 from tests.support.cli.fake_shop import FakeShop
@@ -380,3 +382,28 @@ def test_missing_permission_for_keep_is_told(shop, capsys, on_outage, may_watch_
     assert run(["adopt", "shop/jobs"]) == 0
     shown = capsys.readouterr().out
     assert ("--serviceaccount=shop:agents" in shown) == (on_outage == "keep" and not may_watch_pods)
+
+
+def test_refused_update_names_the_replica_sets_that_were_deleted(shop, capsys, monkeypatch):
+    (unguarded,) = shop.world.replica_sets.values()
+    assert run(["adopt", "shop/jobs", "--yes"]) == 0
+    name = unguarded["metadata"]["name"]
+    shop.world.replica_sets[name] = unguarded
+
+    async def refuse(*_, **__):
+        raise RequestRefused("denied by a policy", 403)
+
+    monkeypatch.setattr(shop.world, "replace", refuse)
+    assert run(["adopt", "shop/jobs", "--yes", "--json", "--stop-signal", "QUIT"]) == 1
+    assert re.search(f"{name}.*denied by a policy", capsys.readouterr().err)
+    assert name not in shop.world.replica_sets
+
+
+def test_cancelled_update_mentions_that_replica_sets_were_deleted(shop, capsys, monkeypatch):
+    (unguarded,) = shop.world.replica_sets.values()
+    assert run(["adopt", "shop/jobs", "--yes"]) == 0
+    shop.world.replica_sets[unguarded["metadata"]["name"]] = unguarded
+    monkeypatch.setattr(sys, "stdin", io.StringIO("yes\nno\n"))
+    monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
+    assert run(["adopt", "shop/jobs", "--stop-signal", "QUIT"]) == 1
+    assert "ReplicaSets" in capsys.readouterr().err

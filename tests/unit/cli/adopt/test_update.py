@@ -133,3 +133,60 @@ def test_managed_deployment_gets_the_ca_in_its_steps():
 def test_update_that_cannot_work_is_refused(changes, agents, named):
     with pytest.raises(CannotAdopt, match=named):
         decide_update(Surroundings(deployment=merge(adopted(PLAIN), changes)), agents, "SIGQUIT")
+
+
+@pytest.mark.parametrize("agents", [PLAIN, TLS], ids=["plain", "TLS"])
+def test_singleton_of_another_release_gets_no_stop_signal_or_image(agents):
+    update = plan_update(with_option(adopted(PLAIN), "--server", "http://other.team-b:7480"), agents, "SIGQUIT")
+    assert (update.patch, ["--release" in each for each in update.notes]) == ({}, [True])
+
+
+def with_ca_variable(found, **fields):
+    container = {"name": "jobs", "env": [{"name": "RAFTQ_CA_FILE", **fields}]}
+    return merge(found, {"spec": {"template": {"spec": {"containers": [container]}}}})
+
+
+@pytest.mark.parametrize(
+    "found",
+    [
+        with_option(adopted(TLS), "--ca-file", "/etc/own/ca.crt"),
+        with_ca_variable(adopted(PLAIN), value="/etc/own/ca.crt"),
+        with_ca_variable(adopted(TLS), valueFrom={"configMapKeyRef": {"name": "settings", "key": "ca"}}),
+    ],
+    ids=["option", "variable", "reference"],
+)
+def test_ca_is_not_updated_if_the_wrapper_reads_its_own_file(found):
+    update = plan_update(found, replace(TLS, ca="SECOND\n"))
+    assert (update.patch, ["RAFTQ_CA_FILE" in each for each in update.notes]) == ({}, [True])
+
+
+@pytest.mark.parametrize("path", ["", " ", "/var/run/secrets/raftq/ca.crt"])
+def test_ca_file_that_equals_the_default_is_no_obstacle(path):
+    assert updated(with_ca_variable(adopted(PLAIN), value=path), TLS) == with_ca_variable(adopted(TLS), value=path)
+
+
+def test_printed_manifest_does_not_fall_back_to_http():
+    with pytest.raises(CannotAdopt, match=SERVICE):
+        decide_again(Surroundings(deployment=adopted(TLS)), PLAIN)
+
+
+def sources_of(found):
+    return found["spec"]["template"]["spec"]["volumes"][-1]["projected"]["sources"]
+
+
+def with_source(found, source):
+    volume = {"name": "raftq", "projected": {"sources": [*sources_of(found), source]}}
+    return merge(found, {"spec": {"template": {"spec": {"volumes": [volume]}}}})
+
+
+@pytest.mark.parametrize("kind", ["configMap", "secret"])
+def test_source_without_items_gets_no_second_ca_and_is_never_removed(kind):
+    found = with_source(adopted(PLAIN), {kind: {"name": "own"}})
+    assert updated(found, TLS) == with_source(adopted(replace(TLS, ca=None)), {kind: {"name": "own"}})
+    update = plan_update(found, BUNDLE)
+    assert (update.patch, ["items" in each for each in update.notes]) == ({}, [True])
+
+
+def test_source_without_items_does_not_displace_the_annotation():
+    own, renewed = {"secret": {"name": "own"}}, replace(TLS, ca="SECOND\n")
+    assert updated(with_source(adopted(TLS), own), renewed) == with_source(adopted(renewed), own)
