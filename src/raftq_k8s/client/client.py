@@ -255,11 +255,11 @@ class Client(WriteMethods):
     async def _ask_leader(self, path: str) -> bytes:
         """Send a GET request, preferably to the leader, and return the response body.
 
-        Another server is used if the leader is unknown or unreachable.
+        Another server is used if the leader is unknown, or is or has recently been unreachable.
         """
         leader = (await self.status()).leader_http
         if leader is not None:
-            self._endpoints.leader = f"{self._trust.scheme}://{leader}"
+            self._endpoints.suggest_leader(f"{self._trust.scheme}://{leader}", asyncio.get_running_loop().time())
         return (await self._call(HttpRequest("GET", path), RetrySafety.READ_ONLY, only_leader=True)).body
 
     async def remove_member(self, member: str, *, incarnation: str | None = None) -> None:

@@ -38,10 +38,17 @@ _KEEP_ALIVE_S = 30.0
 This is shorter than the servers' idle timeout, so that a request rarely uses a connection that the server is closing.
 """
 _MAX_LINE_BYTES = 4 << 20
+_AVOID_LEADER_S = 60.0
+"""Seconds for which a client that could not reach the leader's address goes there only if it is redirected."""
 
 
 class RequestNotSent(Exception):
     """No connection could be established, so the request was not sent."""
+
+    @property
+    def is_untrusted(self) -> bool:
+        """Whether the server's certificate failed verification."""
+        return isinstance(self.__cause__, aiohttp.ClientConnectorCertificateError)
 
     def as_unreachable(self) -> Unreachable:
         return Unreachable(str(self), tls_failed=isinstance(self.__cause__, aiohttp.ClientSSLError))
@@ -296,6 +303,7 @@ class Endpoints:
         self._servers = tuple(dict.fromkeys(map(normalize_endpoint, servers)))
         self._turn = 0
         self.leader: str | None = None
+        self._avoided: tuple[str, float] = ("", 0.0)
 
     def __len__(self) -> int:
         return len(self._servers)
@@ -314,6 +322,20 @@ class Endpoints:
         if only_leader and self.leader is not None:
             return self.leader
         return self._servers[self._turn % len(self._servers)]
+
+    def suggest_leader(self, server: str, now: float) -> None:
+        """Use `server` as the leader's address, unless it has recently been unreachable.
+
+        Behind a proxy, the leader's own address may never be reachable, and each attempt may cost a timeout.
+        """
+        avoided, until = self._avoided
+        if server != avoided or now >= until:
+            self.leader = server
+
+    def report_unreachable(self, server: str, now: float) -> None:
+        """Record that `server` sent no response at all."""
+        if server == self.leader:
+            self._avoided = server, now + _AVOID_LEADER_S
 
     def report_failure(self, server: str) -> None:
         if server == self.leader:

@@ -8,11 +8,14 @@ outcome, because it may come from a proxy that forwarded the request.
 One timeout covers all attempts of a call. If a request is safe to retry, each attempt gets only part of that time, so
 that one frozen server cannot use it all. After trying every server, the client backs off exponentially. The delays have
 jitter, so that the clients of a failed leader do not all retry at the same moment.
+
+If the certificate of every server fails verification, a call fails at once, because that is a mistake in the
+configuration. The exceptions are a write that may already have taken effect, and an event stream that is being resumed.
 """
 
 import asyncio
 import random
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing
 from enum import Enum, auto
 from typing import TypeAlias
@@ -94,6 +97,8 @@ class Redirected(msgspec.Struct, frozen=True):
 class NotExecuted(msgspec.Struct, frozen=True):
     error: ClientError
     retry_after_s: float = 0.0
+    is_untrusted: bool = False
+    """Whether the server's certificate failed verification."""
 
 
 class PossiblyExecuted(msgspec.Struct, frozen=True):
@@ -166,6 +171,13 @@ def _classify_redirect(response: HttpResponse) -> AttemptOutcome:
         return Rejected(RequestRejected(message, errors.ProblemDetails(status=response.status)))
     host, slash, path = rest.partition("?")[0].partition("/")
     return Redirected(f"{scheme}://{host}", slash + path)
+
+
+def _fail_if_none_is_trusted(endpoints: http.Endpoints, failed: Mapping[str, AttemptOutcome]) -> None:
+    """Raise a certificate error if every server's last attempt in `failed` ended with one."""
+    found = [each.error for each in map(failed.get, endpoints) if isinstance(each, NotExecuted) and each.is_untrusted]
+    if len(found) == len(endpoints):
+        raise found[0]
 
 
 class RetryBudget:
@@ -251,6 +263,7 @@ class RetryingTransport:
         now = asyncio.get_running_loop().time
         budget = RetryBudget(safety, self.timeout_s, len(self.endpoints), now())
         failures = redirects = 0
+        failed: dict[str, AttemptOutcome] = {}
         while True:
             server = self.endpoints.next(only_leader)
             began = now()
@@ -275,6 +288,9 @@ class RetryingTransport:
                     failures += 1
                     budget.record_failure(outcome)
                     self.endpoints.report_failure(server)
+                    failed[server] = outcome
+                    if not budget.possibly_executed:
+                        _fail_if_none_is_trusted(self.endpoints, failed)
                     round_over = failures % len(self.endpoints) == 0
                     ended = now()
                     delay_s = budget.backoff_s(outcome, round_over=round_over, took_s=ended - began, now=ended)
@@ -284,14 +300,16 @@ class RetryingTransport:
         try:
             return classify(await self.http.send(server, request, timeout_s))
         except RequestNotSent as error:
+            self.endpoints.report_unreachable(server, asyncio.get_running_loop().time())
             unreachable = error.as_unreachable()
             if server == self.endpoints.leader and server not in self.endpoints and not unreachable.tls_failed:
                 unreachable = Unreachable(
                     f"{error}; this is the leader's own address. If you cannot reach that address from this machine, "
                     "connect through the leader's Service instead"
                 )
-            return NotExecuted(unreachable)
+            return NotExecuted(unreachable, is_untrusted=error.is_untrusted)
         except NoResponse as error:
+            self.endpoints.report_unreachable(server, asyncio.get_running_loop().time())
             return PossiblyExecuted(str(error), error.timed_out)
 
 
@@ -306,6 +324,8 @@ async def resuming_events(
     now = asyncio.get_running_loop().time
     endpoints = transport.endpoints
     last_id, timeout_s = "", min(transport.timeout_s, reconnect_timeout_s)
+    failed: dict[str, AttemptOutcome] = {}
+    has_begun = False
     while True:
         budget, failures, connected = RetryBudget(RetrySafety.READ_ONLY, timeout_s, len(endpoints), now()), 0, False
         timeout_s = reconnect_timeout_s
@@ -316,12 +336,12 @@ async def resuming_events(
             try:
                 async with aclosing(_read_events(transport.http, server, resumed)) as batches:
                     async for events, batch_id in batches:
-                        connected = True
+                        connected = has_begun = True
                         for event in events:
                             yield event
                         last_id = batch_id or last_id
             except RequestNotSent as error:
-                outcome = NotExecuted(error.as_unreachable())
+                outcome = NotExecuted(error.as_unreachable(), is_untrusted=error.is_untrusted)
             except NoResponse as error:
                 outcome = PossiblyExecuted(str(error), error.timed_out)
             except _StreamUnavailable as error:
@@ -329,6 +349,9 @@ async def resuming_events(
             failures += 1
             budget.record_failure(outcome)
             endpoints.report_failure(server)
+            failed[server] = outcome
+            if not has_begun:
+                _fail_if_none_is_trusted(endpoints, failed)
             delay_s = _RECONNECT_DELAY_S
             if not connected:
                 delay_s = budget.backoff_s(outcome, round_over=failures % len(endpoints) == 0, took_s=0.0, now=now())

@@ -2,11 +2,12 @@
 
 import codecs
 import ssl
+from types import SimpleNamespace
 
 import pytest
 
 from raftq_k8s.client import Client, RequestRejected, Unauthorized, Unreachable
-from raftq_k8s.client.http import HttpRequest
+from raftq_k8s.client.http import Endpoints, HttpRequest, HttpTransport
 from raftq_k8s.client.tls import ServerTrust
 from tests.support.agents.http_tls import HttpCertificate
 from tests.support.api.scripted_server import ScriptedServer, json_reply, problem
@@ -118,3 +119,58 @@ def test_changed_ca_file_is_reloaded(certificate, tmp_path, monkeypatch):
     trust = ServerTrust(ca_file=certificate.ca)
     certificate.ca.write_text(certificate.ca.read_text() + HttpCertificate(tmp_path / "next").ca.read_text())
     assert len(trust.context().get_ca_certs()) == 2
+
+
+@pytest.fixture
+def dialled(monkeypatch):
+    """Return the list of servers to which clients have tried to send a request."""
+    servers, respond = [], HttpTransport._response
+
+    def record(self, server, *rest):
+        servers.append(server)
+        return respond(self, server, *rest)
+
+    monkeypatch.setattr(HttpTransport, "_response", record)
+    return servers
+
+
+@pytest.mark.parametrize("call", [Client.elections, lambda client: anext(client.watch())], ids=["request", "watch"])
+async def test_call_is_not_retried_once_every_certificate_was_rejected(certificate, tmp_path, dialled, call):
+    async with serving(certificate, NO_ELECTIONS) as first, serving(certificate, NO_ELECTIONS) as second:
+        servers = [by_name(first), by_name(second)]
+        async with Client(servers, ca_file=HttpCertificate(tmp_path / "other").ca, timeout_s=5) as client:
+            with pytest.raises(Unreachable) as raised:
+                await call(client)
+    assert (raised.value.tls_failed, dialled) == (True, servers)
+
+
+async def test_call_is_retried_while_one_server_is_trusted(certificate):
+    trusted = serving(certificate, problem(503, "no-leader"), NO_ELECTIONS)
+    certificate.renew(["other-release"])
+    other = serving(certificate, NO_ELECTIONS)
+    async with trusted, other, Client([by_name(other), by_name(trusted)], ca_file=certificate.ca) as client:
+        assert (await client.elections()).elections == ()
+
+
+async def test_leader_behind_a_proxy_is_dialled_only_once(certificate, dialled, monkeypatch):
+    async def status(self):
+        return SimpleNamespace(leader_http=f"127.0.0.1:{leader.port}")
+
+    monkeypatch.setattr(Client, "status", status)
+    async with (
+        ScriptedServer(NO_ELECTIONS) as leader,
+        serving(certificate, json_reply(200, {"members": []})) as proxy,
+        Client(by_name(proxy), ca_file=certificate.ca, timeout_s=2) as client,
+    ):
+        assert [await client.members(), await client.members()] == [(), ()]
+        assert dialled == [f"https://127.0.0.1:{leader.port}", by_name(proxy), by_name(proxy)]
+
+
+@pytest.mark.parametrize(("leader", "now", "chosen"), [("a", 59, "proxy"), ("a", 60, "a"), ("b", 1, "b")])
+def test_only_the_unreachable_leader_is_avoided_and_only_for_a_minute(leader, now, chosen):
+    endpoints = Endpoints("https://proxy")
+    endpoints.suggest_leader("https://a", 0)
+    endpoints.report_unreachable("https://a", 0)
+    endpoints.report_failure("https://a")
+    endpoints.suggest_leader(f"https://{leader}", now)
+    assert endpoints.next(only_leader=True) == f"https://{chosen}"
