@@ -55,8 +55,8 @@ _FIND_AGENTS_THEMSELVES = ("raftq services create", "raftq adopt", "raftq bench"
 to its `--server`, because it would otherwise measure the API server.
 """
 
-_WITHOUT_PODS = "doctor"
-"""Name of the command (`raftq doctor`) that still runs if the selected namespace has no agent pods."""
+_WITHOUT_PODS = ("doctor", "report")
+"""Names of the commands that still run if the selected namespace has no agent pods, or if no agent responds."""
 
 
 if hasattr(typer.core.TyperOption, "display_type_rich"):
@@ -243,7 +243,7 @@ def _use_cluster(context: typer.Context, release: str | None) -> None:
 
     context.call_on_close(client_options.leave_cluster)
     try:
-        needs_pods = context.invoked_subcommand != _WITHOUT_PODS
+        needs_pods = context.invoked_subcommand not in _WITHOUT_PODS
         client_options.use_cluster(ClusterOptions(**context.obj), release, needs_pods=needs_pods)
     except KubernetesError as error:
         raise typer.Exit(fail(str(error), Exit.UNAVAILABLE)) from None

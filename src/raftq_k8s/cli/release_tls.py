@@ -6,6 +6,7 @@ to the pod. Pods whose specification cannot enable TLS are not asked, which save
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from http import HTTPStatus
 from typing import Any
 
@@ -18,6 +19,8 @@ from raftq_k8s.client.models import decode
 from raftq_k8s.client.retries import parse_problem
 
 _TIMEOUT_S = 9.0
+_OTHERS_TIMEOUT_S = 1.0
+"""Seconds to wait for the other agents after the first response. A pod on a lost node must not delay a command long."""
 _VARIABLES = frozenset({"RAFTQ_HTTP_TLS_CERT", "RAFTQ_CONFIG"})
 """The environment variables through which an agent can get a certificate for its HTTP API."""
 
@@ -50,7 +53,7 @@ def of_whole_release(reported: ReleaseTls, pods: Sequence[Mapping[str, Any]]) ->
 
 
 async def read_release_tls(pods: Sequence[Mapping[str, Any]], listen: Callable[[str], Awaitable[int]]) -> ReleaseTls:
-    """Ask the agents in `pods` for their TLS settings, and use the first response.
+    """Ask the agents in `pods` for their TLS settings. Use TLS if all that respond serve it, or one requires it.
 
     `listen` returns a loopback port that leads to the HTTP API of a pod. Raises `KubernetesError` if no agent responds.
     """
@@ -60,9 +63,8 @@ async def read_release_tls(pods: Sequence[Mapping[str, Any]], listen: Callable[[
     async with HttpTransport() as http:
         asking = [asyncio.create_task(_ask(http, name, listen)) for name in names]
         try:
-            for response in asyncio.as_completed(asking):
-                if isinstance(reported := await response, ReleaseTls):
-                    return of_whole_release(reported, pods)
+            if (reported := await _decisive_response(asking)) is not None:
+                return of_whole_release(reported, pods)
         finally:
             for task in asking:
                 task.cancel()
@@ -71,6 +73,22 @@ async def read_release_tls(pods: Sequence[Mapping[str, Any]], listen: Callable[[
         f"no agent reported its TLS settings ({names[0]}: {asking[0].result()}); to find the cause, run raftq doctor "
         "with the same connection options"
     )
+
+
+async def _decisive_response(asking: Sequence[asyncio.Task[ReleaseTls | str]]) -> ReleaseTls | None:
+    """Return the settings of the first agent that serves only one protocol, or else of the first that responds."""
+    first = None
+    with suppress(TimeoutError):
+        async with asyncio.timeout(None) as timeout:
+            for response in asyncio.as_completed(asking):
+                if not isinstance(reported := await response, ReleaseTls):
+                    continue
+                if reported.only or not reported.enabled:
+                    return reported
+                if first is None:
+                    first = reported
+                    timeout.reschedule(asyncio.get_running_loop().time() + _OTHERS_TIMEOUT_S)
+    return first
 
 
 async def _ask(http: HttpTransport, pod: str, listen: Callable[[str], Awaitable[int]]) -> ReleaseTls | str:

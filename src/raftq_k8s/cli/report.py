@@ -23,7 +23,7 @@ import typer
 from raftq_k8s.agent.config import ConfigError
 from raftq_k8s.agent.config_loader import load_config
 from raftq_k8s.cli import findings, history, status
-from raftq_k8s.cli.client_options import CaFile, Servers, TokenFile, find_access, make_client
+from raftq_k8s.cli.client_options import CaFile, Servers, TokenFile, chosen_cluster, find_access, make_client
 from raftq_k8s.cli.doctor.command import examine
 from raftq_k8s.cli.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.output import Exit, Panel, as_text, fail, format_bytes
@@ -117,6 +117,8 @@ def report(
 async def collect(servers: list[str] | None, token_file: Path | None, ca_file: Path | None = None) -> dict[str, str]:
     """Collect the report, and return each file's text by file name. Raises `TokenUnreadable`."""
     files = {"doctor.txt": as_text(findings.draw(await examine(servers, token_file, (), ca_file)))}
+    if (remote := chosen_cluster()) is not None and not remote.servers:  # the default server would be another cluster
+        return {"README.txt": _describe(files, ["all members: no agent pods were found (see doctor.txt)"])} | files
     async with make_client(servers, token_file, _TIMEOUT_S, ca_file=ca_file) as client:
         addresses = await _name_servers(client, find_access(servers, ca_file).servers)
         with contextlib.suppress(ClientError):

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import re
+import tarfile
 import threading
 from base64 import b64encode
 from types import SimpleNamespace
@@ -13,6 +14,7 @@ from msgspec.structs import replace
 from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
+from raftq_k8s.cli import release_tls
 from raftq_k8s.cli.app import run
 from raftq_k8s.cli.release_tls import ReleaseTls, of_whole_release
 from raftq_k8s.cli.release_tokens import ServiceAccountTokens, find_token_keys
@@ -22,6 +24,7 @@ from raftq_k8s.programs.election_controller import Elections
 from raftq_k8s.programs.election_status import ElectionStatus
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.storage.volume import MemoryVolume
+from tests.support import fake_time
 from tests.support.agents.http_tls import HttpCertificate
 from tests.support.api.fake_raftq import fake_pods
 from tests.support.cli.fake_pods_api import FakePodsApi, kubeconfig, pod
@@ -219,3 +222,46 @@ async def test_service_account_token_is_renewed_before_it_expires():
 
     tokens = ServiceAccountTokens(SimpleNamespace(create=create))
     assert [await tokens.get("team", now_s) for now_s in (0, 299, 301)] == ["first", "first", "second"]
+
+
+def files_in(archive):
+    with tarfile.open(archive) as opened:
+        return {name.partition("/")[2] for name in opened.getnames()}
+
+
+def test_report_is_written_if_no_agent_reports_its_tls_settings(api, tmp_path, monkeypatch):
+    monkeypatch.setattr("raftq_k8s.cli.doctor.command.HTTP_TIMEOUT_S", 0.2)
+    monkeypatch.setattr("raftq_k8s.cli.report._TIMEOUT_S", 0.2)
+    api.pods, api.unreachable = [pod("raftq-0", env={"RAFTQ_CONFIG": "/etc/raftq/settings"})], {"raftq-0"}
+    assert run(["-n", "shop", "report", str(tmp_path / "report.tar.gz")]) == 3
+    assert files_in(tmp_path / "report.tar.gz") == {"README.txt", "doctor.txt"}
+
+
+def test_report_of_a_namespace_without_pods_asks_no_agent_on_this_machine(api, tmp_path, monkeypatch):
+    for module in ("doctor.command", "report"):
+        monkeypatch.delattr(f"raftq_k8s.cli.{module}.make_client")
+    api.pods = []
+    assert run(["-n", "shop", "report", str(tmp_path / "report.tar.gz")]) == 3
+    assert files_in(tmp_path / "report.tar.gz") == {"README.txt", "doctor.txt"}
+
+
+@pytest.mark.parametrize(
+    ("delay_s", "second", "is_enabled"),
+    [
+        (0.5, ReleaseTls(), False),
+        (0.5, ReleaseTls(enabled=True), True),
+        (0.5, "no response", True),
+        (8, ReleaseTls(), True),
+    ],
+    ids=["without TLS", "with TLS", "down", "too late"],
+)
+def test_tls_is_used_only_if_every_responding_agent_serves_it(monkeypatch, delay_s, second, is_enabled):
+    async def ask(http, name, listen):
+        if name == "raftq-0":
+            return ReleaseTls(enabled=True)
+        await asyncio.sleep(delay_s)
+        return second
+
+    monkeypatch.setattr(release_tls, "_ask", ask)
+    pods = [pod(f"raftq-{number}", env={"RAFTQ_CONFIG": "/etc/raftq/settings"}) for number in range(2)]
+    assert fake_time.run(release_tls.read_release_tls(pods, None)).enabled == is_enabled
