@@ -278,7 +278,8 @@ def _lock(server: str, stop_signal: int) -> None:
             print_unless_full(
                 f"raftq run: waiting to start, because another raftq run process is using the agent at {server}"
             )
-        if signal.sigtimedwait({stop_signal}, _LOCK_RETRY_S) is not None:
+        # The wrapper runs only on Linux. The condition is for type checks on macOS, which has no `sigtimedwait`.
+        if sys.platform == "linux" and signal.sigtimedwait({stop_signal}, _LOCK_RETRY_S) is not None:
             sys.exit(0)
 
 
