@@ -12,7 +12,10 @@ therefore name their cluster in each response, and the wrapper follows these rul
  2. *Any other address must name the same cluster.* Otherwise its response counts as a failure, and has no other effect.
     The request names the cluster too, so that an agent of another cluster does nothing.
  3. *Agents of version 0.2.0 name no cluster*, so IDs cannot always be compared during an upgrade or rollback. If either
-    ID is missing, an address is accepted for 2 seconds after the wrapper's cluster has listed it.
+    ID is missing, an address is accepted for 2 seconds after `--server` has listed it. While the wrapper knows no ID,
+    the list of any agent that names none counts too. Other lists never count, because agents keep listing the last
+    address of a dead member, and each renewal would extend the 2 seconds. The list from `--server` can contain such an
+    address too, so this rule cannot always keep out another cluster of version 0.2.0.
  4. *`--server` is asked again*, on a new connection, 10 seconds after the cluster ID has changed, and then whenever the
     time since the change has doubled. The reason is that `--server` itself can lead to another cluster while a node's
     kube-proxy is out of date. A wrapper stays in that cluster at most about twice as long as `--server` was wrong.
@@ -65,6 +68,8 @@ class AgentChoice:
         self._check_at = math.inf
         """Time at which `--server` is to be asked again."""
         self._is_checking = False
+        self._listed: tuple[Address, ...] = ()
+        """Addresses in the latest list that counts for rule 3."""
         self._listed_at = -math.inf
         self._listed_by: str | None = None
         """Cluster ID in the response that arrived at `_listed_at`."""
@@ -95,7 +100,7 @@ class AgentChoice:
         Such a connection is no more trustworthy than one to a member's address.
         """
         self._asks_server = self.address in self.given and is_resolved
-        self._asks_listed = now < self._listed_at + _LISTED_MS
+        self._asks_listed = self.address in self._listed and now < self._listed_at + _LISTED_MS
         accepts_any = self._asks_server or (self._asks_listed and self._listed_by is None)
         return None if accepts_any else self.cluster
 
@@ -106,11 +111,11 @@ class AgentChoice:
         )
 
     def learn(self, now: float, cluster: str | None, members: Sequence[Address], *, is_success: bool) -> None:
-        """Record an accepted response. Unless it is a success, call `fail` next, or ask the same address again."""
+        """Record an accepted response. Unless it is a success, call `fail` or `stay` next."""
         if members:
             self.members = tuple(members)
-            if self._asks_server or cluster == self.cluster:  # otherwise one doubtful response could vouch for the next
-                self._listed_at, self._listed_by = now, cluster
+            if self._asks_server or (cluster is None and self.cluster is None):
+                self._listed, self._listed_at, self._listed_by = self.members, now, cluster
         # An error without an ID proves nothing, because an agent that is still starting names no cluster either.
         has_changed = cluster != self.cluster and (is_success or cluster is not None)
         if has_changed or self._check_at == math.inf:
@@ -162,6 +167,10 @@ class AgentChoice:
         if not left:
             self._begin_round()
         self.address = self.server if may_be_behind_mesh and failed not in self.given else (left or addresses)[0]
+
+    def stay(self) -> None:
+        """Begin a new round at the same address, after a refusal that any other agent would repeat."""
+        self._begin_round()
 
     def _begin_round(self) -> None:
         self._failures.clear()

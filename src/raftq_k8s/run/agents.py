@@ -22,6 +22,7 @@ from raftq_k8s.run.agent_address import (
 )
 from raftq_k8s.run.agent_choice import Address, AgentChoice, Failure
 from raftq_k8s.run.agent_connection import AgentConnection
+from raftq_k8s.run.connect_timeout import ConnectTimeout
 from raftq_k8s.run.http_messages import ConnectionClosed, InvalidResponse, Response
 from raftq_k8s.run.names import Names
 from raftq_k8s.run.wrapper import Request
@@ -38,7 +39,7 @@ _RELEASED_POD_TOKEN_DETAILS = ("the token of this pod ", "the token belongs to t
 
 Newer agents mark these errors with the field `token_kind` instead.
 """
-_OTHER_SERVER = "set --server to the address of the raftq agents, for example http://raftq.raftq:7480"
+_OTHER_SERVER = "set --server to the address of the raftq agents, for example {scheme}://raftq.raftq:7480"
 _WRONG_CLUSTER = 421
 _NO_ROOM = (409, 429)
 """Statuses with which a `join` is refused because of a limit or of the cluster's state, and not of one agent's."""
@@ -79,13 +80,14 @@ def _describe_refusal(answer: Mapping[str, Any], status: int) -> str:
     return f"{detail} ({SET_TOKEN})" if is_about_option else detail
 
 
-def _describe_failure(error: Exception, port: int) -> str:
+def _describe_failure(error: Exception, scheme: str, port: int) -> str:
+    other_server = _OTHER_SERVER.format(scheme=scheme)
     if isinstance(error, socket.gaierror):
-        return f"{error.strerror}. If the agents are in another namespace, use http://SERVICE.NAMESPACE:{port}"
+        return f"{error.strerror}. If the agents are in another namespace, use {scheme}://SERVICE.NAMESPACE:{port}"
     if isinstance(error, ConnectionClosed):
-        return f"{error}. If the server is not a raftq agent, {_OTHER_SERVER}"
+        return f"{error}. If the server is not a raftq agent, {other_server}"
     if isinstance(error, InvalidResponse):
-        return f"{error}; {_OTHER_SERVER}"
+        return f"{error}; {other_server}"
     return (error.strerror if isinstance(error, OSError) else None) or str(error)
 
 
@@ -111,18 +113,20 @@ class Agents:
     ) -> None:
         """Create the client. `given` contains the addresses from `--server`, and must not be empty.
 
-        `connect_ms` is the timeout of a connection attempt. A TLS handshake may take twice as long, because it needs
-        CPU time. With `tls`, all connections use TLS, including those to the members' addresses.
+        `connect_ms` is the usual timeout of a connection attempt (see `run/connect_timeout.py`). A TLS handshake may
+        take twice as long, because it needs CPU time. With `tls`, all connections use TLS, including those to the
+        members' addresses.
         """
         self._choice = AgentChoice(given)
         self._election = election
         self._token_file = token_file
-        self._connect_s = connect_ms / 1000
+        self._timeout = ConnectTimeout(connect_ms)
         self._tls = tls
+        self._scheme = "http" if tls is None else "https"
         self._names = Names()
         self._connection: AgentConnection | None = None
         self._ip_address = ""
-        """IP address to which `_connection` leads."""
+        """IP address of the latest connection. It is empty if the latest attempt to connect has failed."""
         self._action = ""
         """Action of the latest request."""
 
@@ -166,8 +170,6 @@ class Agents:
             path = f"/v1/elections/{self._election}/{request.action}"
             self._connection.send("POST", path, headers, json.dumps(request.body))
         except (OSError, UnicodeError) as error:
-            if not urgent and self._choice.members:
-                self._names.search(host)
             raise self._broken(error) from error
         return self._connection.socket
 
@@ -175,9 +177,12 @@ class Agents:
         address = self._choice.address
         # A standby that knows the members must not wait for DNS either, because the DNS pod's node may be the lost one.
         may_wait = not urgent and not self._choice.members
-        connected, self._ip_address = self._names.connect(*address, self._connect_s, may_wait=may_wait)
+        timeout_ms, began_at, self._ip_address = self._timeout.milliseconds(urgent=urgent), boottime(), ""
+        connected, self._ip_address = self._names.connect(*address, timeout_ms / 1000, may_wait=may_wait)
         name, _ = address if address in self._choice.given else self._choice.server  # certificates have no pod IPs
-        return AgentConnection(connected, address, 2 * self._connect_s, self._tls, name)
+        connection = AgentConnection(connected, address, 2 * timeout_ms / 1000, self._tls, name)
+        self._timeout.connected(timeout_ms, boottime() - began_at)
+        return connection
 
     def has_response(self) -> bool:
         """Return whether the response is complete. Call this when the socket that `send` returned is readable.
@@ -206,7 +211,8 @@ class Agents:
         with contextlib.suppress(ValueError, TypeError):
             answer = dict(json.loads(response.body))
         if "members" not in answer and (response.status == 200 or not str(answer.get("type")).startswith(_PROBLEM)):
-            raise self._unavailable(f"{describe_other_server(response.status, response.body)}; {_OTHER_SERVER}")
+            advice = _OTHER_SERVER.format(scheme=self._scheme)
+            raise self._unavailable(f"{describe_other_server(response.status, response.body)}; {advice}")
         cluster = response.headers.get(CLUSTER_HEADER.lower()) or None
         if response.status == _WRONG_CLUSTER or not self._choice.accepts(cluster):
             raise self._other_cluster(cluster)
@@ -223,6 +229,7 @@ class Agents:
             if answer.get("type") == f"{_PROBLEM}not-leader":
                 reason = "that agent is not the Raft leader; the cluster may currently have no leader"
             raise self._unavailable(str(reason), Failure.DECLINED, leader)
+        self._timeout.end_round(has_failed=False)
         return answer
 
     def timed_out(self) -> AgentUnavailable:
@@ -231,11 +238,10 @@ class Agents:
 
     def _broken(self, error: Exception) -> AgentUnavailable:
         failure = Failure.TIMEOUT if isinstance(error, TimeoutError) else Failure.NO_AGENT
-        return self._unavailable(_describe_failure(error, self._choice.address[1]), failure)
+        return self._unavailable(_describe_failure(error, self._scheme, self._choice.address[1]), failure)
 
     def _other_cluster(self, cluster: str | None) -> AgentUnavailable:
         self._choice.reject(cluster)
-        self.search()  # `--server` can introduce another cluster only after a current lookup
         named = "names no cluster" if cluster is None else f"belongs to the cluster {cluster}"
         return self._unavailable(
             f"its response was ignored, because that agent {named}, and --server has not confirmed that it is one of "
@@ -251,6 +257,8 @@ class Agents:
         reason = _describe_refusal(answer, response.status)
         if self._action == "join" and response.status in _NO_ROOM:
             self.drop()
+            self._choice.stay()
+            self._timeout.end_round(has_failed=False)
             return RequestRefused(reason, response.status, _retry_after_ms(response))
         self._fail(Failure.DECLINED)
         return RequestRefused(reason, response.status)
@@ -264,7 +272,17 @@ class Agents:
 
     def _fail(self, failure: Failure, leader: Address | None = None) -> None:
         self.drop()
+        if failure is not Failure.DECLINED:
+            # The cached address may be out of date even if it accepts connections, as a service mesh's proxy does.
+            # Besides, `--server` can introduce another cluster only after a current lookup.
+            host, _ = self._choice.address
+            self._names.try_last(host, self._ip_address)
+            for each in {host, *(given for given, _ in self._choice.given)}:
+                self._names.search(each)
         self._choice.fail(boottime(), failure, leader)
+        self._timeout.failed(failure)
+        if self._choice.begins_round:
+            self._timeout.end_round(has_failed=True)
 
     def search(self) -> None:
         """Refresh the cached IP addresses of the `--server` hosts in the background."""

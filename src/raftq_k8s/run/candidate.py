@@ -217,7 +217,7 @@ class RunCandidate:
             if self._failed_rounds > _QUIET_ROUNDS:
                 self._log_problem(f"{error}; retrying")
             if self._is_urgent and (self._wrapper.keeps or not self._program_runs):
-                self._agents.search()  # without `keep`, the program stops soon, and a blocking lookup is safe then
+                self._agents.search()  # the agents that have declined may no longer be those behind `--server`
             if self._wrapper.keeps and self._is_ending and not self._program_runs:
                 self._log_problem(_REPORTS_ON)
 

@@ -45,6 +45,8 @@ class SimulatedAgents:
         """Time, dialled address and pod of each request."""
         self.breaks_at = math.inf
         """Time at which the proxy breaks one request through the Service."""
+        self.connect_ms = 3 * _ROUND_TRIP
+        """Time that it takes to connect, including a TLS handshake."""
         self.was_stopped = False
         self._route, self._outage, self._forwards, self._is_holder, self._mesh = (
             route,
@@ -98,12 +100,16 @@ class SimulatedAgents:
     def search(self, host):
         """All addresses are IP addresses."""
 
+    def try_last(self, host, ip_address):
+        """Each host has one address."""
+
     def connect(self, host, port, timeout_s, *, may_wait):
         pod = self._route(self.now) if host == SERVICE else host
-        if (pod == PODS[0] and self.now >= self._outage.lost_at) or (host != SERVICE and self._mesh == "drop"):
+        is_lost = pod == PODS[0] and self.now >= self._outage.lost_at
+        if is_lost or (host != SERVICE and self._mesh == "drop") or self.connect_ms > timeout_s * 1000:
             self._pass(self.now + timeout_s * 1000)
             raise TimeoutError("timed out")
-        self._pass(self.now + 3 * _ROUND_TRIP)  # includes a TLS handshake
+        self._pass(self.now + self.connect_ms)
         if host != SERVICE and self._mesh == "reset":
             raise ConnectionResetError
         return pod, host

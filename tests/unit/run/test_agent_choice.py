@@ -93,6 +93,49 @@ def test_doubtful_response_does_not_prolong_the_trust_in_listed_members():
     assert not respond(choice, None, 3000.0)
 
 
+def test_renewals_at_a_members_address_do_not_prolong_the_trust_in_listed_members():
+    """Agents keep listing a dead member's address, which an agent of version 0.2.0 may have inherited long ago."""
+    choice = at_member()
+    assert respond(choice, "a", LATER, is_success=False)
+    assert choice.address == MEMBERS[1]
+    assert not respond(choice, None, LATER)
+
+
+def test_address_that_only_a_member_has_listed_must_name_the_cluster():
+    choice, other = at_member(), ("10.1.0.1", 7480)
+    choice.begin_request(0.0)
+    choice.learn(0.0, None, [other], is_success=False)
+    choice.fail(0.0, Failure.DECLINED, other)
+    assert choice.address == other
+    assert not respond(choice, None)
+
+
+def test_members_introduce_the_first_id_without_server():
+    choice = at_member(None)
+    assert respond(choice, None, LATER, is_success=False)
+    assert respond(choice, "a", LATER)
+
+
+@pytest.mark.parametrize("behind_server", ["a", None])
+@pytest.mark.parametrize("leader", MEMBERS[1:])
+def test_leader_of_version_0_2_0_is_reached_through_server_in_the_next_round(behind_server, leader):
+    choice, now, rounds = at_member(), LATER, 0
+    while True:
+        cluster = {leader: None, SERVER: behind_server}.get(choice.address, "a")
+        choice.begin_request(now)
+        if not choice.accepts(cluster):
+            choice.reject(cluster)
+            choice.fail(now, Failure.NO_AGENT)
+        elif choice.address == leader:
+            break
+        else:
+            choice.learn(now, cluster, sorted(MEMBERS, key=lambda each: each != leader), is_success=False)
+            choice.fail(now, Failure.DECLINED, leader)
+        if choice.begins_round:
+            now, rounds = now + 1000.0, rounds + 1  # the longest pause between rounds
+        assert rounds <= 1
+
+
 def test_outdated_address_of_server_introduces_no_cluster():
     choice = AgentChoice([SERVER])
     respond(choice, "a")

@@ -66,13 +66,29 @@ def failure(agents):
     return str(raised.value)
 
 
+def test_advice_about_another_server_keeps_https(serve, ca_file):
+    other = serve()
+    other.body = {}
+    assert "https://raftq.raftq" in failure(client(other.port, ca_file))
+
+
+def test_advice_about_an_unknown_name_keeps_https(ca_file, monkeypatch):
+    def look_up(*arguments, **options):
+        raise socket.gaierror(socket.EAI_NONAME, "unknown name")
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    agents = Agents([("raftq.invalid", 7480)], "jobs", None, tls=load_tls(str(ca_file)))
+    assert "https://SERVICE.NAMESPACE" in failure(agents)
+    agents._names._searches["raftq.invalid"].join()
+
+
 def test_name_of_server_is_verified_at_a_members_address(serve, ca_file):
     """The certificates are valid for the IP address in `--server`, but not for `localhost`."""
     service, member = serve(), serve()
     service.body["members"] = [f"localhost:{member.port}"]
     agents = client(service.port, ca_file)
     ask(agents)
-    agents._names._known["localhost"] = "127.0.0.1"
+    agents._names._known["localhost"] = ["127.0.0.1"]
     agents.timed_out()
     assert ask(agents) == member.port
 

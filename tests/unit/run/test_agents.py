@@ -31,17 +31,32 @@ def fakes():
 
 
 @pytest.fixture
-def resolver(monkeypatch):
-    """Resolve every host name to this machine, and record the names that were looked up."""
-    names, real = [], socket.getaddrinfo
+def dns(monkeypatch):
+    """Resolve `SERVICE` to `addresses`, and record the lookups that block the wrapper and those that do not."""
+    dns, real = SimpleNamespace(addresses=["127.0.0.1"], blocking=[], background=[]), socket.getaddrinfo
+    test_thread, started = threading.current_thread(), []
 
     def look_up(host, *arguments, **options):
-        if host == SERVICE:
-            names.append(host)
-        return real("127.0.0.1" if host == SERVICE else host, *arguments, **options)
+        if host != SERVICE:
+            return real(host, *arguments, **options)
+        (dns.blocking if threading.current_thread() is test_thread else dns.background).append(host)
+        return [found for each in dns.addresses for found in real(each, *arguments, **options)]
 
+    def thread(**options):
+        started.append(threading.Thread(**options))
+        return started[-1]
+
+    dns.wait = lambda: [each.join() for each in started]
     monkeypatch.setattr(socket, "getaddrinfo", look_up)
-    return names
+    monkeypatch.setattr(names_module, "Thread", thread)
+    yield dns
+    dns.wait()
+
+
+@pytest.fixture
+def resolver(dns):
+    """Return the list of names for whose lookup the wrapper has waited."""
+    return dns.blocking
 
 
 def agents_at(fake, host="127.0.0.1"):
@@ -189,7 +204,7 @@ def test_request_names_the_release(fakes):
     assert headers["User-Agent"] == f"raftq/{VERSION}"
 
 
-def test_no_name_is_looked_up_while_the_program_runs(fakes, resolver):
+def test_no_lookup_blocks_while_the_program_runs(fakes, resolver):
     agents = agents_at(fakes[3], SERVICE)
     assert asked(agents, JOIN) == fakes[3].address
     resolver.clear()
@@ -218,20 +233,82 @@ def test_member_without_ip_address_is_passed_over_while_the_program_runs(fakes, 
 
 def test_name_is_looked_up_again_when_its_address_has_gone(fakes, resolver):
     agents = agents_at(fakes[3], SERVICE)
-    agents._names._known[SERVICE] = "127.0.0.2"
+    agents._names._known[SERVICE] = ["127.0.0.2"]
     with socket.socket() as closed:
         closed.bind(("127.0.0.2", fakes[3].port))
         assert asked(agents, JOIN) == fakes[3].address
     assert resolver == [SERVICE]
 
 
-def test_search_finds_a_new_address_without_waiting(fakes, resolver):
+def test_search_finds_a_new_address_without_waiting(fakes, dns):
     agents = agents_at(fakes[3], SERVICE)
     agents.search()
-    agents._names._searches[SERVICE].join()
-    assert resolver == [SERVICE]
+    dns.wait()
     assert asked(agents, urgent=True) == fakes[3].address
-    assert resolver == [SERVICE]
+    assert (dns.blocking, dns.background) == ([], [SERVICE])
+
+
+@pytest.fixture
+def dialled(monkeypatch, fakes):
+    """Map IP addresses to fake agents, or to the error that an attempt to connect raises."""
+    targets, real = {}, socket.create_connection
+
+    def connect(address, timeout_s):
+        if isinstance(target := targets[address[0]], OSError):
+            raise target
+        return real(("127.0.0.1", target.port), timeout_s)
+
+    monkeypatch.setattr(socket, "create_connection", connect)
+    for each in fakes:
+        each.body["members"] = []
+    return targets
+
+
+def test_next_address_of_a_name_is_tried_at_once_after_a_refused_connection(fakes, dns, dialled):
+    """This is the case of `localhost`, if the agent listens only on IPv4."""
+    dns.addresses = ["::1", "127.0.0.1"]
+    dialled |= {"::1": ConnectionRefusedError(), "127.0.0.1": fakes[0]}
+    agents = agents_at(fakes[0], SERVICE)
+    agents.search()
+    dns.wait()
+    assert asked(agents, urgent=True) == fakes[0].address
+
+
+@pytest.mark.parametrize("fault", ["timeout", "proxy"])
+def test_address_of_a_name_is_left_after_a_failure_although_dns_still_has_it(fakes, dns, dialled, fault):
+    dns.addresses = ["127.0.0.1", "127.0.0.2"]
+    dialled |= {"127.0.0.1": fakes[0], "127.0.0.2": fakes[1]}
+    agents = agents_at(fakes[0], SERVICE)
+    agents.search()
+    dns.wait()
+    assert asked(agents, urgent=True) == fakes[0].address
+    agents.drop()
+    fakes[0].status, fakes[0].body = 504, "no endpoints"
+    if fault == "timeout":
+        dialled["127.0.0.1"] = TimeoutError()
+    assert asked(agents, urgent=True) is None
+    dns.wait()
+    assert asked(agents, urgent=True) == fakes[1].address
+
+
+@pytest.mark.parametrize("urgent", [False, True])
+def test_name_is_looked_up_again_when_a_proxy_answers_at_its_old_address(fakes, dns, dialled, urgent):
+    dialled |= {"127.0.0.1": fakes[0], "127.0.0.2": fakes[1]}
+    agents = agents_at(fakes[0], SERVICE)
+    agents.search()
+    dns.wait()
+    fakes[0].status, fakes[0].body, dns.addresses = 504, "no endpoints", ["127.0.0.2"]
+    assert asked(agents, urgent=urgent) is None
+    dns.wait()
+    assert asked(agents, urgent=urgent) == fakes[1].address
+
+
+def test_agent_that_declines_causes_no_lookup(fakes, dns):
+    agents = agents_at(fakes[3], SERVICE)
+    fakes[3].status = 503
+    assert asked(agents) is None
+    dns.wait()
+    assert dns.background == []
 
 
 # ------------------------------------------------------------------------------------------------------- other clusters
@@ -322,6 +399,18 @@ def test_refused_standby_disconnects_and_stays_with_its_agent(fakes, status, hea
     assert agents._connection is None
     fakes[0].status, fakes[0].body = 200, {"members": [], "asked": "same"}
     assert asked(agents, JOIN) == "same"
+
+
+def test_refused_standby_returns_to_server_although_an_earlier_request_has_failed(named, clock):
+    agents = agents_at(named[3])
+    asked(agents)
+    agents.timed_out()
+    named[0].status = 429
+    join = Request("join", {"hold_ms": 1.0}, 1000.0)
+    with pytest.raises(RequestRefused):
+        asked(agents, join)
+    clock.ms = 10_000.0
+    assert asked(agents, join) == named[3].address
 
 
 def test_refused_renewal_goes_to_the_next_agent_at_once(fakes):

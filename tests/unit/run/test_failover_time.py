@@ -78,6 +78,13 @@ def test_program_behind_a_mesh_outlasts_a_failed_request(monkeypatch, mesh):
         assert sum(host != SERVICE for _, host, _ in network.requests) <= 1
 
 
+@pytest.mark.parametrize("connect_ms", [300.0, 950.0])
+def test_program_starts_and_keeps_running_on_a_slow_network(monkeypatch, connect_ms):
+    network = SimulatedAgents(lambda now: PODS[1])
+    network.connect_ms = connect_ms
+    assert not network.run(monkeypatch, 60_000).was_stopped
+
+
 def test_wrapper_stays_with_a_follower_that_forwards(monkeypatch):
     run = SimulatedAgents(lambda now: PODS[1]).run(monkeypatch, 60_000)
     assert {(host, pod) for _, host, pod in run.requests} == {(SERVICE, PODS[1])}
