@@ -430,7 +430,7 @@ def test_63_hello_contains_the_supported_versions() -> None:
     assert (plain.protocol_min, plain.protocol_max) == (1, 4)
     config = msgspec.structs.replace(RaftConfig(), supported_versions=type(RaftConfig().supported_versions)(2, 3))
     later = DriverCluster("a", config=config)["a"].driver.hello()
-    assert (later.protocol_min, later.protocol_max) == (2, 4)
+    assert (later.protocol_min, later.protocol_max) == (2, 3)
 
 
 def test_34_several_voters_are_replaced_at_once(snapshot: Callable[..., None]) -> None:
