@@ -214,7 +214,6 @@ def _singletons() -> list[Builder[dashboard.Panel]]:
     states = {2: ("running with standby", GOOD), 1: ("no standby", WARNING), 0: ("not running", BAD)}
     unused = "No singletons are in use, or the agents have no leader"
     refusals = "sum by (limit, limited_namespace) (rate(raftq_limit_refusals_total[$__rate_interval]))"
-    refusals += ' or on () label_replace(vector(0), "limit", "none", "", "")'
     columns = [
         Column("Singleton", label="election"),
         Column("Active pod", label="active_pod"),
@@ -243,7 +242,9 @@ def _singletons() -> list[Builder[dashboard.Panel]]:
             "Requests per second that the agents refused because a namespace or a client had reached a limit.",
             {"{{limit}} {{limited_namespace}}": refusals},
             "reqps",
-        ).span(24),
+        )
+        .no_value("No limit has refused a request")
+        .span(24),
     ]
 
 

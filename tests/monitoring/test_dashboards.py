@@ -43,6 +43,7 @@ async def prometheus(tmp_path_factory):
     folder = tmp_path_factory.mktemp("monitoring")
     application = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
     settings = ("--leader-services", "test", "--release-leases", "test/operator")
+    settings += ("--client-connection-limit", "64")  # its series of refusals exists from the start
     settings += ("--application-health-check", f"127.0.0.1:{application.sockets[0].getsockname()[1]}")
     async with (
         application,
