@@ -3,6 +3,7 @@
 import asyncio
 import json
 import math
+import os
 import secrets
 import ssl
 import time
@@ -128,10 +129,12 @@ class SimulatedWrapper:
                 answer = json.loads(response.body) if response and response.status == 200 else None
                 self.record(request, answer, asked_at, _now())
                 failures = failures + 1 if answer is None else 0
-                if answer is None:
-                    link.close()
-                    if failures % len(links) == 0:
-                        await asyncio.sleep((self._wrapper.retry_at(asked_at, 500.0) - asked_at) / 1000)
+                if answer is not None:
+                    for other in links:
+                        if other is not link:
+                            other.close()
+                elif failures % len(links) == 0:
+                    await asyncio.sleep((self._wrapper.retry_at(asked_at, 500.0) - asked_at) / 1000)
         finally:
             for link in links:
                 link.close()
@@ -166,6 +169,7 @@ class Flood(NamedTuple):
 
 def send_flood(flood: Flood) -> Counter[str]:
     """Send the flood, and count its requests by `outcome`. Run this in a process of its own."""
+    os.nice(5)  # the flood must not take the processor from the simulated wrappers
     return uvloop.run(_send_flood(flood))
 
 

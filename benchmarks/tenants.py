@@ -97,6 +97,7 @@ def measure_flood(access: Access, image: Image, internals: Internals, seconds: f
         for workload in real:
             workload.wait_ready()
         sources = stack.enter_context(internals.source_addresses(_SOURCES + _FLOOD_SOURCES))
+        stack.enter_context(internals.pods_first())
         addresses = [(pod.address or "", HTTP_PORT) for pod in stage.release.pods.values()]
         flood = Flood(
             Agents(addresses, str(stage.ca), f"{NAME}.{stage.release.namespace}.svc"),
@@ -124,7 +125,7 @@ async def _run(
             links = [Link(sources[number % len(sources)], each, context, agents.name) for each in agents.addresses]
             first = number % len(links)
             tasks.append(group.create_task(wrapper.run(links[first:] + links[:first])))
-            await asyncio.sleep(0.01)
+            await asyncio.sleep(0.03)
         await until(
             lambda: all(each.has_joined for each in wrappers) and 2 * sum(each.runs for each in wrappers) == len(tasks),
             "all simulated singletons to run and have a standby",

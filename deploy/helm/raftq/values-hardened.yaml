@@ -28,7 +28,7 @@ auth:
 limits:
   namespaceElections: 100
   namespaceCandidates: 200
-  namespaceJoinsPerSecond: 200
+  namespaceJoinsPerSecond: 100
   clientRequestsPerSecond: 50
   clientConnections: 64
 

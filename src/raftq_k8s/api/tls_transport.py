@@ -12,6 +12,7 @@ import asyncio
 import contextlib
 import logging
 import ssl
+from collections import deque
 from collections.abc import Iterable
 from typing import Any, Final
 
@@ -27,11 +28,36 @@ _WRITE_BYTES: Final = 4 * _RECORD_BYTES
 log = logging.getLogger(__name__)
 
 
+class Handshakes:
+    """Lets one TLS handshake begin in each iteration of the event loop.
+
+    A handshake takes milliseconds of CPU time. When an agent fails, hundreds of wrappers connect to the others at once,
+    and answering them without a pause would delay Raft's heartbeats for longer than an election timeout.
+    """
+
+    def __init__(self) -> None:
+        self._waiting: deque[TlsTransport] = deque()
+
+    def add(self, transport: "TlsTransport") -> None:
+        if not self._waiting:
+            asyncio.get_running_loop().call_soon(self._begin_next)
+        self._waiting.append(transport)
+
+    def _begin_next(self) -> None:
+        transport = self._waiting.popleft()
+        if self._waiting:
+            asyncio.get_running_loop().call_soon(self._begin_next)
+        transport.begin()
+
+
 class TlsTransport(asyncio.Transport, asyncio.Protocol):
     """Encrypts one connection. It is the protocol of the socket's transport, and the transport of `protocol`."""
 
     def __init__(self, socket: asyncio.Transport, protocol: asyncio.Protocol, context: ssl.SSLContext) -> None:
-        """Insert this object between `socket` and `protocol`. Pass any bytes already read to `data_received`."""
+        """Insert this object between `socket` and `protocol`. Pass any bytes already read to `data_received`.
+
+        The received bytes wait until `begin` is called.
+        """
         super().__init__()
         self._socket = socket
         self._protocol = protocol
@@ -39,7 +65,14 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
         self._has_ended = False
         """Whether the client has stopped sending, with a `close_notify` alert or by half-closing the socket."""
+        self._has_begun = False
         socket.set_protocol(self)
+
+    def begin(self) -> None:
+        """Answer the handshake, unless the client has given up."""
+        self._has_begun = True
+        if not self._socket.is_closing():
+            self.data_received(b"")
 
     # ------------------------------------------------------------------------------------------------- from the socket
 
@@ -47,6 +80,10 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
         if self._has_ended:
             return
         self._incoming.write(data)
+        if not self._has_begun:
+            if self._incoming.pending > _WRITE_BYTES:  # far more than the client's first message
+                self.abort()
+            return
         chunks: list[bytes] = []
         has_ended = True
         try:

@@ -15,6 +15,7 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from typing import Final
+from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
@@ -106,6 +107,7 @@ class Elections:
         self._node = node
         self._joins = RateLimit(limits.joins_per_s)
         self._desk = Desk(vote_refusal_period, limits)
+        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._swept_at = NEVER
         self._on_started = on_started
         self._clock = clock
@@ -195,13 +197,15 @@ class Elections:
         and `None` on timeout. `began_at` is the candidate's start time in seconds since the epoch. May raise
         `NotServing`, `Refused` or `LimitReached`.
         """
-        now = (await self._look_as_leader()).now
-        if not self._joins.admits(namespace_of(name), now):
+        await self._take_turn(namespace_of(name))
+        # A follower applies this limit too, so that it does not forward a flood to the leader.
+        if not self._joins.admits(namespace_of(name), self._clock()):
             raise LimitReached(
                 "namespace_join_limit",
                 f"cannot join the election now, because this namespace sends more than {self._joins.per_s} such "
                 "requests per second: run fewer replicas, or ask an administrator to raise the limit",
             )
+        await self._look_as_leader()
         await self._allow_elections()
         known = await self._admit(name, candidate, began_at)
         if known is not None:
@@ -221,6 +225,15 @@ class Elections:
             self._leave(name, key, answer)
             raise
         return known
+
+    async def _take_turn(self, namespace: str) -> None:
+        """Wait until it is the caller's turn. Each iteration of the event loop serves one `join` of a namespace.
+
+        However many pods of one namespace join at once, they therefore cannot delay Raft's heartbeats, the lease
+        renewals or the other namespaces.
+        """
+        async with self._turns.setdefault(namespace, asyncio.Lock()):
+            await asyncio.sleep(0)
 
     async def _admit(self, name: str, candidate: Candidate, began_at: float) -> Invitation | PreviousStart | None:
         """Pass a candidate to the coordinator. If there is no room, first clean up, unless that was done recently."""

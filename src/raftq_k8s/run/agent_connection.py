@@ -1,5 +1,6 @@
 """One HTTP connection from `raftq run` to an agent, with or without TLS."""
 
+import select
 import socket
 import time
 from collections.abc import Mapping
@@ -76,6 +77,10 @@ class AgentConnection:
             self.socket.settimeout(left_s)
             self._read()
         return response
+
+    def is_reusable(self) -> bool:
+        """Return whether the agent has neither closed this idle connection nor sent anything on it."""
+        return not self._is_closed and not select.select([self.socket], [], [], 0)[0]
 
     def _read(self) -> None:
         data = self.socket.recv(_READ_BYTES)

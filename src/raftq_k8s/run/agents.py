@@ -127,6 +127,11 @@ class Agents:
         self._connection: AgentConnection | None = None
         self._ip_address = ""
         """IP address of the latest connection. It is empty if the latest attempt to connect has failed."""
+        self._idle: dict[Address, tuple[AgentConnection, str]] = {}
+        """Open connections to the members that have declined a request since the last successful one.
+
+        Each has the IP address to which it leads.
+        """
         self._action = ""
         """Action of the latest request."""
 
@@ -175,6 +180,12 @@ class Agents:
 
     def _connect(self, urgent: bool) -> AgentConnection:
         address = self._choice.address
+        if address in self._idle:
+            idle, ip_address = self._idle.pop(address)
+            if idle.is_reusable():
+                self._ip_address = ip_address
+                return idle
+            idle.close()
         # A standby that knows the members must not wait for DNS either, because the DNS pod's node may be the lost one.
         may_wait = not urgent and not self._choice.members
         timeout_ms, began_at, self._ip_address = self._timeout.milliseconds(urgent=urgent), boottime(), ""
@@ -228,9 +239,24 @@ class Agents:
             reason = answer.get("detail", f"it responded with status {response.status}")
             if answer.get("type") == f"{_PROBLEM}not-leader":
                 reason = "that agent is not the Raft leader; the cluster may currently have no leader"
+            self._keep_connection()
             raise self._unavailable(str(reason), Failure.DECLINED, leader)
         self._timeout.end_round(has_failed=False)
+        while self._idle:
+            _, (idle, _) = self._idle.popitem()
+            idle.close()
         return answer
+
+    def _keep_connection(self) -> None:
+        """Keep the connection to a member for the next round.
+
+        While there is no leader, every wrapper asks all agents again and again. A TLS handshake for each request could
+        overload the agents so much that they cannot elect one. A connection to `--server` is not kept, because a new
+        one may lead to another agent.
+        """
+        if self._connection is not None and self._choice.address not in self._choice.given:
+            self._idle[self._choice.address] = self._connection, self._ip_address
+            self._connection = None
 
     def timed_out(self) -> AgentUnavailable:
         """Give up the open request, and select the next agent. Return the error to report."""

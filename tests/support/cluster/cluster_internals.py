@@ -14,6 +14,7 @@ _FIRST_SPARE = 128
 """Offset of the first unused address in the nodes' network, counted from this machine's address."""
 _SPARE = 120
 _ESTABLISHED = "01"
+_PRIORITY = 10
 
 
 class Internals(Faults):
@@ -55,6 +56,20 @@ class Internals(Faults):
             yield addresses
         finally:
             change("delete")
+
+    @contextmanager
+    def pods_first(self) -> Iterator[None]:
+        """Give the test cluster's pods priority over a load generator, which would normally run on other machines.
+
+        By default, all pods together get the same share of the processors as one session of this machine.
+        """
+        shares = self._module.CGROUPS / "cpu" / "raftq" / "cpu.shares"
+        before = shares.read_text()
+        shares.write_text(str(_PRIORITY * int(before)))
+        try:
+            yield
+        finally:
+            shares.write_text(before)
 
     def processes(self, namespace: str, pod: str) -> list[Path]:
         """Return the folders in /proc of a pod's processes."""

@@ -15,10 +15,16 @@ class FakeAgent:
         """Whether it ends each connection after the answer, as an agent that shuts down does."""
         self.requests = []
         """Action, body and headers of all requests."""
+        self.connections = []
+        """The sockets of all connections that it has accepted."""
         agent = self
 
         class Handler(BaseHTTPRequestHandler):
             protocol_version = "HTTP/1.1"
+
+            def setup(self):
+                super().setup()
+                agent.connections.append(self.connection)
 
             def do_POST(self):
                 body = json.loads(self.rfile.read(int(self.headers.get("Content-Length", 0))) or b"{}")

@@ -6,6 +6,7 @@ import json
 import socket
 import ssl
 from functools import partial, wraps
+from types import SimpleNamespace
 
 import pytest
 import uvloop
@@ -16,6 +17,7 @@ from raftq_k8s.api.auth import Access
 from raftq_k8s.api.http import Route, Router
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi, HttpLimits
+from raftq_k8s.api.tls_transport import Handshakes
 from tests.support.agents.http_tls import SERVER_NAME, HttpCertificate
 from tests.support.api.fake_raftq import FakeRaftq
 from tests.support.waiting import until
@@ -242,3 +244,12 @@ async def test_agent_without_a_certificate_answers_a_handshake_with_plain_http(r
         with pytest.raises(ClientConnectorSSLError):
             await http.get(f"https://localhost:{api.port}/livez", ssl=certificate.client_context())
         assert api.connections.malformed_requests == {"bad-request": 1}
+
+
+async def test_each_iteration_of_the_loop_begins_one_handshake():
+    handshakes, begun = Handshakes(), []
+    for number in range(3):
+        handshakes.add(SimpleNamespace(begin=partial(begun.append, number)))
+    for count in range(4):
+        assert begun == [*range(count)]
+        await asyncio.sleep(0)

@@ -72,7 +72,7 @@ def test_hardened_values_add_exactly_these_settings(deployment: Deployment) -> N
         "RAFTQ_POD_TOKEN_REVIEW": "on",
         "RAFTQ_NAMESPACE_ELECTION_LIMIT": "100",
         "RAFTQ_NAMESPACE_CANDIDATE_LIMIT": "200",
-        "RAFTQ_NAMESPACE_JOIN_LIMIT": "200",
+        "RAFTQ_NAMESPACE_JOIN_LIMIT": "100",
         "RAFTQ_CLIENT_REQUEST_LIMIT": "50",
         "RAFTQ_CLIENT_CONNECTION_LIMIT": "64",
     }

@@ -295,3 +295,15 @@ async def test_commands_are_those_of_elections(elections, node):
     token = await run(elections, "anna")
     await elections.report_stopped("orders", token, key_digest=b"anna", container="")
     assert [type(each) for each in node.submitted] == [ElectionStarting, ElectionStopped]
+
+
+async def test_joins_of_one_namespace_do_not_delay_another(elections):
+    flood = [
+        asyncio.create_task(elections.join(f"noisy/job-{number}", candidate("anna"), began_at=0.0, hold_s=60.0))
+        for number in range(100)
+    ]
+    await asyncio.sleep(0)
+    assert isinstance(await joining(elections, "bert", "shop/orders"), Invitation)
+    assert len(elections.list("noisy")) < 20
+    await asyncio.gather(*flood)
+    assert not elections._turns

@@ -1,7 +1,7 @@
 """A follower serves a candidate by forwarding its calls to the leader. The members and their connections are real."""
 
 import asyncio
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from msgspec.msgpack import encode
@@ -138,6 +138,14 @@ async def test_invalid_payload_closes_only_the_connection(cluster):
     assert follower.transport.relay(leader.name, b"\xc1")
     await until(lambda: leader.transport.invalid_frames.get("undecodable"), "the frame to be counted")
     assert not leader.node.failure.done()
+
+
+async def test_follower_does_not_forward_more_joins_than_the_limit_allows(monkeypatch):
+    async with election_members(limits=NamespaceLimits(joins_per_s=1)) as cluster:
+        monkeypatch.setattr(cluster.leader.elections, "join", AsyncMock(return_value=None))
+        answers = await asyncio.gather(*(cluster.followers[0].ask("join", {"key": ANNA}) for _ in range(50)))
+        refused = [each for each in answers if each.body.get("limit") == "namespace_join_limit"]
+        assert 0 < cluster.leader.elections.join.call_count == 50 - len(refused) < 50
 
 
 async def test_limits_count_the_original_client_and_its_namespace():

@@ -418,3 +418,33 @@ def test_refused_renewal_goes_to_the_next_agent_at_once(fakes):
     assert refusal(agents, fakes[0], RENEW, 429, {"Retry-After": "7"}).retry_after_ms is None
     assert not agents.begins_round
     assert asked(agents) == fakes[1].address
+
+
+def without_leader(fakes):
+    """Return a wrapper's client that has asked all agents several times while they had no leader."""
+    agents = agents_at(fakes[-1])
+    assert asked(agents)
+    for each in fakes:
+        each.status = 503
+    for _ in range(3 * len(fakes)):
+        assert asked(agents) is None
+    return agents
+
+
+def test_members_without_a_leader_are_asked_again_on_the_same_connections(fakes):
+    """With TLS, a handshake for each request of each wrapper would keep the agents from electing a leader."""
+    agents = without_leader(fakes)
+    assert [(len(each.requests), len(each.connections)) for each in fakes[:3]] == [(3, 1)] * 3
+    assert len(fakes[-1].connections) > 1, "a new connection to the Service may reach another agent"
+    for each in fakes:
+        each.status = 200
+    assert asked(agents)
+    assert not agents._idle
+
+
+def test_kept_connection_that_the_agent_has_closed_is_replaced(fakes):
+    agents = without_leader(fakes)
+    for each in fakes[:3]:
+        each.status = 200
+        each.connections[0].shutdown(socket.SHUT_RDWR)
+    assert asked(agents) or asked(agents), "only the Service may fail"
