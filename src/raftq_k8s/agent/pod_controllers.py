@@ -108,7 +108,7 @@ class PodControllers:
         self.leases = ReleasedLeases(client, raftq, resolved.released_leases) if resolved.released_leases else None
         self._auth_secret = _auth_secret(resolved, client) if config.auth_secret else None
         self.tokens = PodTokens(client, Path(config.data), review=config.pod_token_review == "on")
-        self._election_events = EventQueue("the start of a singleton")
+        self._election_events = EventQueue("the start of a singleton", is_optional=True)
 
     async def run(self) -> None:
         """Run all controllers until cancelled."""

@@ -431,6 +431,10 @@ class KubeClient:
         self.requests: Counter[tuple[str, str]] = Counter()
         """Request counts by method and status code. The code is `none` if there was no response."""
 
+    @property
+    def namespace(self) -> str:
+        return self._namespace
+
     def in_namespace(self, namespace: str) -> "KubeClient":
         """Return a client for another namespace. Both clients share their connections, timeouts and request counts.
 

@@ -6,7 +6,7 @@ import time
 from typing import Final, NamedTuple
 
 from raftq_k8s.control_loop import ControlLoop
-from raftq_k8s.kube.client import EventSubject, KubeClient, KubeError
+from raftq_k8s.kube.client import EventSubject, KubeClient, KubeError, KubeForbidden
 
 _MAX_WAITING: Final = 100
 
@@ -22,12 +22,15 @@ class _Event(NamedTuple):
 
 
 class EventQueue:
-    def __init__(self, about: str) -> None:
+    def __init__(self, about: str, *, is_optional: bool = False) -> None:
         """Create an empty queue.
 
-        `about` describes the Events, and is used in the warning that is logged if a request fails.
+        `about` describes the Events, and is used in the warning that is logged if a request fails. If `is_optional`
+        is true, a missing RBAC permission is normal, and is logged only once for each namespace, at the level INFO.
         """
         self._about = about
+        self._is_optional = is_optional
+        self._forbidden_namespaces: set[str] = set()
         self._waiting: asyncio.Queue[_Event] = asyncio.Queue(_MAX_WAITING)
         self._loop = ControlLoop(log)
 
@@ -51,6 +54,18 @@ class EventQueue:
                     name, event.subject, event.reason, event.message, warning=event.is_warning
                 )
             except KubeError as error:
-                self._loop.report(f"cannot create a Kubernetes Event about {self._about}", error)
+                self._report(event.client.namespace, error)
             else:
                 self._loop.resolved()
+
+    def _report(self, namespace: str, error: KubeError) -> None:
+        if not (self._is_optional and isinstance(error, KubeForbidden)):
+            self._loop.report(f"cannot create a Kubernetes Event about {self._about}", error)
+        elif namespace not in self._forbidden_namespaces:
+            self._forbidden_namespaces.add(namespace)
+            log.info(
+                "the optional Kubernetes Events about %s are omitted in namespace %s, because the agents are not "
+                "allowed to create events there",
+                self._about,
+                namespace,
+            )
