@@ -320,14 +320,14 @@ class RunCandidate:
         self._change(self._wrapper.ended)
 
     def _log_exit(self, report: dict[str, Any]) -> None:
-        """Log the program's exit. If it failed to start or ran for less than 10 seconds, add a troubleshooting hint."""
+        """Log the program's exit. Add a hint if it failed to start, or exited on its own within 10 seconds."""
         ran_ms = boottime() - self._started_at
         if "error" in report:
             reason = next((why for known, why in _WHY_NOT_EXECUTED.items() if known in report["error"]), "")
             message = f"{report['error']}{reason and ': '}{reason}"
         else:
             message = f"the program exited with code {report['exit']} after {ran_ms / 1000:.1f} s"
-            if ran_ms < _SHORT_MS:
+            if ran_ms < _SHORT_MS and not report.get("signalled"):
                 message += f". {_WHY_IT_ENDED.get(report['exit'], 'Check its output for the cause')}"
         print(f"raftq run: {message}", file=sys.stderr, flush=True)
 

@@ -30,6 +30,7 @@ Orders and reports are JSON objects, one per packet on a socket pair. Times are 
     {"start": N, "running": true}                                        report: running
     {"start": N, "running": false, "exit": CODE, "asked": BOOL}          report: exited; `asked` if told to stop
     {…, "error": "COMMAND: REASON"}                                      part of an exit report: a line for the log
+    {…, "signalled": true}                                               part of an exit report: got the STOPSIGNAL
     {"start": 0, "stop": M}                                              report: nothing is running
 """
 
@@ -268,7 +269,7 @@ class Watchdog:
                     self._tree.signal(self._rules.stop_signal)
                     self._tree.signal(signal.SIGCONT)
                 else:
-                    if self._command_exit == 0 and not self._state.asked:
+                    if self._command_exit == 0 and not (self._state.asked or self._exits_after_command):
                         self._advice = _WENT_TO_BACKGROUND
                     self._tree.signal_all(signal.SIGTERM, signal.SIGCONT)
             case "kill":
@@ -282,9 +283,11 @@ class Watchdog:
     def _ended(self, code: int, **details: str) -> None:
         self._command_exit = self._advice = None
         start, asked = self._state.ended()
+        report = {"start": start, "running": False, "exit": code, "asked": asked, **details}
         if self._exits_after_command:
+            report["signalled"] = True
             self._shut_down()  # before the report, after which the controller would rejoin the election
-        self._report({"start": start, "running": False, "exit": code, "asked": asked, **details})
+        self._report(report)
 
     def _report(self, report: dict[str, Any]) -> None:
         if self._orders is not None:

@@ -336,6 +336,14 @@ def test_end_of_a_program_is_logged_with_what_to_change(scene, capsys, report, s
     snapshot(capsys.readouterr().err)
 
 
+def test_early_exit_after_the_images_stop_signal_gets_no_hint(scene, capsys):
+    made = scene()
+    made.watchdog.report = {"start": 1, "running": False, "exit": 0, "asked": False, "signalled": True}
+    made.at(4500.0, lambda: setattr(made.watchdog, "due_at", made.now))
+    assert made.run(until=60_000.0) == 0
+    assert " 4.5 s\n" in capsys.readouterr().err
+
+
 def test_program_that_was_killed_while_it_stopped_is_logged(scene, capsys):
     made = scene()
     made.watchdog.report = {"start": 1, "running": False, "exit": 137, "asked": True, "error": "app did not stop"}

@@ -314,6 +314,14 @@ def test_holder_in_a_pod_forwards_the_signal_of_the_runtime_and_shuts_down_after
     assert watched.line("co") == "controller: SIGTERM"
 
 
+def test_exit_on_the_signal_of_the_runtime_is_reported_as_signalled_and_without_advice(run_in_pod):
+    watched, first_process = run_in_pod("sh", "-c", "trap 'exit 0' USR1; sleep 600 & echo ready; wait")
+    watched.start()
+    watched.line("ready")
+    os.kill(first_process, signal.SIGUSR1)
+    assert watched.end() == {"start": 1, "running": False, "exit": 0, "asked": False, "signalled": True}
+
+
 def test_signal_from_inside_a_pod_is_not_taken_for_the_stop_signal(run_in_pod):
     watched, _ = run_in_pod("sh", "-c", "trap exit USR1; kill -USR1 1; while :; do sleep 0.05; done")
     watched.start()
