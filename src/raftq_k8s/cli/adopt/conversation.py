@@ -43,7 +43,7 @@ from raftq_k8s.cli.output import Exit, confirm, fail, print_result, show
 from raftq_k8s.client import ClientError
 
 _SHORT = 80
-"""Maximum number of characters of a value in the table of planned changes."""
+"""Maximum number of characters of a value, or of a script in a command line, in the table of planned changes."""
 _NO_WAY_BACK = (
     "The Deployment's earlier revisions will be deleted. Otherwise, kubectl rollout undo could start the program "
     "without raftq run."
@@ -318,7 +318,7 @@ class Conversation:
         grid = Table.grid(padding=(0, 2, 0, 0))
         for field, before, after in changes(manifest, patch):
             short = field.removeprefix("spec.").removeprefix("template.spec.")
-            grid.add_row(short, _describe_change(before, after))
+            grid.add_row(short, Text(_describe_change(before, after), overflow="fold"))
         parts: list[RenderableType] = [Text(heading), Text(), grid, Text(), *(Text(f"· {note}") for note in notes)]
         show(Padding(Group(*parts), (1, 1), expand=False))
 
@@ -367,15 +367,22 @@ def _describe_change(before: Any, after: Any) -> str:
         return ", ".join(f"{verb} {_as_text(each)}" for verb, each in (("removes", removed), ("adds", added)) if each)
     if isinstance(after, list) and after[-len(before) :] == before:
         return f"{shlex.join(after[: -len(before)])} {_as_text(before)}"
+    if isinstance(after, list):
+        return f"   {_as_text(before)}\n→  {_as_text(after)}"
     return f"{_as_text(before)}  →  {_as_text(after)}"
 
 
 def _as_text(value: Any) -> str:
-    """Format a manifest value as one line, truncated to `_SHORT` characters. `--print` shows the full values."""
+    """Format a manifest value as one line, truncated to `_SHORT` characters. `--print` shows the full values.
+
+    A command line keeps all of its arguments, because the user confirms them. Only scripts in it are truncated.
+    """
     if isinstance(value, list) and all(isinstance(each, str) for each in value):
-        text = shlex.join(value)
-    else:
-        text = json.dumps(value).replace('"', "") if isinstance(value, dict | list) else str(value)
+        return " ".join(_shorten(each) if len(each.split()) > 1 else each for each in map(shlex.quote, value))
+    return _shorten(json.dumps(value).replace('"', "") if isinstance(value, dict | list) else str(value))
+
+
+def _shorten(text: str) -> str:
     return textwrap.shorten(text, _SHORT, placeholder=" …")
 
 

@@ -3,6 +3,7 @@
 import io
 import json
 import re
+import shlex
 import sys
 
 import pytest
@@ -308,6 +309,14 @@ def test_small_role_suffices_to_adopt_and_release_with_hardened_agents(shop, ca,
     assert command_of(shop)[4:8] == ["--server", "https://raftq.shop.svc:7480", "--stop-signal", "SIGQUIT"]
     assert run(["adopt", "shop/jobs", "--remove", "--yes"]) == 0
     assert shop.world.deployment["spec"] == deployment()["spec"]
+
+
+def test_plan_shows_the_changed_part_of_a_long_command(shop, ca, capsys):
+    shop.harden(ca)
+    assert run(["--namespace", "shop", "adopt", "shop/jobs", "--yes"]) == 0
+    capsys.readouterr()
+    assert run(["--namespace", "shop", "adopt", "shop/jobs", "--yes", "--stop-signal", "SIGQUIT"]) == 0
+    assert f"→  {shlex.join(command_of(shop))}" in capsys.readouterr().out
 
 
 def test_account_without_the_small_role_is_told_its_name(shop, capsys):
