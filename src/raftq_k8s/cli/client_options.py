@@ -226,6 +226,11 @@ def token_advice() -> str:
     return SET_TOKEN if _remote is None else _remote.token_advice()
 
 
+def error_message(error: ClientError) -> str:
+    """Return the message of an error, with the URL at which the agent was really reached."""
+    return str(error) if _remote is None else _remote.with_agent_urls(str(error))
+
+
 def client_command(
     *, timeout_s: float = CALL_TIMEOUT_S, first_server: bool = False
 ) -> Callable[[Callable[..., Awaitable[int | None]]], Callable[..., None]]:
@@ -323,29 +328,32 @@ async def _run_until_signal(
 
 def _fail_with(error: ClientError) -> int:
     """Print a client error, and return the matching exit code. For common errors, add advice on how to fix them."""
+    message = error_message(error)
     match error:
         case errors.Unreachable(response_timed_out=True):
             return fail(
-                f"{error}; the cluster may have no leader, so run raftq doctor with the same connection options",
+                f"{message}; the cluster may have no leader, so run raftq doctor with the same connection options",
                 Exit.UNAVAILABLE,
             )
         case errors.Unreachable(tls_failed=True):
-            return fail(str(error), Exit.UNAVAILABLE)
+            return fail(message, Exit.UNAVAILABLE)
         case errors.Unreachable():
             advice = " (set the address with --server URL or RAFTQ_SERVER, or on Kubernetes use raftq --namespace NAME)"
-            return fail(f"{error}{advice if _remote is None else ''}", Exit.UNAVAILABLE)
+            return fail(f"{message}{advice if _remote is None else ''}", Exit.UNAVAILABLE)
         case errors.Unavailable():
-            return fail(f"{error}; try again", Exit.UNAVAILABLE)
+            return fail(f"{message}; try again", Exit.UNAVAILABLE)
         case errors.RequestOutcomeUnknown():
-            return fail(f"{error}; the request may have been applied, so check before you retry", Exit.OUTCOME_UNKNOWN)
+            return fail(
+                f"{message}; the request may have been applied, so check before you retry", Exit.OUTCOME_UNKNOWN
+            )
         case errors.TokenUnreadable():
-            return fail(str(error), Exit.USAGE)
+            return fail(message, Exit.USAGE)
         case ServiceAccountRefused():
-            return fail(str(error), Exit.FAILURE)
+            return fail(message, Exit.FAILURE)
         case errors.Unauthorized() if error.problem.kind != "forbidden":  # no other token would help
-            return fail(f"{error} ({token_advice()})", Exit.FAILURE)
+            return fail(f"{message} ({token_advice()})", Exit.FAILURE)
         case _:
-            return fail(str(error), Exit.FAILURE)
+            return fail(message, Exit.FAILURE)
 
 
 def refuse_group_options(context: typer.Context) -> None:

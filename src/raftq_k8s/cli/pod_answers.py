@@ -20,7 +20,11 @@ _COPIED_HEADERS = (
     *("X-Raftq-Applied-Index", "X-Raftq-Cluster", "X-Raftq-Term"),
 )
 _RELAYED_HEADERS = ("Last-Event-ID", SERVICE_ACCOUNT_HEADER)
-_REFUSED = "for this command, your Kubernetes account needs permission to get and create pods/portforward"
+FOR_ADMINISTRATORS = (
+    "this command is for administrators of the agents, so ask one to run it. In the agents' namespace, an "
+    "administrator needs permission to get and create pods/portforward, and to get the Helm release's Secret unless "
+    "the token is given with --token-file FILE"
+)
 _NOT_READABLE = "to read from the agents, your Kubernetes account needs permission to get pods/proxy"
 
 
@@ -33,7 +37,7 @@ async def read(api: KubernetesApi, namespace: str, pod: str, port: int, *, uses_
 
     async def answer(request: web.BaseRequest) -> web.StreamResponse:
         if ".." in request.raw_path.partition("?")[0].split("/"):  # `..` would escape the pod's proxy path
-            return _refuse(HTTPStatus.METHOD_NOT_ALLOWED, _REFUSED)
+            return _refuse(HTTPStatus.METHOD_NOT_ALLOWED, FOR_ADMINISTRATORS)
         relayed = {name: request.headers[name] for name in _RELAYED_HEADERS if name in request.headers}
         path = f"/api/v1/namespaces/{namespace}/pods/{target}/proxy{request.raw_path}"
         async with api.open(path, headers=relayed) as response:
@@ -76,7 +80,7 @@ async def tell(answers: Mapping[str, Callable[[], Awaitable[object]]], pod: str,
 async def _listen(answer: Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]) -> int:
     async def answer_get(request: web.BaseRequest) -> web.StreamResponse:
         if request.method != "GET":
-            return _refuse(HTTPStatus.METHOD_NOT_ALLOWED, _REFUSED)
+            return _refuse(HTTPStatus.METHOD_NOT_ALLOWED, FOR_ADMINISTRATORS)
         try:
             return await answer(request)
         except KubernetesError as error:

@@ -276,13 +276,23 @@ class RemoteCluster(AbstractResolver):
 
     def token_advice(self) -> str:
         """Return what the user can do if the agents reject a request because of its token."""
-        needs = f"your Kubernetes account needs permission in the namespace {self._namespace} to"
         if self._way is _Way.PORT_FORWARD:
-            return f"{SET_TOKEN}; to use the token in the Helm release's Secret instead, {needs} get that Secret"
-        return (
-            f"pods/proxy cannot carry that token, so {needs} get and create pods/portforward, and to get the Helm "
-            "release's Secret unless you use --token-file FILE"
-        )
+            return (
+                f"{SET_TOKEN}; to use the token in the Helm release's Secret instead, your Kubernetes account needs "
+                f"permission in the namespace {self._namespace} to get that Secret"
+            )
+        from raftq_k8s.cli.pod_answers import FOR_ADMINISTRATORS  # imported late because it loads aiohttp's web server
+
+        return FOR_ADMINISTRATORS
+
+    def with_agent_urls(self, message: str) -> str:
+        """Give the agents' URLs in `message` the scheme `https` if they use TLS.
+
+        With `pods/proxy`, the client uses `http` for the loopback servers that take the agents' place.
+        """
+        for name in self._names if self._tls.enabled else ():
+            message = message.replace(f"http://{name}", f"https://{name}")
+        return message
 
     def context_namespace(self) -> str:
         """Return the namespace of the kubeconfig context, whatever `--namespace` says. Raises `KubernetesError`."""

@@ -158,13 +158,20 @@ def test_account_that_may_forward_ports_but_not_read_the_secret_sees_its_namespa
     ("command", "named"),
     [
         (["elections", "--in", "other"], "other.*serviceaccounts/token"),
-        (["status"], "API token.*pods/portforward.*Secret"),
-        (["pause", "why"], "pods/portforward"),
+        (["status"], "https://raftq-0:7480.*API token.*pods/portforward.*Secret"),
+        (["pause", "why"], "https://raftq-0:7480.*pods/portforward.*Secret"),
     ],
 )
 def test_team_is_told_what_is_missing(team, capsys, command, named):
     assert run(["-n", "shop", *command]) == 1
     assert re.search(named, capsys.readouterr().err)
+
+
+def test_doctor_names_the_namespace_and_the_tls_address(team, capsys):
+    assert run(["-n", "shop", "doctor", "--json"]) == 1
+    shown = capsys.readouterr().out
+    assert "kubectl --namespace shop exec" in shown
+    assert "https://raftq-0:7480" in shown
 
 
 def test_role_without_the_https_names_is_reported(team, capsys):

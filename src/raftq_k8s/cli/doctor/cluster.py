@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from raftq_k8s.api.cluster_view import ClusterView, LabelReport, MemberView
 from raftq_k8s.api.readiness import OTHER_CLUSTERS_ADVICE, describe_other_clusters
-from raftq_k8s.cli.client_options import token_advice
+from raftq_k8s.cli.client_options import error_message, token_advice
 from raftq_k8s.cli.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.findings import Finding
 from raftq_k8s.cli.output import format_seconds
@@ -46,7 +46,7 @@ async def fetch_view(client: Client) -> ClusterView | Finding:
     try:
         cluster = await fetch_cluster(client)
     except Unauthorized as error:
-        return Finding.error("cluster", str(error), token_advice())
+        return Finding.error("cluster", error_message(error), token_advice())
     except ClientError as error:
         if isinstance(error, Unreachable) and error.tls_failed:
             return Finding.error("cluster", str(error), "fix the TLS problem that is described above")

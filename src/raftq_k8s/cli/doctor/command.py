@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Annotated, TypeAlias
 
 import typer
+from msgspec.structs import replace
 
 from raftq_k8s.agent.config import AgentConfig, ResolvedConfig
 from raftq_k8s.api.cluster_view import ClusterView
@@ -117,7 +118,7 @@ async def examine(
     # An error in the Helm release already explains why the agents do not respond or have not formed a cluster.
     if isinstance(view, Finding) and not any(each.state is Severity.ERROR for each in of_release):
         findings.append(view)
-    return tuple(findings)
+    return tuple(replace(each, found=place.fill_in(each.found), advice=place.fill_in(each.advice)) for each in findings)
 
 
 def _environment_checks(planned: ResolvedConfig) -> Iterator[_Check]:

@@ -203,7 +203,8 @@ async def check_certificates(planned: ResolvedConfig) -> list[Finding]:
     settings = planned.config
     if not settings.tls_cert:
         if settings.peer_secret_file:
-            return [Finding.skipped("certificates", "not checked, because members authenticate with a shared secret")]
+            found = "the members' certificates are not checked, because members authenticate with a shared secret"
+            return [Finding.skipped("certificates", found)]
         advice = (
             "create certificates (see raftq certs --help), or restrict access to the Raft port with a NetworkPolicy"
         )

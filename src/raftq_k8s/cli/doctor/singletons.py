@@ -97,7 +97,8 @@ def check_keep(
         yield Finding.warning(
             SINGLETONS,
             f"the agents lack the permission to watch pods in the namespace {namespace}, which --on-outage keep needs "
-            f"({names}). If a pod is deleted and its raftq run cannot report the program's exit, {_STUCK}",
+            f"({names}). If a pod is deleted and its raftq run cannot report the program's exit, {_STUCK}. The agents "
+            "check the permission once a minute, so this warning can remain for a minute after you have granted it",
             describe_permission(namespace, account, place.context),
         )
     if unknown := [each.full_name for each in keeping if each.may_watch_pods is None]:

@@ -77,6 +77,14 @@ class Place(msgspec.Struct, frozen=True):
         release = f" --release {self.release}" if self.release else ""
         return f"raftq{self._options('--context')}{release} {command}"
 
+    def fill_in(self, text: str) -> str:
+        """Replace the placeholder AGENTS_NAMESPACE in the commands of `text`, if the namespace is known."""
+        if not self.namespace:
+            return text
+        text = text.replace("kubectl --namespace AGENTS_NAMESPACE ", self.kubectl(""))
+        text = text.replace("raftq --namespace AGENTS_NAMESPACE ", self.raftq(""))
+        return text.replace("AGENTS_NAMESPACE", self.namespace)
+
     def _options(self, context_option: str) -> str:
         options = {context_option: self.context, "--namespace": self.namespace}
         return "".join(f" {name} {value}" for name, value in options.items() if value)
