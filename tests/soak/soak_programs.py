@@ -20,6 +20,7 @@ import json
 import math
 import os
 import random
+import re
 import sys
 import threading
 import time
@@ -78,6 +79,8 @@ _MAX_RESTARTS = 1
 """The kubelet waits longer after each restart, so that pods with more of them are replaced."""
 _SECOND_S = 2.0
 """Interval at which the second release is asked for its elections."""
+
+_ABOUT_RAFT = re.compile(r'"logger": "raftq"|"level": "(WARNING|ERROR)"')
 
 Fault = TypeVar("Fault", bound=OwnFault | SharedFault)
 
@@ -410,6 +413,13 @@ class Soak:
                 with suppress(Unanswered):
                     said = election.workload.kubectl("logs", pod, "--timestamps", "--tail=12", *options)
                     lines += [f"    {pod} {' '.join(options)}", *(f"        {line}" for line in said.splitlines())]
+        for member in self._scene.release.members:  # elections and stalls show whether the agents were at fault
+            with suppress(Unanswered):
+                said = self._scene.release.kubectl("logs", member, "--since=2m")
+                lines += [
+                    f"    {member}",
+                    *(f"        {line}" for line in said.splitlines() if _ABOUT_RAFT.search(line)),
+                ]
         self._say("\n".join(lines))
 
 
@@ -433,9 +443,10 @@ def staged(
         return Reports(pod_address, faults.sockets_on_nodes, observe)
 
     with ExitStack() as stack:
-        second = None
+        second, internals = None, Internals(faults.program)
+        stack.enter_context(internals.pods_first())
         if not names or reuse_addresses.__name__ in names:
-            second = stack.enter_context(second_release(access, image, Internals(faults.program)))
+            second = stack.enter_context(second_release(access, image, internals))
         stage = elected(access, image, *ELECTIONS, values=STEADY, replicas=replicas, report_to=report_to)
         release, _, workloads = stack.enter_context(stage)
         elections = [

@@ -70,13 +70,19 @@ class Faults:
         """Kill the containers of these pods, and wait until all their processes have ended."""
         pods = list(pods)
         groups = [each.cgroup for pod in pods for each in self._containers(namespace, pod)]
-        doomed = {(group, pid) for group in groups for pid in self._module.cgroup_pids(group)}
+        doomed = {(group, pid) for group in groups for pid in self._processes_of(group)}
         self.killer(namespace, pods)()
         eventually(
-            lambda: not any(pid in self._module.cgroup_pids(group) for group, pid in doomed),
+            lambda: not any(pid in self._processes_of(group) for group, pid in doomed),
             f"the processes of {', '.join(pods)} to end",
             every_s=0.005,
         )
+
+    def _processes_of(self, group: str) -> set[int]:
+        try:
+            return set(self._module.cgroup_pids(group))
+        except FileNotFoundError:  # the runtime has removed the cgroup meanwhile, which it does only if that is empty
+            return set()
 
     def has_processes(self, namespace: str, pod: str) -> bool:
         """Return whether a container of this pod is running now, whatever the API shows."""

@@ -59,7 +59,7 @@ class Internals(Faults):
 
     @contextmanager
     def pods_first(self) -> Iterator[None]:
-        """Give the test cluster's pods priority over a load generator, which would normally run on other machines.
+        """Give the test cluster's pods priority over the control plane and the test, which share their machine.
 
         By default, all pods together get the same share of the processors as one session of this machine.
         """
