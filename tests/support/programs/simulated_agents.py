@@ -166,5 +166,9 @@ class _Connection:
 
     receive = poll
 
+    def is_reusable(self):
+        """A lost node closes no connection, so the wrapper cannot tell that one is dead."""
+        return True
+
     def close(self):
         """Nothing is open."""
