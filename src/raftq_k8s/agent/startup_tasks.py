@@ -229,7 +229,7 @@ async def _status(client: MemberClient, member: str, token_file: Path | None) ->
         for token in await asyncio.to_thread(_read_tokens, token_file):  # during a rotation, any of them may be valid
             with contextlib.suppress(UnexpectedStatus):
                 return await client.get_json(member, "/v1/status", _Status, Credentials(f"Bearer {token}"))
-        raise ValueError("the member accepts none of this agent's API tokens")
+        raise ValueError("the request failed with each of this agent's API tokens")
     except REQUEST_ERRORS as error:
         log.debug("cannot get the status of %s: %s", member, describe_failure(error))
         return None

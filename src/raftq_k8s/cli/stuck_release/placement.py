@@ -196,7 +196,7 @@ def check_scheduling(pod: Pod) -> Trouble | None:
         )
     if re.search(r"persistentvolumeclaim|binding volumes", scheduled.message, re.IGNORECASE):
         return Trouble(
-            WAITS, "the pod is waiting for its volume", "find out why its PVC is not bound: kubectl describe pvc"
+            WAITS, "the pod is waiting for its volume", "check that its PVC is bound and free: kubectl describe pvc"
         )
     reasons = _reasons(scheduled.message)
     advice = next(
