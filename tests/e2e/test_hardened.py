@@ -30,7 +30,7 @@ CA_CONFIG_MAP = "agents-ca"
 TOKEN_AND_CA = [{"serviceAccountToken": {"audience": "raftq", "path": "token"}}, {"configMap": {"name": CA_CONFIG_MAP}}]
 VOLUMES = [{"name": "raftq", "projected": {"sources": TOKEN_AND_CA}}]
 """Puts the CA certificate beside the token, where the wrapper finds it without an option."""
-JOIN = {"key": "0123456789abcdef", "stops_within_ms": 60_000, "hold_ms": 2000}
+JOIN = {"key": "0123456789abcdef", "stops_within_ms": 10_000, "hold_ms": 2000}
 
 
 @pytest.fixture(scope="module")
