@@ -1,7 +1,7 @@
 """Applies the limit on each client's requests about singletons, and reports the refusals of all such limits.
 
-The agent that receives a request applies the limit per client, also if it then forwards the request. The leader
-therefore never counts a follower as a client. The limits per namespace apply on the leader (`programs/limits.py`).
+The agent that receives a request applies the limit per client, even if it then forwards the request. The leader
+therefore never counts a follower as a client. `programs/election_controller.py` applies the limits per namespace.
 """
 
 from collections import Counter

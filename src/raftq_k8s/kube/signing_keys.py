@@ -1,4 +1,4 @@
-"""Provides the public keys that verify service account tokens, also while the Kubernetes API is unavailable.
+"""Provides the public keys that verify service account tokens, even while the Kubernetes API is unavailable.
 
 The agent fetches the keys every hour, and keeps a copy on its volume for a restart during an API outage. The copy is
 only a cache: each successful fetch replaces it, and the agent works without it if it cannot be read or written.

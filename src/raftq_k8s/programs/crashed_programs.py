@@ -24,6 +24,7 @@ import msgspec
 from raftq_k8s.control_loop import ControlLoop, loop_time
 from raftq_k8s.kube.client import KubeClient, KubeError, KubeForbidden, KubeNotFound
 from raftq_k8s.kube.container_end import PodRecord, Terminated, Unproven
+from raftq_k8s.programs.desk import namespace_of
 from raftq_k8s.programs.election_controller import Elections, NotServing
 from raftq_k8s.programs.pod_watches import PodWatches
 from raftq_k8s.programs.program_end import prove_end
@@ -99,7 +100,7 @@ class CrashedPrograms:
 
         May raise `KubeError`.
         """
-        namespace = start.election.rpartition("/")[0]
+        namespace = namespace_of(start.election)
         if loop_time() < self._forbidden.get(namespace, 0.0):
             return
         try:

@@ -528,7 +528,7 @@ def namespace_of(name: str) -> str:
 
 
 def _in_namespace(by_election: Mapping[str, _T], namespace: str) -> Iterator[tuple[str, _T]]:
-    return ((name, each) for name, each in by_election.items() if name.rpartition("/")[0] == namespace)
+    return ((name, each) for name, each in by_election.items() if namespace_of(name) == namespace)
 
 
 def next_candidate(waiting: Iterable[Waiting], last_pod: str | None, wanted_pod: str | None = None) -> Waiting | None:

@@ -20,7 +20,7 @@ from weakref import WeakValueDictionary
 from msgspec.structs import replace
 
 from raftq_k8s.boottime import boottime
-from raftq_k8s.node.errors import NoLeader, NotLeader, NotStarted, OutcomeUnknown, Overloaded
+from raftq_k8s.node.errors import NotStarted, OutcomeUnknown
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.programs.desk import (
     Candidate,
@@ -38,13 +38,13 @@ from raftq_k8s.programs.election_status import ElectionStatus
 from raftq_k8s.programs.election_summary import describe, find_conflict
 from raftq_k8s.programs.lease import RaftView, view_raft
 from raftq_k8s.programs.limits import LimitReached, NamespaceLimits, RateLimit
+from raftq_k8s.programs.program_record import COMMIT_ERRORS
 from raftq_k8s.raft.config import ELECTION_VERSION
 from raftq_k8s.raft.types import NEVER, Instant, Milliseconds, Term
 from raftq_k8s.state.commands import ElectionStarting
 from raftq_k8s.state.elections import MAX_ELECTIONS, ElectionTable
 
 _COMMIT_TIMEOUT_S: Final = 2.0
-_COMMIT_ERRORS: Final = (NoLeader, NotLeader, NotStarted, OutcomeUnknown, Overloaded)
 _RETRY_S: Final = 0.1
 _LATE_START_TRIES: Final = 100
 _FORGET_AFTER_S: Final = 3600.0
@@ -152,7 +152,7 @@ class Elections:
         for name in {*self._table.holders, *self._desk.elections, *self.starts, *self._requests, *self._wrappers}:
             proposal = self._desk.forget(raft, self._table, name)
             if proposal is not None:
-                with contextlib.suppress(*_COMMIT_ERRORS):
+                with contextlib.suppress(*COMMIT_ERRORS):
                     await self._commit(proposal)
                 raft = self._look()
             elif name not in self._table.holders and name not in self._desk.elections:
@@ -162,7 +162,7 @@ class Elections:
                     del self._requests[name]
 
     async def _commit(self, proposal: Proposal) -> None:
-        """Commit a proposal, but only if this member still leads in its term. May raise one of `_COMMIT_ERRORS`."""
+        """Commit a proposal, but only if this member still leads in its term. May raise one of `COMMIT_ERRORS`."""
         await self._node.submit(proposal.command, _COMMIT_TIMEOUT_S, only_in=proposal.term)
 
     def _look(self) -> RaftView:
@@ -297,7 +297,7 @@ class Elections:
             await self._commit(start)
         except OutcomeUnknown:
             await self._await_start(start)
-        except _COMMIT_ERRORS:
+        except COMMIT_ERRORS:
             await asyncio.sleep(_RETRY_S)
         finally:
             self._desk.settled(name, start)
@@ -327,7 +327,7 @@ class Elections:
         """
         raft = self._look()
         if name in self._table.holders and (end := self._desk.forget(raft, self._table, name)) is not None:
-            with contextlib.suppress(*_COMMIT_ERRORS):
+            with contextlib.suppress(*COMMIT_ERRORS):
                 await self._commit(end)
 
     # ---------------------------------------------------------------------------------------------------------- holders

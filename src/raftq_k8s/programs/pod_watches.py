@@ -27,6 +27,7 @@ from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import KubeClient, KubeError, KubeExpired, KubeForbidden, ResourceVersion
 from raftq_k8s.kube.container_end import PodRecord, Terminated, Unproven
 from raftq_k8s.kube.watch_events import WatchEvent
+from raftq_k8s.programs.desk import namespace_of
 from raftq_k8s.programs.election_controller import Elections
 from raftq_k8s.programs.lease import LONGEST_LEASE
 from raftq_k8s.programs.program_end import prove_end
@@ -179,4 +180,4 @@ class PodWatches:
 
 
 def _namespace(start: ElectionStarting) -> str:
-    return start.election.rpartition("/")[0]
+    return namespace_of(start.election)
