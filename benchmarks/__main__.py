@@ -24,7 +24,7 @@ from benchmarks.programs import measure_programs
 from benchmarks.resources import measure_idle, measure_memory, measure_restart, measure_scrape
 from benchmarks.throughput import measure
 from raftq_k8s.cli.bench import LoadFailed
-from raftq_k8s.cli.local_cluster import ClusterFailed
+from raftq_k8s.cli.demo.local_cluster import ClusterFailed
 
 _PIPE_WIDTH = 140
 _TEXT_COLUMNS = ("server", "member", "role", "profile", "workload", "load tool", "measurement", "killed")

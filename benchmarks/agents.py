@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from raftq_k8s.cli.local_cluster import LocalAgent, LocalCluster
+from raftq_k8s.cli.demo.local_cluster import LocalAgent, LocalCluster
 
 
 @asynccontextmanager

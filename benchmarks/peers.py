@@ -17,7 +17,7 @@ import msgspec
 
 from benchmarks.load import MeasuredLoad
 from raftq_k8s.cli.bench import LoadFailed
-from raftq_k8s.cli.local_cluster import HOST, ClusterFailed, free_ports
+from raftq_k8s.cli.demo.local_cluster import HOST, ClusterFailed, free_ports
 from raftq_k8s.client.http import HttpRequest, HttpTransport, NoResponse, RequestNotSent
 from raftq_k8s.run.watchdog import die_with_parent
 

@@ -14,7 +14,7 @@ from benchmarks.agents import cpu_s, peak_rss_mib, pss_mib, rss_mib, running_age
 from benchmarks.load import load
 from raftq_k8s.api.openapi import OPERATIONS
 from raftq_k8s.cli.bench import KEYS, VALUE, Request, Server, put_requests
-from raftq_k8s.cli.local_cluster import HOST, ClusterFailed, LocalAgent, LocalCluster
+from raftq_k8s.cli.demo.local_cluster import HOST, ClusterFailed, LocalAgent, LocalCluster
 from raftq_k8s.raft.membership import BootstrapRecord, Member, Membership
 from raftq_k8s.raft.membership import encode_membership as encode_membership
 from raftq_k8s.raft.messages import Entry, EntryKind

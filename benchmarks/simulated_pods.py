@@ -16,8 +16,8 @@ from typing import Any, NamedTuple
 import uvloop
 
 from raftq_k8s.run.agent_address import RELEASE
+from raftq_k8s.run.election_client import Request, Wrapper
 from raftq_k8s.run.http_messages import InvalidResponse, Response, encode_request, parse_response
-from raftq_k8s.run.wrapper import Request, Wrapper
 
 LEASE_MS = 10_000
 """The default of `raftq run --lease`."""

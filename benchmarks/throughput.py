@@ -18,7 +18,7 @@ from benchmarks.agents import running_agents
 from benchmarks.load import MeasuredLoad, load
 from benchmarks.peers import three_etcds, three_pysyncobjs
 from raftq_k8s.cli.bench import KEYS, VALUE, Request, Server, fill, get_requests, put_requests
-from raftq_k8s.cli.local_cluster import HOST
+from raftq_k8s.cli.demo.local_cluster import HOST
 
 Workload = Literal["puts", "gets"]
 

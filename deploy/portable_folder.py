@@ -28,7 +28,7 @@ from pathlib import Path
 
 PLACE = Path("/raftq")
 """The path at which the folder must be copied or mounted."""
-PROGRAMS = ("raftq_k8s.cli.main", "raftq_k8s.run.command", "raftq_k8s.run.candidate", "raftq_k8s.run.follower")
+PROGRAMS = ("raftq_k8s.cli.main", "raftq_k8s.run.command", "raftq_k8s.run.candidate", "raftq_k8s.run.sidecar_client")
 LATER = (
     "codecs",
     "encodings.ascii",

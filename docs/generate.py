@@ -37,8 +37,8 @@ from raftq_k8s.api.metrics import METRICS
 from raftq_k8s.api.openapi import OPERATIONS
 from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.cli.app import load_application
-from raftq_k8s.leader_services.status import ServiceStatus
-from raftq_k8s.leases.status import LeaseStatus
+from raftq_k8s.controllers.leases.status import LeaseStatus
+from raftq_k8s.controllers.services.status import ServiceStatus
 from raftq_k8s.node.status import MemberStatus, NodeStatus
 from raftq_k8s.programs.election_status import ElectionStatus
 from raftq_k8s.programs.hooks import ApplicationState

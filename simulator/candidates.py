@@ -13,7 +13,7 @@ from functools import partial
 from hashlib import sha256
 from typing import Any, Final, NamedTuple, Protocol
 
-from raftq_k8s.programs.desk import (
+from raftq_k8s.programs.coordinator import (
     Candidate,
     Desk,
     Invitation,
@@ -26,8 +26,8 @@ from raftq_k8s.programs.desk import (
 )
 from raftq_k8s.programs.lease import RaftView
 from raftq_k8s.raft.types import Instant, Milliseconds
+from raftq_k8s.run.election_client import Request, Wrapper
 from raftq_k8s.run.watchdog_state import Order, WatchdogState
-from raftq_k8s.run.wrapper import Request, Wrapper
 from raftq_k8s.state.elections import ElectionTable
 
 ELECTION: Final = "shop/orders"

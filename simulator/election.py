@@ -7,11 +7,11 @@ from itertools import count
 import msgspec
 
 from raftq_k8s.node.transport import ProposalOutcome, ProposalRejected, ProposalUnknown
-from raftq_k8s.programs.desk import Proposal
+from raftq_k8s.programs.coordinator import Proposal
 from raftq_k8s.programs.lease import RaftView, view_raft
 from raftq_k8s.raft.config import ELECTION_VERSION
 from raftq_k8s.raft.types import Milliseconds
-from raftq_k8s.run.wrapper import Request
+from raftq_k8s.run.election_client import Request
 from raftq_k8s.state.elections import ElectionTable
 from simulator.candidates import Answer, SimulatedContainer, SimulatedDesk
 from simulator.clients import SimulatedClients

@@ -1,6 +1,6 @@
 """Bugs that let two instances of a singleton run at the same time."""
 
-from raftq_k8s.programs.desk import Desk, Renewal, Renewed
+from raftq_k8s.programs.coordinator import Desk, Renewal, Renewed
 from raftq_k8s.programs.lease import RaftView
 from raftq_k8s.raft.types import NEVER, Instant, Milliseconds
 from raftq_k8s.state.elections import ElectionTable

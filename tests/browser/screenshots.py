@@ -16,7 +16,7 @@ from pathlib import Path
 
 from playwright.async_api import Page, async_playwright
 
-from raftq_k8s.cli.local_cluster import LocalCluster
+from raftq_k8s.cli.demo.local_cluster import LocalCluster
 from raftq_k8s.client.http import NoResponse, RequestNotSent
 from tests.support.agents.browser_cluster import page_of
 from tests.support.agents.labelled_cluster import create_pods

@@ -10,7 +10,7 @@ import pytest
 import pytest_asyncio
 from aiohttp import ClientSession
 
-from raftq_k8s.cli.local_cluster import HOST, LocalAgent
+from raftq_k8s.cli.demo.local_cluster import HOST, LocalAgent
 from tests.support.agents.agent_process import run_python, running_command
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.releases.released_main import MIXED, WITH_ELECTIONS, run_by, variables_of

@@ -10,7 +10,7 @@ import pytest_asyncio
 
 from raftq_k8s import Raftq, RaftqOptions, RaftRole
 from raftq_k8s import client as api
-from raftq_k8s.cli.local_cluster import HOST
+from raftq_k8s.cli.demo.local_cluster import HOST
 from raftq_k8s.node.errors import NotLeader
 from raftq_k8s.raft import consensus, membership
 from raftq_k8s.state import commands, journal

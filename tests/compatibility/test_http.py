@@ -12,7 +12,7 @@ import pytest_asyncio
 from aiohttp import ClientSession
 
 from raftq_k8s.api.metrics import METRICS
-from raftq_k8s.cli.local_cluster import HOST, LocalAgent
+from raftq_k8s.cli.demo.local_cluster import HOST, LocalAgent
 from raftq_k8s.client.http import HttpResponse
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.releases.released_main import RELEASED, in_clusters, run_by, source_of

@@ -9,7 +9,7 @@ import pytest
 
 from raftq_k8s.raft.types import Index
 from raftq_k8s.state import commands as c
-from raftq_k8s.state.earlier_tags import TODAYS_TAGS, retagged, with_todays_replies
+from raftq_k8s.state.legacy_tags import TODAYS_TAGS, retagged, with_todays_replies
 from raftq_k8s.state.machine import StateMachine
 from tests.support import processes
 from tests.support.releases.released_main import RELEASED, source_of

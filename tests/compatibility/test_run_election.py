@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq_k8s.cli.local_cluster import LocalCluster
+from raftq_k8s.cli.demo.local_cluster import LocalCluster
 from tests.support import processes
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.agents.run_cluster import Execution, children

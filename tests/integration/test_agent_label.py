@@ -14,7 +14,7 @@ from raftq_k8s.agent import pod_controllers
 from raftq_k8s.agent.agent import Agent
 from raftq_k8s.agent.config import AgentConfig, ConfigError, resolve
 from raftq_k8s.agent.process import MemberLogFilter
-from raftq_k8s.cli.local_cluster import free_ports
+from raftq_k8s.cli.demo.local_cluster import free_ports
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.waiting import until

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq_k8s.cli.local_cluster import ClusterFailed, free_ports
+from raftq_k8s.cli.demo.local_cluster import ClusterFailed, free_ports
 from raftq_k8s.client.http import NoResponse, RequestNotSent
 from raftq_k8s.release import release
 from raftq_k8s.storage.sqlite import SqliteVolume
@@ -183,7 +183,7 @@ async def test_agents_end_when_their_parent_is_killed(tmp_path):
         pytest.skip("needs a signal that only Linux sends")
     program = (
         "import asyncio, pathlib, sys\n"
-        "from raftq_k8s.cli.local_cluster import LocalCluster\n"
+        "from raftq_k8s.cli.demo.local_cluster import LocalCluster\n"
         "async def main():\n"
         "    async with LocalCluster(pathlib.Path(sys.argv[1])) as cluster:\n"
         "        print(*(agent.process.pid for agent in cluster.agents), flush=True)\n"

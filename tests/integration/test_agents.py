@@ -11,8 +11,8 @@ import pytest
 import pytest_asyncio
 
 from raftq_k8s.agent import shutdown
-from raftq_k8s.cli.demo_workload import Ledger, audit, first_accepting_agent, revision_of, write_continuously
-from raftq_k8s.cli.local_cluster import free_ports
+from raftq_k8s.cli.demo.local_cluster import free_ports
+from raftq_k8s.cli.demo.workload import Ledger, audit, first_accepting_agent, revision_of, write_continuously
 from raftq_k8s.node.status import RaftRole
 from tests.support.agents.agent_process import JSON_LOG, REJOIN_S, fails_to_start, has, logged, put, status_of
 from tests.support.agents.patient_cluster import PatientCluster

@@ -9,7 +9,7 @@ import pytest_asyncio
 from raftq_k8s.agent.recovery import LEADERLESS_ELECTION_TIMEOUTS
 from raftq_k8s.agent.startup_tasks import read_recovery_record
 from raftq_k8s.api.readiness import OTHER_CLUSTERS_ADVICE
-from raftq_k8s.kube.bootstrap_record import RecoveryRecord
+from raftq_k8s.controllers.bootstrap.record import RecoveryRecord
 from raftq_k8s.raft.bootstrap import TERM_MARGIN
 from raftq_k8s.storage import offline
 from raftq_k8s.storage.offline import ARCHIVE_FOLDER

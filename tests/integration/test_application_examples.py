@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.request import urlopen
 
-from raftq_k8s.cli.local_cluster import free_ports
+from raftq_k8s.cli.demo.local_cluster import free_ports
 from raftq_k8s.run.watchdog import die_with_parent
 from tests.support import processes, timeouts
 from tests.support.agents.patient_cluster import PatientCluster

@@ -10,7 +10,7 @@ from tempfile import TemporaryFile
 import pytest
 import pytest_asyncio
 
-from raftq_k8s.cli import local_cluster
+from raftq_k8s.cli.demo import local_cluster
 from raftq_k8s.client import Change, ChangeSet, Client, PreconditionFailed
 from tests.support.agents.agent_process import findings, run_command, running_command, status_of
 from tests.support.agents.patient_cluster import PatientCluster

@@ -12,7 +12,7 @@ from threading import Thread
 import pytest
 import pytest_asyncio
 
-from raftq_k8s.cli.local_cluster import HOST, free_ports
+from raftq_k8s.cli.demo.local_cluster import HOST, free_ports
 from raftq_k8s.client import Client
 from tests.support import processes
 from tests.support.agents.forked_shell_command import forked_raftq

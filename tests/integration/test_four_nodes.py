@@ -11,7 +11,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from raftq_k8s.cli import local_cluster
+from raftq_k8s.cli.demo import local_cluster
 from tests.support import processes
 from tests.support.free_ports import first_of_free_ports
 from tests.support.waiting import eventually

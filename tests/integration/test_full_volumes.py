@@ -6,7 +6,7 @@ import pytest
 import pytest_asyncio
 
 from raftq_k8s.agent import main
-from raftq_k8s.cli.local_cluster import LocalCluster
+from raftq_k8s.cli.demo.local_cluster import LocalCluster
 from tests.support.agents.agent_process import JSON_LOG, logged
 from tests.support.agents.small_volumes import fill, free_space, use_small_volume
 from tests.support.prerequisites import USER_NAMESPACES

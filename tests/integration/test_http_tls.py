@@ -6,7 +6,7 @@ import json
 from aiohttp import ClientSession
 
 from raftq_k8s.agent.startup_tasks import FencedVolume, write_fenced_volume
-from raftq_k8s.cli.local_cluster import LocalCluster
+from raftq_k8s.cli.demo.local_cluster import LocalCluster
 from raftq_k8s.storage.offline import ARCHIVE_FOLDER
 from tests.support.agents.agent_process import fails_to_start
 from tests.support.agents.http_tls import HttpCertificate

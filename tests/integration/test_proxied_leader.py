@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from raftq_k8s.cli.local_cluster import HOST, free_ports
+from raftq_k8s.cli.demo.local_cluster import HOST, free_ports
 from raftq_k8s.client.http import HttpRequest, HttpTransport, NoResponse, RequestNotSent
 from raftq_k8s.run.watchdog import die_with_parent
 from tests.support import processes

@@ -5,7 +5,7 @@ import os
 import re
 import tarfile
 
-from raftq_k8s.cli.local_cluster import free_ports
+from raftq_k8s.cli.demo.local_cluster import free_ports
 from tests.support.agents.agent_process import run_command
 from tests.support.agents.patient_cluster import PatientCluster
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq_k8s.cli.local_cluster import free_ports
+from raftq_k8s.cli.demo.local_cluster import free_ports
 from raftq_k8s.release import release
 from tests.support import processes
 from tests.support.agents.agent_process import run_command, status_of

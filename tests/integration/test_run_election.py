@@ -15,8 +15,8 @@ import pytest
 import pytest_asyncio
 
 from raftq_k8s.boottime import boottime
-from raftq_k8s.cli import local_cluster
-from raftq_k8s.cli.local_cluster import free_ports
+from raftq_k8s.cli.demo import local_cluster
+from raftq_k8s.cli.demo.local_cluster import free_ports
 from raftq_k8s.run.program_health import INTERVAL_S, TRIES
 from raftq_k8s.run.termination_log import named_start
 from tests.support import processes

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from raftq_k8s.cli.local_cluster import free_ports
+from raftq_k8s.cli.demo.local_cluster import free_ports
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.releases.released_main import WITH_ELECTIONS, in_clusters, run_by
 from tests.support.releases.wrappers import Wrappers

@@ -12,7 +12,7 @@ from itertools import cycle
 import pytest
 from aiohttp import ClientSession, web
 
-from raftq_k8s.cli import local_cluster
+from raftq_k8s.cli.demo import local_cluster
 from tests.support.api.election_members import election_members
 from tests.support.waiting import until
 

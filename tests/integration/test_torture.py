@@ -6,7 +6,7 @@ import re
 import msgspec
 import pytest
 
-from raftq_k8s.cli.local_cluster import HOST, LocalCluster
+from raftq_k8s.cli.demo.local_cluster import HOST, LocalCluster
 from tests.soak.torture import torture
 from tests.soak.torture_history import Event, History, Op, Operation, Result
 from tests.support.agents.one_way_network import OneWayNetwork

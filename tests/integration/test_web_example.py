@@ -14,7 +14,7 @@ import pytest
 import pytest_asyncio
 from aiohttp import web
 
-from raftq_k8s.cli.local_cluster import HOST, LocalAgent, LocalCluster, free_ports
+from raftq_k8s.cli.demo.local_cluster import HOST, LocalAgent, LocalCluster, free_ports
 from tests.support import processes, timeouts
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.agents.shared_agents import LONG_TIMEOUTS

@@ -13,7 +13,7 @@ from unittest.mock import patch
 import pytest
 import pytest_asyncio
 
-from raftq_k8s.cli.local_cluster import LocalCluster
+from raftq_k8s.cli.demo.local_cluster import LocalCluster
 from raftq_k8s.client.http import NoResponse, RequestNotSent
 from tests.support.agents.agent_process import create_certificates, put, use_tls
 from tests.support.agents.labelled_cluster import create_pods

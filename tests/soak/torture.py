@@ -24,8 +24,8 @@ from urllib.request import urlopen
 
 import msgspec
 
-from raftq_k8s.cli.demo_workload import revision_of
-from raftq_k8s.cli.local_cluster import HOST, ClusterFailed, LocalAgent, LocalCluster
+from raftq_k8s.cli.demo.local_cluster import HOST, ClusterFailed, LocalAgent, LocalCluster
+from raftq_k8s.cli.demo.workload import revision_of
 from raftq_k8s.client.http import NoResponse, RequestNotSent
 from tests.soak.torture_clients import (
     Client,

@@ -12,8 +12,8 @@ import time
 from collections.abc import Sequence
 from itertools import count
 
-from raftq_k8s.cli.demo_workload import revision_of
-from raftq_k8s.cli.local_cluster import LocalAgent
+from raftq_k8s.cli.demo.local_cluster import LocalAgent
+from raftq_k8s.cli.demo.workload import revision_of
 from raftq_k8s.client.http import HttpResponse, NoResponse, RequestNotSent
 from tests.soak.torture_history import Event, History, Op, Operation
 

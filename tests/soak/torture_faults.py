@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from raftq_k8s.cli.local_cluster import ClusterFailed, LocalAgent, LocalCluster
+from raftq_k8s.cli.demo.local_cluster import ClusterFailed, LocalAgent, LocalCluster
 from raftq_k8s.client.http import NoResponse, RequestNotSent
 from tests.support import processes
 from tests.support.agents.one_way_network import Direction, OneWayNetwork

@@ -4,7 +4,7 @@ import socket
 from collections.abc import Collection
 from contextlib import ExitStack
 
-from raftq_k8s.cli import local_cluster
+from raftq_k8s.cli.demo import local_cluster
 
 
 def first_of_free_ports(offsets: Collection[int]) -> int:

@@ -12,7 +12,7 @@ they have the same prefix as the settings (`RAFTQ_LEADER_SERVICE_HOST`, `RAFTQ_P
 An empty variable counts as unset, which is the intent of `RAFTQ_PROFILE=${PROFILE:-}` in Docker Compose. Whitespace
 around a value and the letter case of a choice are ignored, and files may come from any editor (see `text_input.py`).
 
-Deprecated settings are read like all others, and then converted to the current ones (see `earlier_settings.py`).
+Deprecated settings are read like all others, and then converted to the current ones (see `legacy_settings.py`).
 """
 
 import argparse
@@ -27,7 +27,7 @@ from typing import Annotated, Any, Literal, NoReturn, get_args, get_origin
 import msgspec
 
 from raftq_k8s.agent.config import SECTIONS, AgentConfig, ConfigError
-from raftq_k8s.agent.earlier_settings import BIRTH, RENAMED, BirthRule, replace_birth, use_current_names
+from raftq_k8s.agent.legacy_settings import BIRTH, RENAMED, BirthRule, replace_birth, use_current_names
 from raftq_k8s.text_input import read_text, suggest, trim
 
 PREFIX = "RAFTQ_"

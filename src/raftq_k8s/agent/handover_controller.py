@@ -16,8 +16,8 @@ from typing import Final
 
 from raftq_k8s.api.peer_health import PeerHealth, ask_peer
 from raftq_k8s.control_loop import ControlLoop
+from raftq_k8s.controllers.pod_readiness import PodReadiness
 from raftq_k8s.kube.client import KubeError
-from raftq_k8s.kube.pod_readiness import PodReadiness
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
 from raftq_k8s.node.handover import (
     HandOver,
@@ -32,7 +32,7 @@ from raftq_k8s.node.handover import (
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import leads_for_sure, watch_serving_role
 from raftq_k8s.node.status import MemberStatus, TransferCause
-from raftq_k8s.node.succession import Candidate, best_successor, successor_candidates
+from raftq_k8s.node.transfer_target import Candidate, best_successor, successor_candidates
 from raftq_k8s.programs.application_controller import SidecarController
 from raftq_k8s.programs.health_watch import PermanentApplicationWatch
 from raftq_k8s.raft.consensus import InvalidTransferTarget

@@ -19,13 +19,13 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 import msgspec
 
 from raftq_k8s.control_loop import ControlLoop
+from raftq_k8s.controllers.pod_readiness import PodReadiness
 from raftq_k8s.kube.client import EndpointSlice, KubeClient, KubeError
-from raftq_k8s.kube.pod_readiness import PodReadiness
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role
 from raftq_k8s.node.status import Failover, MemberStatus, TransferCause
-from raftq_k8s.node.succession import Candidate, best_successor, successor_candidates
+from raftq_k8s.node.transfer_target import Candidate, best_successor, successor_candidates
 from raftq_k8s.programs.application_controller import SidecarController
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.types import MemberId

@@ -14,9 +14,18 @@ from raftq_k8s.agent.config import ConfigError, ResolvedConfig
 from raftq_k8s.agent.recovery import LEADERLESS_ELECTION_TIMEOUTS, LocalAgentOperations
 from raftq_k8s.agent.startup_tasks import read_recovery_record
 from raftq_k8s.control_loop import all_completed, run_with_restarts
-from raftq_k8s.kube import go_json, object_names
-from raftq_k8s.kube.auth_secret import AuthSecret
-from raftq_k8s.kube.bootstrap_controller import BootstrapController
+from raftq_k8s.controllers import object_names
+from raftq_k8s.controllers.auth_secret import AuthSecret
+from raftq_k8s.controllers.bootstrap.controller import BootstrapController
+from raftq_k8s.controllers.direct_route import DirectRouteController
+from raftq_k8s.controllers.label.controller import LabelController
+from raftq_k8s.controllers.label.protocol import LEADER, AbsentPod, ObservedPod, PodSet
+from raftq_k8s.controllers.leases.controller import ReleasedLeases
+from raftq_k8s.controllers.members import MemberController
+from raftq_k8s.controllers.pod_readiness import PodReadiness, WatchedPod
+from raftq_k8s.controllers.services.controller import LeaderServices
+from raftq_k8s.controllers.tokens.pod_tokens import PodTokens
+from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import (
     EndpointSlice,
     EventSubject,
@@ -28,19 +37,11 @@ from raftq_k8s.kube.client import (
     Pod,
     Uid,
 )
-from raftq_k8s.kube.direct_route import DirectRouteController
-from raftq_k8s.kube.event_queue import EventQueue
-from raftq_k8s.kube.label_controller import LabelController
-from raftq_k8s.kube.label_protocol import LEADER, AbsentPod, ObservedPod, PodSet
-from raftq_k8s.kube.member_controller import MemberController
-from raftq_k8s.kube.object_watch import ObjectWatch, WatchedKind
-from raftq_k8s.kube.pod_readiness import PodReadiness, WatchedPod
-from raftq_k8s.kube.pod_tokens import PodTokens
-from raftq_k8s.leader_services.controller import LeaderServices
-from raftq_k8s.leases.controller import ReleasedLeases
+from raftq_k8s.kube.events import EventQueue
+from raftq_k8s.kube.namespace_watch import ObjectWatch, WatchedKind
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import MemberStatus
-from raftq_k8s.node.succession import Candidate, best_successor, successor_candidates
+from raftq_k8s.node.transfer_target import Candidate, best_successor, successor_candidates
 from raftq_k8s.programs.application_controller import SidecarController
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.state.commands import ElectionStarting

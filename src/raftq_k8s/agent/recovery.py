@@ -18,7 +18,7 @@ from typing import Any
 from raftq_k8s.agent.process import RecentLog, RestartWork
 from raftq_k8s.agent.startup_tasks import allow_any_join, restrict_join, write_recovery_record
 from raftq_k8s.api.agent import Diagnostics, OperationRefused
-from raftq_k8s.kube.bootstrap_record import RecoveryRecord
+from raftq_k8s.controllers.bootstrap.record import RecoveryRecord
 from raftq_k8s.node import offline_recovery
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import NodeStatus

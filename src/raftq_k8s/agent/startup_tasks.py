@@ -35,7 +35,7 @@ from raftq_k8s.api.member_client import (
     UnexpectedStatus,
     describe_failure,
 )
-from raftq_k8s.kube.bootstrap_record import RecoveryRecord
+from raftq_k8s.controllers.bootstrap.record import RecoveryRecord
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import leads_for_sure
 from raftq_k8s.raft.types import ClusterId, Incarnation, Milliseconds

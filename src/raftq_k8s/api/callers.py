@@ -12,7 +12,7 @@ from aiohttp import hdrs, web
 
 from raftq_k8s.api.auth import Access, Authorizer
 from raftq_k8s.api.problems import Problem
-from raftq_k8s.kube.pod_tokens import InvalidPodToken, PodIdentity, PodTokens
+from raftq_k8s.controllers.tokens.pod_tokens import InvalidPodToken, PodIdentity, PodTokens
 
 SERVICE_ACCOUNT_HEADER: Final = "Raftq-Service-Account-Token"
 """A second header for the service account token with which a client lists elections.

@@ -27,9 +27,9 @@ from raftq_k8s.api.connections import Connection
 from raftq_k8s.api.http import JsonReader, Route, find_namespace, json_response, path_parameter, redirect_to_leader
 from raftq_k8s.api.problems import RETRY_AFTER, Problem, from_error, too_many_connections
 from raftq_k8s.api.request_limits import RequestLimits
-from raftq_k8s.kube.pod_tokens import PodTokens
+from raftq_k8s.controllers.tokens.pod_tokens import PodTokens
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.programs.desk import Candidate, Refused, namespace_of
+from raftq_k8s.programs.coordinator import Candidate, Refused, namespace_of
 from raftq_k8s.programs.election_calls import Call, JoinCall, RenewCall, Reply, StopCall
 from raftq_k8s.programs.election_controller import Elections, NotServing
 from raftq_k8s.programs.election_relay import ElectionRelay, Peers
@@ -38,7 +38,7 @@ from raftq_k8s.programs.lease import LONGEST_LEASE
 from raftq_k8s.programs.limits import LimitReached
 from raftq_k8s.programs.program_record import COMMIT_ERRORS
 from raftq_k8s.raft.types import MemberId, Milliseconds
-from raftq_k8s.run.wrapper import ELECTION_NAME, KEEPS_MS
+from raftq_k8s.run.election_client import ELECTION_NAME, KEEPS_MS
 
 SHORTEST_LEASE: Final = 5000
 CLUSTER_HEADER: Final = "Raftq-Cluster"

@@ -26,13 +26,13 @@ from prometheus_client.registry import Collector
 
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.cluster import ClusterApi
-from raftq_k8s.api.earlier_names import FRAME_KINDS, renamed
 from raftq_k8s.api.http import Route
+from raftq_k8s.api.legacy_names import FRAME_KINDS, renamed
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.control_loop import loop_time
-from raftq_k8s.kube.label_controller import LabelController
-from raftq_k8s.leader_services.controller import LeaderServices
+from raftq_k8s.controllers.label.controller import LabelController
+from raftq_k8s.controllers.services.controller import LeaderServices
 from raftq_k8s.node import histograms
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus, RaftRole

@@ -29,8 +29,8 @@ from raftq_k8s.api.services import MoveRequest
 from raftq_k8s.api.tls import TLS_PATH, TlsReport
 from raftq_k8s.api.uploads import FinishRequest
 from raftq_k8s.api.workloads import Workloads
-from raftq_k8s.leader_services.status import ServiceList
-from raftq_k8s.leases.status import LeaseList
+from raftq_k8s.controllers.leases.status import LeaseList
+from raftq_k8s.controllers.services.status import ServiceList
 from raftq_k8s.node.status import Failover, NodeStatus
 from raftq_k8s.programs.election_status import ElectionList
 from raftq_k8s.programs.hooks import ApplicationReport, ApplicationState

@@ -7,14 +7,14 @@ from typing import NamedTuple, Protocol
 from raftq_k8s.api.peer_health import PeerHealth
 from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.api.tls import HttpTls
+from raftq_k8s.controllers.direct_route import DirectRouteController
+from raftq_k8s.controllers.label.controller import LabelController
+from raftq_k8s.controllers.leases.controller import ReleasedLeases
+from raftq_k8s.controllers.pod_readiness import PodReadiness
+from raftq_k8s.controllers.services.controller import LeaderServices
+from raftq_k8s.controllers.tokens.pod_tokens import PodTokens
 from raftq_k8s.discovery.poller import DiscoveryPoller
 from raftq_k8s.kube.client import KubeClient
-from raftq_k8s.kube.direct_route import DirectRouteController
-from raftq_k8s.kube.label_controller import LabelController
-from raftq_k8s.kube.pod_readiness import PodReadiness
-from raftq_k8s.kube.pod_tokens import PodTokens
-from raftq_k8s.leader_services.controller import LeaderServices
-from raftq_k8s.leases.controller import ReleasedLeases
 from raftq_k8s.node.handover import StayReason
 from raftq_k8s.node.histograms import Histogram
 from raftq_k8s.node.status import Failover, NodeStatus, RaftRole

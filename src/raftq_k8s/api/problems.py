@@ -10,7 +10,7 @@ from collections.abc import Mapping
 import msgspec
 from aiohttp import web
 
-from raftq_k8s.api.earlier_names import PROBLEM_KINDS
+from raftq_k8s.api.legacy_names import PROBLEM_KINDS
 from raftq_k8s.node import errors
 from raftq_k8s.state import commands
 

@@ -13,8 +13,8 @@ from aiohttp import web
 from raftq_k8s.api.auth import Access
 from raftq_k8s.api.http import Route, json_response
 from raftq_k8s.api.member_client import REQUEST_ERRORS, Credentials, MemberClient, MemberTls, describe_failure
-from raftq_k8s.leader_services.controller import LeaderServices
-from raftq_k8s.leader_services.status import ServiceList, ServiceStatus
+from raftq_k8s.controllers.services.controller import LeaderServices
+from raftq_k8s.controllers.services.status import ServiceList, ServiceStatus
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.programs.election_controller import Elections
 from raftq_k8s.programs.election_status import ElectionList, ElectionStatus

@@ -12,7 +12,7 @@ from typing import Annotated, Any, cast
 
 import typer
 
-from raftq_k8s.cli.output import Exit, Panel, allow_any_encoding, fail
+from raftq_k8s.cli.common.output import Exit, Panel, allow_any_encoding, fail
 from raftq_k8s.release import release
 
 _UsageError = cast("type[typer.BadParameter]", typer.BadParameter.__bases__[0])
@@ -36,7 +36,7 @@ _COMMANDS = {
     "doctor.command": ["doctor"],
     "report": ["report"],
     "proxy": ["proxy"],
-    "demo": ["demo"],
+    "demo.command": ["demo"],
     "bench": ["bench"],
     "storage": ["snapshot", "storage"],
     "certs": ["certs"],
@@ -238,8 +238,8 @@ def _global_options(
 
 
 def _use_cluster(context: typer.Context, release: str | None) -> None:
-    from raftq_k8s.cli import client_options
-    from raftq_k8s.cli.kubeconfig import ClusterOptions, KubernetesError
+    from raftq_k8s.cli.common import client_options
+    from raftq_k8s.kube.remote.kubeconfig import ClusterOptions, KubernetesError
 
     context.call_on_close(client_options.leave_cluster)
     try:

@@ -25,8 +25,8 @@ from rich.console import Group
 from rich.table import Table
 from rich.text import Text
 
-from raftq_k8s.cli.client_options import AsJson, CaFile, TokenFile, find_access, find_token
-from raftq_k8s.cli.output import Exit, Panel, fail, print_result
+from raftq_k8s.cli.common.client_options import AsJson, CaFile, TokenFile, find_access, find_token
+from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
 from raftq_k8s.cli.repository_tools import run_tool
 from raftq_k8s.client import TokenUnreadable
 from raftq_k8s.client.http import BearerToken

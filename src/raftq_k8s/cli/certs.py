@@ -22,8 +22,8 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from raftq_k8s.cli.client_options import AsJson
-from raftq_k8s.cli.output import Exit, Panel, fail, print_result
+from raftq_k8s.cli.common.client_options import AsJson
+from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
 from raftq_k8s.text_input import trim
 
 SHARED = "all-pods"

@@ -7,8 +7,8 @@ from typing import Annotated, TypeAlias
 import typer
 from rich.table import Table
 
-from raftq_k8s.cli.client_options import client_command
-from raftq_k8s.cli.output import Exit, Panel, confirm, fail, format_milliseconds, format_seconds, print_result
+from raftq_k8s.cli.common.client_options import client_command
+from raftq_k8s.cli.common.output import Exit, Panel, confirm, fail, format_milliseconds, format_seconds, print_result
 from raftq_k8s.client import AgentStatus, Client, ClientError, MemberInfo
 
 _CHANGE_TIMEOUT_S = 15.0

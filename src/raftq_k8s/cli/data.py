@@ -11,8 +11,8 @@ from typing import Annotated, Any, TypeAlias
 import msgspec
 import typer
 
-from raftq_k8s.cli.client_options import client_command
-from raftq_k8s.cli.output import Exit, Panel, fail, print_result
+from raftq_k8s.cli.common.client_options import client_command
+from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
 from raftq_k8s.client import Change, Client, Consistency, ExpectedRevision, Presence, Value
 from raftq_k8s.client.http import key_path
 from raftq_k8s.text_input import to_utf8

@@ -10,9 +10,9 @@ from rich.console import Group, RenderableType
 from rich.padding import Padding
 from rich.text import Text
 
-from raftq_k8s.cli.client_options import client_command, read_elections, refuse_group_options
-from raftq_k8s.cli.live_view import LiveView
-from raftq_k8s.cli.output import (
+from raftq_k8s.cli.common.client_options import client_command, read_elections, refuse_group_options
+from raftq_k8s.cli.common.live_view import LiveView
+from raftq_k8s.cli.common.output import (
     Exit,
     FittedTable,
     Panel,

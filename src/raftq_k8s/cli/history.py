@@ -14,9 +14,9 @@ import msgspec
 import typer
 from rich.table import Table
 
-from raftq_k8s.cli.client_options import client_command
-from raftq_k8s.cli.fetch_cluster import fetch_cluster
-from raftq_k8s.cli.output import Exit, Panel, fail, format_milliseconds, format_seconds, print_result, show
+from raftq_k8s.cli.common.client_options import client_command
+from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
+from raftq_k8s.cli.common.output import Exit, Panel, fail, format_milliseconds, format_seconds, print_result, show
 from raftq_k8s.client import Client, ClientError, Failover
 from raftq_k8s.node.status import TransferCause
 

@@ -9,11 +9,11 @@ from rich.console import Group, RenderableType
 from rich.padding import Padding
 from rich.text import Text
 
-from raftq_k8s.cli.client_options import client_command, switched_on_or
-from raftq_k8s.cli.live_view import LiveView
-from raftq_k8s.cli.output import Exit, FittedTable, Panel, format_age, print_result, problem_paragraphs
+from raftq_k8s.cli.common.client_options import client_command, switched_on_or
+from raftq_k8s.cli.common.live_view import LiveView
+from raftq_k8s.cli.common.output import Exit, FittedTable, Panel, format_age, print_result, problem_paragraphs
 from raftq_k8s.client import Client
-from raftq_k8s.leases.status import LeaseList, LeaseStatus
+from raftq_k8s.controllers.leases.status import LeaseList, LeaseStatus
 
 commands = typer.Typer()
 

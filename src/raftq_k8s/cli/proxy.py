@@ -19,8 +19,8 @@ import msgspec
 import typer
 
 from raftq_k8s import nonblocking_output
-from raftq_k8s.cli.client_options import AsJson, CaFile, Servers, TokenFile, make_client, reachable_address
-from raftq_k8s.cli.output import Exit, Panel, broken_pipe_exit_code, fail
+from raftq_k8s.cli.common.client_options import AsJson, CaFile, Servers, TokenFile, make_client, reachable_address
+from raftq_k8s.cli.common.output import Exit, Panel, broken_pipe_exit_code, fail
 from raftq_k8s.client import Client, ClientError
 from raftq_k8s.transport.dialer import HostPort
 

@@ -22,11 +22,12 @@ import typer
 
 from raftq_k8s.agent.config import ConfigError
 from raftq_k8s.agent.config_loader import load_config
-from raftq_k8s.cli import findings, history, status
-from raftq_k8s.cli.client_options import CaFile, Servers, TokenFile, chosen_cluster, find_access, make_client
+from raftq_k8s.cli import history, status
+from raftq_k8s.cli.common import findings
+from raftq_k8s.cli.common.client_options import CaFile, Servers, TokenFile, chosen_cluster, find_access, make_client
+from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
+from raftq_k8s.cli.common.output import Exit, Panel, as_text, fail, format_bytes
 from raftq_k8s.cli.doctor.command import examine
-from raftq_k8s.cli.fetch_cluster import fetch_cluster
-from raftq_k8s.cli.output import Exit, Panel, as_text, fail, format_bytes
 from raftq_k8s.client import Client, ClientError, Unreachable
 from raftq_k8s.client.errors import TokenUnreadable
 from raftq_k8s.client.http import HttpRequest, HttpResponse

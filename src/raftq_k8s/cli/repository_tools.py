@@ -11,7 +11,7 @@ from importlib import import_module
 
 import typer
 
-from raftq_k8s.cli.output import Exit, fail
+from raftq_k8s.cli.common.output import Exit, fail
 
 commands = typer.Typer()
 

@@ -10,12 +10,12 @@ from rich.console import Group, RenderableType
 from rich.padding import Padding
 from rich.text import Text
 
-from raftq_k8s.cli.client_options import AsJson, client_command, refuse_group_options, switched_on_or
-from raftq_k8s.cli.live_view import LiveView
-from raftq_k8s.cli.output import Exit, FittedTable, Panel, fail, format_age, print_result, problem_paragraphs
+from raftq_k8s.cli.common.client_options import AsJson, client_command, refuse_group_options, switched_on_or
+from raftq_k8s.cli.common.live_view import LiveView
+from raftq_k8s.cli.common.output import Exit, FittedTable, Panel, fail, format_age, print_result, problem_paragraphs
 from raftq_k8s.client import Client
-from raftq_k8s.leader_services.reason import describe
-from raftq_k8s.leader_services.status import ServiceList, ServiceStatus
+from raftq_k8s.controllers.services.reason import describe
+from raftq_k8s.controllers.services.status import ServiceList, ServiceStatus
 
 commands = typer.Typer()
 services = typer.Typer(name="services")
@@ -116,9 +116,9 @@ def create(
     The leader Service gets the same ports as the existing Service. The command
     uses your kubeconfig, and does not contact the agents.
     """
-    from raftq_k8s.cli.kubeconfig import ClusterOptions, KubernetesError
-    from raftq_k8s.cli.kubernetes_api import KubernetesApi
-    from raftq_k8s.leader_services.definition import InvalidService, leader_service_for
+    from raftq_k8s.controllers.services.definition import InvalidService, leader_service_for
+    from raftq_k8s.kube.remote.client import KubernetesApi
+    from raftq_k8s.kube.remote.kubeconfig import ClusterOptions, KubernetesError
 
     own = {name: value for name, value in (("namespace", namespace), ("context", context)) if value}
 

@@ -14,11 +14,11 @@ from rich.table import Table
 from rich.text import Text
 
 from raftq_k8s.api.cluster_view import ClusterView, MemberView
-from raftq_k8s.cli.client_options import client_command
-from raftq_k8s.cli.fetch_cluster import fetch_cluster
+from raftq_k8s.cli.common.client_options import client_command
+from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
+from raftq_k8s.cli.common.live_view import LiveView
+from raftq_k8s.cli.common.output import Exit, FittedTable, Panel, format_milliseconds, format_seconds, print_result
 from raftq_k8s.cli.history import describe_reason, format_duration
-from raftq_k8s.cli.live_view import LiveView
-from raftq_k8s.cli.output import Exit, FittedTable, Panel, format_milliseconds, format_seconds, print_result
 from raftq_k8s.client import Client
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import describe_release

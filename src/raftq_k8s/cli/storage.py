@@ -14,11 +14,11 @@ from rich.markup import escape
 
 from raftq_k8s.agent.config import ConfigError, split_member_name
 from raftq_k8s.agent.startup_tasks import write_recovery_record
-from raftq_k8s.cli.client_options import AsJson, client_command
-from raftq_k8s.cli.complete_file import complete_file
-from raftq_k8s.cli.output import Exit, Panel, fail, format_bytes, print_result
+from raftq_k8s.cli.common.atomic_file import complete_file
+from raftq_k8s.cli.common.client_options import AsJson, client_command
+from raftq_k8s.cli.common.output import Exit, Panel, fail, format_bytes, print_result
 from raftq_k8s.client import Client, SnapshotStream
-from raftq_k8s.kube.bootstrap_record import RecoveryRecord
+from raftq_k8s.controllers.bootstrap.record import RecoveryRecord
 from raftq_k8s.node import offline_recovery
 from raftq_k8s.node.offline_recovery import BackupHeader
 from raftq_k8s.raft.bootstrap import VolumeNotRecoverable

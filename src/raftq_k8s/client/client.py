@@ -17,8 +17,8 @@ from raftq_k8s.client.retries import RetryingTransport, RetrySafety, resuming_ev
 from raftq_k8s.client.sessions import WriteMethods, WriteSession, revision_of
 from raftq_k8s.client.tls import ServerTrust
 from raftq_k8s.client.uploads import upload
-from raftq_k8s.leader_services.status import ServiceList
-from raftq_k8s.leases.status import LeaseList
+from raftq_k8s.controllers.leases.status import LeaseList
+from raftq_k8s.controllers.services.status import ServiceList
 from raftq_k8s.node.status import Failover
 from raftq_k8s.programs.election_status import ElectionList
 from raftq_k8s.renamed import keep_earlier_names

@@ -13,7 +13,7 @@ The dict also has `destination` and `timeout`, which are all that the applicatio
 identifies the sending process, and `message` is the message as msgspec encodes it: a list that starts with its tag.
 Bytes are encoded as base64. A dict whose fields contradict each other is rejected.
 
-A peer may run the first 0.1.0 release, whose dicts have a different format: see `earlier_codec`.
+A peer may run the first 0.1.0 release, whose dicts have a different format: see `legacy_codec`.
 """
 
 from collections.abc import Mapping
@@ -21,7 +21,7 @@ from typing import Any, Final, TypeAlias, cast
 
 import msgspec
 
-from raftq_k8s.eventbus import earlier_codec
+from raftq_k8s.eventbus import legacy_codec
 from raftq_k8s.eventbus.bus import RaftEvent, RaftNode
 from raftq_k8s.node.errors import BadMessage
 from raftq_k8s.node.transport import ForwardRequest, PeerMessage
@@ -84,7 +84,7 @@ def encode(
         data, message = message.entries, msgspec.structs.replace(message, entries=())
     payload = _Payload(destination, timeout_ms, sender, getattr(message, "term", term), message, data)
     encoded = fields | msgspec.to_builtins(payload)
-    return event, earlier_codec.encode_earlier(encoded) if earlier else encoded
+    return event, legacy_codec.encode_earlier(encoded) if earlier else encoded
 
 
 def decode(event: RaftEvent, payload: object) -> tuple[Identity, MemberId, EventBusMessage]:
@@ -93,8 +93,8 @@ def decode(event: RaftEvent, payload: object) -> tuple[Identity, MemberId, Event
     The format of the first 0.1.0 release is accepted too. Raises `BadMessage` if the dict is malformed or inconsistent.
     """
     try:
-        if earlier_codec.is_earlier(payload):
-            payload = earlier_codec.decode_earlier(event, payload)
+        if legacy_codec.is_earlier(payload):
+            payload = legacy_codec.decode_earlier(event, payload)
         decoded = msgspec.convert(payload, _Payload)
         msgspec.msgpack.encode(decoded)  # raises for incomplete surrogate pairs, which JSON allows
         valid = _has_valid_integers(msgspec.to_builtins(decoded))

@@ -10,7 +10,7 @@ again.
 A handshake response identifies the process that it accepts or rejects. Otherwise, a late rejection that was meant for
 this node's previous process could exclude the current one from the cluster.
 
-A peer that runs the first 0.1.0 release reads only dicts of an earlier format (`earlier_codec`). Each process is
+A peer that runs the first 0.1.0 release reads only dicts of an earlier format (`legacy_codec`). Each process is
 addressed in the format that its handshake shows it can read. Until a process is accepted, hellos alternate between the
 two formats, so that it understands at least every second hello.
 """
@@ -25,7 +25,7 @@ import msgspec
 
 from raftq_k8s.eventbus.bus import RaftEvent, RaftNode
 from raftq_k8s.eventbus.codec import EventBusMessage, HandshakeRequest, HandshakeResponse, decode, encode
-from raftq_k8s.eventbus.earlier_codec import reads_only_earlier
+from raftq_k8s.eventbus.legacy_codec import reads_only_earlier
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.transport import PeerMessage, Receiver
 from raftq_k8s.raft.membership import Identity, Rejection

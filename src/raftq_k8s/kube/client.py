@@ -1,7 +1,7 @@
 """A client for the few Kubernetes API calls that an agent needs, built directly on aiohttp.
 
 Each call has a timeout and raises a subclass of `KubeError` on failure. The client retries a request if the service
-account token was rejected, and retries a read after its first timeout (see `busy_api`). All other retries are left to
+account token was rejected, and retries a read after its first timeout (see `timeouts`). All other retries are left to
 the callers. Reads are sent without `resourceVersion`, so the API answers them from its latest state, not from a cache.
 """
 
@@ -21,7 +21,7 @@ import msgspec
 
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.api_certificate import api_tls
-from raftq_k8s.kube.busy_api import (
+from raftq_k8s.kube.timeouts import (
     CONNECT_LIMIT_S,
     FIRST_LIMIT_S,
     LONGEST_LIMIT_S,

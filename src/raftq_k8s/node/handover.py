@@ -31,7 +31,7 @@ import msgspec
 
 from raftq_k8s.control_loop import backoff
 from raftq_k8s.node.status import TransferCause
-from raftq_k8s.node.succession import Candidate, best_successor
+from raftq_k8s.node.transfer_target import Candidate, best_successor
 from raftq_k8s.raft.types import MemberId
 
 FIRST_BACK_OFF_S: Final = 10.0

@@ -20,7 +20,7 @@ from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.node.errors import NoLeader, NotLeader, NotStarted, OutcomeUnknown, Overloaded, TransferFailed
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import TransferCause
-from raftq_k8s.node.succession import Candidate, best_successor, successor_candidates
+from raftq_k8s.node.transfer_target import Candidate, best_successor, successor_candidates
 from raftq_k8s.programs import application_lease as rules
 from raftq_k8s.programs import hooks
 from raftq_k8s.programs.application_lease import ApplicationLease

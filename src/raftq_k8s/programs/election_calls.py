@@ -9,7 +9,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from raftq_k8s.programs.desk import Candidate, Invitation, NotLeading, PreviousStart, Renewed
+from raftq_k8s.programs.coordinator import Candidate, Invitation, NotLeading, PreviousStart, Renewed
 from raftq_k8s.programs.election_controller import Elections, NotServing
 from raftq_k8s.raft.types import Milliseconds
 

@@ -1,7 +1,7 @@
 """Runs the singleton elections of one agent.
 
 Every member has this controller. On the Raft leader, it carries out the decisions of the election coordinator
-(`desk.py`).
+(`coordinator.py`).
 
 Each candidate keeps one request open, which is answered when the candidate has something to do, because polling by
 hundreds of pods would overload an agent. When this member loses its leadership, it answers all open requests, and the
@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from raftq_k8s.boottime import boottime
 from raftq_k8s.node.errors import NotStarted, OutcomeUnknown
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.programs.desk import (
+from raftq_k8s.programs.coordinator import (
     Candidate,
     Desk,
     Invitation,
@@ -103,7 +103,7 @@ class Elections:
         self.starts: Counter[str] = Counter()
         """Number of program starts that this member has allowed, by election."""
         self.may_watch_pods: dict[str, bool] = {}
-        """Whether the agents have the RBAC permission to watch pods, by namespace. `crashed_programs.py` fills it."""
+        """Whether the agents have the RBAC permission to watch pods, by namespace. `singletons/crashes.py` fills it."""
         self._node = node
         self._joins = RateLimit(limits.joins_per_s)
         self._desk = Desk(vote_refusal_period, limits)

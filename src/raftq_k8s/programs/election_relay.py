@@ -25,7 +25,7 @@ import msgspec
 from raftq_k8s.control_loop import loop_time
 from raftq_k8s.node.errors import NotStarted
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.programs.desk import Refused
+from raftq_k8s.programs.coordinator import Refused
 from raftq_k8s.programs.election_calls import Call, JoinCall, RenewCall, Reply, StopCall, carry_out
 from raftq_k8s.programs.election_controller import ELECTION_S, Elections, NotServing
 from raftq_k8s.programs.limits import LimitReached

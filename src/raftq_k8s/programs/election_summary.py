@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from raftq_k8s.programs.desk import Desk, Waiting, next_candidate
+from raftq_k8s.programs.coordinator import Desk, Waiting, next_candidate
 from raftq_k8s.programs.election_status import SILENT_MS, ElectionStatus
 from raftq_k8s.programs.lease import LONGEST_LEASE, RaftView
 from raftq_k8s.raft.types import Milliseconds

@@ -1,7 +1,7 @@
 """Timing rules for a program that must run in only one place at a time, and the proof that they are safe.
 
 The *program* is either the application in a member's pod (`application_lease.py`) or a singleton, which is the COMMAND
-of `raftq run --election` in any pod (`desk.py`). Its *holder* is that member in one particular location, or that
+of `raftq run --election` in any pod (`coordinator.py`). Its *holder* is that member in one particular location, or that
 wrapper. A *start* is one run of the program. The following rules apply to both kinds of program:
 
  1. *A start is recorded in the Raft log before it happens.* The entry includes the program's lease: the time within

@@ -1,6 +1,6 @@
 """Uses the kubelet's record of a terminated container to prove that a singleton has exited.
 
-`kube/container_end.py` decides whether such a record proves that no process of a container instance is still running.
+`kube/termination.py` decides whether such a record proves that no process of a container instance is still running.
 This module decides whether the program ran in that instance. The wrapper writes the digest of the start's key into the
 termination message (`run/termination_log.py`), and the Raft log identifies the start by the same digest. Keys are
 random, so no other start, instance or pod can be mistaken for this one.
@@ -10,7 +10,7 @@ other instance is running (`run/container.py`). In any doubtful case nothing is 
 there were no record.
 """
 
-from raftq_k8s.kube.container_end import Doubt, PodRecord, Running, Terminated, Unproven, recorded_end
+from raftq_k8s.kube.termination import Doubt, PodRecord, Running, Terminated, Unproven, recorded_end
 from raftq_k8s.run.termination_log import named_start
 from raftq_k8s.state.commands import ElectionStarting
 

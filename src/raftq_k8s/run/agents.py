@@ -23,9 +23,9 @@ from raftq_k8s.run.agent_address import (
 from raftq_k8s.run.agent_choice import Address, AgentChoice, Failure
 from raftq_k8s.run.agent_connection import AgentConnection
 from raftq_k8s.run.connect_timeout import ConnectTimeout
+from raftq_k8s.run.election_client import Request
 from raftq_k8s.run.http_messages import ConnectionClosed, InvalidResponse, Response
 from raftq_k8s.run.names import Names
-from raftq_k8s.run.wrapper import Request
 
 if TYPE_CHECKING:
     from raftq_k8s.run.agent_tls import AgentTls

@@ -1,7 +1,7 @@
 """The candidate process of `raftq run --election`, which tells the watchdog when to run the program.
 
-`run/wrapper.py` decides which requests and orders to send, and this process does the I/O. It sends one request at a
-time on a single connection (`run/agents.py`), and an agent may delay its response until there is news.
+`run/election_client.py` decides which requests and orders to send, and this process does the I/O. It sends one request
+at a time on a single connection (`run/agents.py`), and an agent may delay its response until there is news.
 """
 
 import contextlib
@@ -24,11 +24,11 @@ from raftq_k8s.run.agent_address import parse_address, uses_tls
 from raftq_k8s.run.agent_connection import load_tls
 from raftq_k8s.run.agents import Agents, AgentUnavailable, RequestRefused
 from raftq_k8s.run.container import container_of_watchdog, find_termination_log
+from raftq_k8s.run.election_client import Request, Wrapper
 from raftq_k8s.run.image_variables import variables_for_command
 from raftq_k8s.run.program_health import HealthCheck, HealthWatch, parse_health_check
 from raftq_k8s.run.termination_log import TerminationLog
 from raftq_k8s.run.watchdog import PACKET_BYTES
-from raftq_k8s.run.wrapper import Request, Wrapper
 
 PROJECTED_TOKEN = Path("/var/run/secrets/raftq/token")
 _NAMESPACE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")

@@ -4,7 +4,7 @@ This process becomes the watchdog (`run/watchdog.py`), which starts and stops th
 controller process, from which it takes its orders. The options determine which controller that is:
 
 - with `--election`, a candidate in a singleton's election (`run/candidate.py`);
-- with `--server` alone, a process that polls an existing agent (`run/follower.py`);
+- with `--server` alone, a process that polls an existing agent (`run/sidecar_client.py`);
 - with neither, an agent that is itself a member of the cluster.
 """
 
@@ -23,9 +23,9 @@ from raftq_k8s.nonblocking_output import print_unless_full
 from raftq_k8s.run import image_variables, watchdog
 from raftq_k8s.run.agent_address import parse_address, split_addresses, uses_tls
 from raftq_k8s.run.container import IDENTITY_VARIABLE, claim_container, hold_name
+from raftq_k8s.run.election_client import ELECTION_NAME, KEEPS_MS
 from raftq_k8s.run.program_health import FIRST_TRIES, INTERVAL_S, TRIES, parse_health_check
 from raftq_k8s.run.stop_signal import Candidacy, parse_stop_signal
-from raftq_k8s.run.wrapper import ELECTION_NAME, KEEPS_MS
 from raftq_k8s.text_input import suggest, trim
 
 _NOT_FOUND, _NOT_EXECUTABLE = 127, 126
@@ -259,7 +259,14 @@ def _follower_command(own: list[str], stop_signal: int) -> list[str]:
             "as a singleton in one of several pods, add --election NAME before --"
         )
     _lock(options.server, stop_signal)
-    return [*_INTERPRETER, "-m", "raftq_k8s.run.follower", options.server, options.token_file, trim(options.ca_file)]
+    return [
+        *_INTERPRETER,
+        "-m",
+        "raftq_k8s.run.sidecar_client",
+        options.server,
+        options.token_file,
+        trim(options.ca_file),
+    ]
 
 
 def _lock(server: str, stop_signal: int) -> None:

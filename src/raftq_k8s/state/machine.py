@@ -25,8 +25,8 @@ from raftq_k8s.renamed import keep_earlier_names
 from raftq_k8s.state import commands
 from raftq_k8s.state.commands import DeleteKey, PatchDocument, PutKey, PutKeyIf, ReplaceDocument, Transaction
 from raftq_k8s.state.document import MAX_DOCUMENT_BYTES, ChangeHistory, Document, DocumentSnapshot, UnreadableCommand
-from raftq_k8s.state.earlier_tags import with_todays_replies
 from raftq_k8s.state.elections import ElectionsSnapshot, ElectionTable
+from raftq_k8s.state.legacy_tags import with_todays_replies
 from raftq_k8s.state.sessions import (
     MAX_SESSION_BYTES,
     MAX_SESSIONS,

@@ -16,11 +16,11 @@ from aiohttp.web import WebSocketResponse
 
 from raftq_k8s.node.transport import PeerMessage
 from raftq_k8s.raft.membership import Hello, Rejection
-from raftq_k8s.state.earlier_tags import TODAYS_REJECTIONS
+from raftq_k8s.state.legacy_tags import TODAYS_REJECTIONS
 from raftq_k8s.transport import frames
 from raftq_k8s.transport.authentication import Certificate
-from raftq_k8s.transport.earlier_frames import is_from_legacy_release, shows_release, with_earlier_tags
 from raftq_k8s.transport.frames import CloseCode, Frame, InvalidFrame, SendQueue
+from raftq_k8s.transport.legacy_frames import is_from_legacy_release, shows_release, with_earlier_tags
 from raftq_k8s.transport.relay import RelayMessage
 
 WebSocket: TypeAlias = ClientWebSocketResponse | WebSocketResponse

@@ -15,7 +15,7 @@ import msgspec
 
 from raftq_k8s.node.transport import PeerMessage
 from raftq_k8s.raft.membership import Hello, Rejection
-from raftq_k8s.transport.earlier_frames import EarlierForwardResponse, with_todays_tags
+from raftq_k8s.transport.legacy_frames import EarlierForwardResponse, with_todays_tags
 from raftq_k8s.transport.relay import RelayMessage
 
 MAX_MESSAGE_BYTES = 4 << 20

@@ -9,8 +9,8 @@ from contextlib import asynccontextmanager
 from tempfile import TemporaryFile
 from typing import NamedTuple
 
-from raftq_k8s.cli import local_cluster
 from raftq_k8s.cli.certs import issue_certificate, load_or_create_authority
+from raftq_k8s.cli.demo import local_cluster
 from raftq_k8s.client.http import NoResponse, RequestNotSent
 from raftq_k8s.release import release
 from tests.support import processes

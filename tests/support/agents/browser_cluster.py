@@ -1,6 +1,6 @@
 """Where the pages of local agents are."""
 
-from raftq_k8s.cli.local_cluster import LocalAgent
+from raftq_k8s.cli.demo.local_cluster import LocalAgent
 
 
 def page_of(agent: LocalAgent) -> str:

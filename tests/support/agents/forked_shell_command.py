@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from raftq_k8s.cli import local_cluster
+from raftq_k8s.cli.demo import local_cluster
 
 _CLIENT = """
 import json, os, socket, sys

@@ -5,9 +5,9 @@ import sys
 
 from raftq_k8s.agent import pod_controllers
 from raftq_k8s.agent.config import ResolvedConfig
+from raftq_k8s.controllers.leases import lease_controller, proof
+from raftq_k8s.controllers.services import namespace_cache
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
-from raftq_k8s.leader_services import namespace_view
-from raftq_k8s.leases import lease_controller, proof
 
 _url = sys.argv[1]
 
@@ -17,7 +17,7 @@ def _create_client(resolved: ResolvedConfig) -> KubeClient:
 
 
 pod_controllers._create_client = _create_client
-namespace_view.RELIST_S = 1.0  # type: ignore[misc]  # the fake API has no watch of Services
+namespace_cache.RELIST_S = 1.0  # type: ignore[misc]  # the fake API has no watch of Services
 lease_controller.RELIST_S = 1.0  # type: ignore[misc]
 proof.SETTLED_S = 0.0  # type: ignore[misc]
 del sys.argv[:4]

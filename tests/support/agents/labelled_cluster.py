@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from raftq_k8s.cli.local_cluster import LocalCluster
+from raftq_k8s.cli.demo.local_cluster import LocalCluster
 from tests.support.agents.patient_cluster import PatientCluster
 from tests.support.kube.fake_kube_api import FakeKubeApi
 

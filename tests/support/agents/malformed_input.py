@@ -11,7 +11,7 @@ import time
 import pytest
 
 from raftq_k8s.api.readiness import OTHER_CLUSTERS_ADVICE
-from raftq_k8s.cli.demo_workload import Ledger, write_continuously
+from raftq_k8s.cli.demo.workload import Ledger, write_continuously
 from tests.support.agents.agent_process import ONE_LEADER, status_of
 from tests.support.agents.patient_cluster import PatientCluster
 

@@ -13,7 +13,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from raftq_k8s.cli.local_cluster import HOST, LocalAgent, peers_setting
+from raftq_k8s.cli.demo.local_cluster import HOST, LocalAgent, peers_setting
 
 _CHUNK_BYTES = 1 << 16
 

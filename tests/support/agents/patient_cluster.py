@@ -4,7 +4,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 
-from raftq_k8s.cli.local_cluster import WAIT_S, LocalCluster
+from raftq_k8s.cli.demo.local_cluster import WAIT_S, LocalCluster
 
 _LONGEST_PAUSE_S = 0.2
 

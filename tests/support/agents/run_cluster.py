@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 from typing import NamedTuple
 
-from raftq_k8s.cli.local_cluster import LocalAgent, LocalCluster
+from raftq_k8s.cli.demo.local_cluster import LocalAgent, LocalCluster
 from tests.support.agents.patient_cluster import PatientCluster
 
 STOP_TIMEOUT_S = 4.0

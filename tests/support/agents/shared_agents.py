@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from raftq_k8s.cli import local_cluster
+from raftq_k8s.cli.demo import local_cluster
 from tests.support.agents.forked_processes import ForkingProcess
 
 LONG_TIMEOUTS = (

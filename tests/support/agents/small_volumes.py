@@ -5,7 +5,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from raftq_k8s.cli.local_cluster import LocalAgent
+from raftq_k8s.cli.demo.local_cluster import LocalAgent
 
 _PREFIX = (sys.executable, str(Path(__file__).with_name("small_volume_agent.py")))
 

@@ -11,8 +11,8 @@ from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi, HttpLimits
 from raftq_k8s.boottime import boottime
-from raftq_k8s.kube.pod_tokens import InvalidPodToken, PodIdentity
-from raftq_k8s.programs.desk import USUAL_LEASE
+from raftq_k8s.controllers.tokens.pod_tokens import InvalidPodToken, PodIdentity
+from raftq_k8s.programs.coordinator import USUAL_LEASE
 from raftq_k8s.programs.election_controller import Elections
 from raftq_k8s.programs.limits import NamespaceLimits
 from raftq_k8s.raft.bootstrap import lowest_name_rule

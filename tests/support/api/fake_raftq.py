@@ -10,9 +10,9 @@ import msgspec
 from aiohttp import ClientResponse
 
 from raftq_k8s.api.agent import Diagnostics, OperationRefused
-from raftq_k8s.leader_services.definition import InvalidService
-from raftq_k8s.leader_services.status import ServiceList, ServiceStatus
-from raftq_k8s.leases.status import HolderEnd, LeaseList, LeaseStatus
+from raftq_k8s.controllers.leases.status import HolderEnd, LeaseList, LeaseStatus
+from raftq_k8s.controllers.services.definition import InvalidService
+from raftq_k8s.controllers.services.status import ServiceList, ServiceStatus
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.handover import PodHealth
 from raftq_k8s.node.histograms import Histogram, NodeHistograms

@@ -9,9 +9,9 @@ import asyncio
 import pickle
 from http import HTTPStatus
 
-from raftq_k8s.cli.adopt.guard import guard_of
-from raftq_k8s.cli.kubeconfig import KubernetesError
-from raftq_k8s.cli.kubernetes_api import RequestRefused
+from raftq_k8s.cli.adopt.injection import guard_of
+from raftq_k8s.kube.remote.client import RequestRefused
+from raftq_k8s.kube.remote.kubeconfig import KubernetesError
 from raftq_k8s.programs.election_status import ElectionList, ElectionStatus
 
 STEP_S = 0.5

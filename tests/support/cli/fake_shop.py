@@ -6,8 +6,8 @@ import aiohttp
 import msgspec
 from aiohttp import web
 
-from raftq_k8s.cli.kubernetes_api import RequestRefused
 from raftq_k8s.client.http import SERVICE_ACCOUNT_HEADER
+from raftq_k8s.kube.remote.client import RequestRefused
 from tests.support.cli.deployment_world import FOLDER, DeploymentWorld
 from tests.support.cli.fake_pods_api import NAMESPACE, FakePodsApi
 from tests.support.cli.listed_deployments import service

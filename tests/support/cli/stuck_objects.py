@@ -4,9 +4,9 @@ import gzip
 import json
 from base64 import b64encode
 
-from raftq_k8s.cli.stuck_release.diagnosis import diagnose
-from raftq_k8s.cli.stuck_release.objects import Claim, Event, Events, Pod, ReleaseObjects, Seen, StorageClass
-from raftq_k8s.cli.stuck_release.trouble import Place
+from raftq_k8s.cli.doctor.release.diagnosis import diagnose
+from raftq_k8s.cli.doctor.release.issue import Place
+from raftq_k8s.cli.doctor.release.objects import Claim, Event, Events, Pod, ReleaseObjects, Seen, StorageClass
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import StatefulSet
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from raftq_k8s.kube import busy_api
+from raftq_k8s.kube import timeouts
 from tests.support.kube.fake_kube_api import FakeKubeApi, Request
 
 
@@ -21,7 +21,7 @@ class Overload:
 
     def begin(self, method: str, path: str, *, status: int = 429, seconds: float = 0.3) -> None:
         """`path`: end of the path of the refused request."""
-        self._monkeypatch.setattr(busy_api, "LONGEST_RETRY_AFTER_S", seconds)
+        self._monkeypatch.setattr(timeouts, "LONGEST_RETRY_AFTER_S", seconds)
         self._api.retry_after = "7200"
 
         def refuse(request: Request) -> int | None:

@@ -2,6 +2,7 @@
 
 import msgspec
 
+from raftq_k8s.controllers.services.candidates import Candidate
 from raftq_k8s.kube.client import (
     Endpoint,
     EndpointConditions,
@@ -13,7 +14,6 @@ from raftq_k8s.kube.client import (
     ServicePort,
     ServiceSpec,
 )
-from raftq_k8s.leader_services.candidates import Candidate
 
 HTTP = EndpointPort("http", 8080)
 CONTROLLER = "endpointslice-controller.k8s.io"

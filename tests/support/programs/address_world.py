@@ -12,11 +12,11 @@ from typing import NamedTuple
 
 import msgspec
 
-from raftq_k8s.programs.desk import Candidate, Desk, Election, Invitation, Leadership, Proposal, Renewed
+from raftq_k8s.programs.coordinator import Candidate, Desk, Election, Invitation, Leadership, Proposal, Renewed
 from raftq_k8s.programs.lease import RaftView
 from raftq_k8s.raft.types import Index, Term
 from raftq_k8s.run.agent_choice import AgentChoice, Failure
-from raftq_k8s.run.wrapper import Wrapper
+from raftq_k8s.run.election_client import Wrapper
 from raftq_k8s.state.elections import ElectionsSnapshot, ElectionTable
 
 NAME = "shop/orders"

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from raftq_k8s.programs.desk import Desk
+from raftq_k8s.programs.coordinator import Desk
 from raftq_k8s.raft.types import NEVER
 
 _change, _end, _look = Desk._change, Desk.end, Desk.look

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 from typing import NamedTuple
 
 from raftq_k8s.run import agents, candidate
+from raftq_k8s.run.election_client import Wrapper
 from raftq_k8s.run.http_messages import Response
-from raftq_k8s.run.wrapper import Wrapper
 
 SERVICE = "10.96.0.1"
 PODS = ("10.0.0.1", "10.0.0.2", "10.0.0.3")

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 from urllib.request import Request, urlopen
 
-from raftq_k8s.cli import local_cluster
+from raftq_k8s.cli.demo import local_cluster
 from tests.support import processes
 from tests.support.releases.released_main import source_of
 from tests.support.waiting import eventually

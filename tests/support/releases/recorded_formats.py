@@ -18,17 +18,17 @@ import msgspec
 from msgspec.structs import replace
 
 from raftq_k8s.agent import failover_log, startup_tasks
-from raftq_k8s.kube import direct_route
-from raftq_k8s.kube.bootstrap_record import BootstrapConfigMap, RecordWrite, RecoveryRecord, record_patch
+from raftq_k8s.controllers import direct_route
+from raftq_k8s.controllers.bootstrap.record import BootstrapConfigMap, RecordWrite, RecoveryRecord, record_patch
+from raftq_k8s.controllers.label.protocol import LEADER, LabelWrite, LabelWritePurpose, LeaderAnnotations, label_patch
+from raftq_k8s.controllers.services import route
+from raftq_k8s.controllers.services.candidates import Candidate
+from raftq_k8s.controllers.services.decision import Reason
 from raftq_k8s.kube.client import EndpointPort, EndpointSlice, ObjectMeta, PodReference
-from raftq_k8s.kube.label_protocol import LEADER, LabelWrite, LabelWritePurpose, LeaderAnnotations, label_patch
 from raftq_k8s.kube.slice_writes import CreateSlice, SliceWrite, WriteSlice
-from raftq_k8s.leader_services import route
-from raftq_k8s.leader_services.candidates import Candidate
-from raftq_k8s.leader_services.decision import Reason
 from raftq_k8s.node.status import Failover, TransferCause
 from raftq_k8s.node.transport import ForwardResponse, PeerMessage, ProposalOutcome
-from raftq_k8s.programs import desk
+from raftq_k8s.programs import coordinator
 from raftq_k8s.programs import election_calls as calls
 from raftq_k8s.programs import election_relay as relay
 from raftq_k8s.programs.program_claim import Program
@@ -183,7 +183,7 @@ def elections() -> Iterator[str]:
 
 def relayed() -> Iterator[str]:
     """What members send in addition if both support `RELAY_VERSION`: the calls of candidates, and their outcomes."""
-    candidate = desk.Candidate(b"digest", "uid/main", "orders-a", 10_000, "0.3.0")
+    candidate = coordinator.Candidate(b"digest", "uid/main", "orders-a", 10_000, "0.3.0")
     payloads = {
         "join": relay.Forwarded(77, calls.JoinCall("shop/orders", candidate, 12.5, 5000.0)),
         "renew": relay.Forwarded(77, calls.RenewCall("shop/orders", 5, b"digest", "0.3.0", 1000.0)),

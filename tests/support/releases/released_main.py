@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from deploy.release.archive import unpack
-from raftq_k8s.cli.local_cluster import LocalAgent
+from raftq_k8s.cli.demo.local_cluster import LocalAgent
 from tests.support import processes
 from tests.support.agents.shared_agents import LONG_TIMEOUTS
 from tests.support.paths import REPOSITORY

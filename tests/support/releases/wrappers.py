@@ -4,7 +4,7 @@ import os
 import sys
 from pathlib import Path
 
-from raftq_k8s.cli import local_cluster
+from raftq_k8s.cli.demo import local_cluster
 from raftq_k8s.run.watchdog import die_with_parent
 from tests.support import processes
 from tests.support.agents.run_cluster import SINGLETON, Execution, Journal

@@ -10,7 +10,7 @@ from raftq_k8s.agent.leader_preference import Preference, PreferenceController, 
 from raftq_k8s.kube.client import EndpointSlice, KubeForbidden
 from raftq_k8s.node.errors import TransferFailed
 from raftq_k8s.node.status import UNSTARTED, Failover, MemberStatus
-from raftq_k8s.node.succession import MAX_SUCCESSOR_LAG
+from raftq_k8s.node.transfer_target import MAX_SUCCESSOR_LAG
 from raftq_k8s.raft.output import LeadershipState
 
 HOUR = 3600.0

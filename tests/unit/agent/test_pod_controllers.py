@@ -7,6 +7,7 @@ import pytest
 from raftq_k8s.agent import pod_controllers
 from raftq_k8s.agent.config import AgentConfig, resolve
 from raftq_k8s.agent.pod_controllers import PodControllers, choose_successor, is_routed_to
+from raftq_k8s.controllers.label.protocol import AbsentPod, LeaderAnnotations, ObservedPod
 from raftq_k8s.kube.client import (
     Endpoint,
     EndpointConditions,
@@ -17,9 +18,8 @@ from raftq_k8s.kube.client import (
     ObjectMeta,
     PodReference,
 )
-from raftq_k8s.kube.label_protocol import AbsentPod, LeaderAnnotations, ObservedPod
 from raftq_k8s.node.status import MemberStatus
-from raftq_k8s.node.succession import MAX_SUCCESSOR_LAG
+from raftq_k8s.node.transfer_target import MAX_SUCCESSOR_LAG
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.fake_leadership import FakeNode
 

@@ -14,7 +14,7 @@ from aiohttp.test_utils import TestServer
 
 from raftq_k8s.agent import startup_tasks
 from raftq_k8s.agent.startup_tasks import FencedKind, FencedVolume, HasLeader, has_leader, run_startup_tasks
-from raftq_k8s.kube.bootstrap_record import RecoveryRecord
+from raftq_k8s.controllers.bootstrap.record import RecoveryRecord
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import UNSTARTED, MemberStatus, NodeStatus
 from raftq_k8s.raft.persistence import Restored

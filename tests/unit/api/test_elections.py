@@ -13,13 +13,13 @@ from raftq_k8s.api.server import HttpApi
 from raftq_k8s.boottime import boottime
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.programs import desk
+from raftq_k8s.programs import coordinator
 from raftq_k8s.programs import election_controller as controller
-from raftq_k8s.programs.desk import USUAL_LEASE
+from raftq_k8s.programs.coordinator import USUAL_LEASE
 from raftq_k8s.programs.election_controller import Elections
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.release import VERSION
-from raftq_k8s.run.wrapper import KEEPS_MS
+from raftq_k8s.run.election_client import KEEPS_MS
 from raftq_k8s.storage.volume import MemoryVolume
 from tests.support.api.election_members import FakeTokens
 from tests.support.api.fake_raftq import fake_pods, problem
@@ -167,7 +167,7 @@ async def test_candidate_between_two_requests_is_invited(scene, monkeypatch):
 
 
 async def test_candidate_that_asks_again_does_not_count_twice(scene, monkeypatch, snapshot):
-    monkeypatch.setattr(desk, "MAX_WAITING", 1)
+    monkeypatch.setattr(coordinator, "MAX_WAITING", 1)
     monkeypatch.setattr(controller, "_ASKS_AGAIN_S", 60.0)
     await scene.start()
     for _ in range(2):

@@ -10,9 +10,9 @@ from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.callers import SERVICE_ACCOUNT_HEADER
 from raftq_k8s.api.client_connections import ClientConnections
 from raftq_k8s.api.server import HttpLimits
-from raftq_k8s.programs import desk, election_controller
+from raftq_k8s.programs import coordinator, election_controller
 from raftq_k8s.programs.limits import NamespaceLimits
-from raftq_k8s.run.wrapper import KEEPS_MS
+from raftq_k8s.run.election_client import KEEPS_MS
 from tests.support.api.election_members import election_members
 
 ANNA, BERT = "anna" * 8, "bert" * 8
@@ -82,7 +82,7 @@ async def test_full_namespace_leaves_room_for_the_others(snapshot):
 async def test_expired_singleton_makes_room_in_its_namespace():
     async with election_members(1, limits=NamespaceLimits(elections=1)) as cluster:
         await cluster.leader.start_program(ANNA, "first", token=PREVIEW)
-        cluster.ahead += desk.USUAL_LEASE
+        cluster.ahead += coordinator.USUAL_LEASE
         await cluster.leader.start_program(BERT, "second", token=PREVIEW)
 
 
@@ -97,13 +97,13 @@ async def test_namespace_that_joins_too_often_keeps_its_running_singletons():
 
 
 async def test_refusals_share_one_sweep_of_a_full_table(monkeypatch):
-    monkeypatch.setattr(desk, "MAX_ELECTIONS", 2)
+    monkeypatch.setattr(coordinator, "MAX_ELECTIONS", 2)
     monkeypatch.setattr(election_controller, "_SWEEP_INTERVAL", 1e6)
     async with election_members(1) as cluster:
         agent, visited = cluster.leader, []
         for name in "first", "second":
             await agent.start_program(ANNA, name, stops_within_ms=KEEPS_MS)
-        monkeypatch.setattr(desk.Desk, "forget", lambda self, raft, table, name: visited.append(name))
+        monkeypatch.setattr(coordinator.Desk, "forget", lambda self, raft, table, name: visited.append(name))
         for number in range(10):
             assert (await agent.ask("join", {"key": BERT}, f"late-{number}")).status == 409
         assert sorted(visited) == ["first", "second"]
@@ -151,7 +151,7 @@ def test_handshakes_of_a_client_are_limited_although_it_closes_its_connections()
 
 
 async def test_keys_of_standbys_are_not_kept(agent, monkeypatch):
-    monkeypatch.setattr(desk, "MAX_WAITING", 2)
+    monkeypatch.setattr(coordinator, "MAX_WAITING", 2)
     await agent.start_program(ANNA)
     for number in range(10):
         await agent.ask("join", {"key": f"{number:016}"})

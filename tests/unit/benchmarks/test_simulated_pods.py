@@ -7,8 +7,8 @@ import pytest
 
 from benchmarks.simulated_pods import LEASE_MS, Identity, SimulatedWrapper, outcome
 from benchmarks.tenants import flood_elections
+from raftq_k8s.run.election_client import Request
 from raftq_k8s.run.http_messages import Response
-from raftq_k8s.run.wrapper import Request
 
 RENEWAL, RENEWED = Request("renew", {}, 0), {"lease_ms": LEASE_MS, "stop": False}
 

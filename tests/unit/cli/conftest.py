@@ -1,5 +1,4 @@
 import asyncio
-import os
 import threading
 
 import pytest
@@ -14,7 +13,7 @@ from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.storage.volume import MemoryVolume
 from tests.support.api.fake_raftq import FakeLeaderServices, fake_pods
-from tests.support.kube.closed_port import closed_port
+from tests.support.cli.fixtures import closed_address, no_system_certificates  # noqa: F401
 
 
 class NodeInThread:
@@ -54,19 +53,6 @@ class NodeInThread:
 
     def _run(self, coroutine):
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(10)
-
-
-@pytest.fixture(autouse=True)
-def no_system_certificates(monkeypatch):
-    """Skip the system's CA certificates, which no test needs and which slow down every Kubernetes connection."""
-    monkeypatch.setenv("SSL_CERT_FILE", os.devnull)
-
-
-@pytest.fixture
-def closed_address():
-    """Return `host:port` of a reserved port that refuses connections."""
-    with closed_port() as port:
-        yield f"127.0.0.1:{port}"
 
 
 @pytest.fixture(scope="session")

@@ -14,10 +14,10 @@ from msgspec.structs import replace
 from raftq_k8s.api.auth import Authorizer
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
-from raftq_k8s.cli import release_tls
 from raftq_k8s.cli.app import run
-from raftq_k8s.cli.release_tls import ReleaseTls, of_whole_release
-from raftq_k8s.cli.release_tokens import ServiceAccountTokens, find_token_keys
+from raftq_k8s.cli.remote import release_tls
+from raftq_k8s.cli.remote.release_tls import ReleaseTls, of_whole_release
+from raftq_k8s.cli.remote.release_tokens import ServiceAccountTokens, find_token_keys
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.programs.election_controller import Elections

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from rich.console import Console
 
 from raftq_k8s.cli.services import draw
-from raftq_k8s.leader_services.status import ServiceList, ServiceStatus
+from raftq_k8s.controllers.services.status import ServiceList, ServiceStatus
 
 SINCE = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() - 3 * 86_400 - 2.5 * 3_600))
 ORDERS = ServiceStatus(

@@ -10,7 +10,7 @@ from rich.console import Console
 
 from raftq_k8s.api.cluster_view import Answer, LabelReport, StatusReport, summarize
 from raftq_k8s.api.routing_health import HealthReport, RoutingProblem
-from raftq_k8s.cli.output import as_text
+from raftq_k8s.cli.common.output import as_text
 from raftq_k8s.cli.status import _essentials, draw
 from raftq_k8s.client import AgentStatus, Failover
 from raftq_k8s.node.status import MemberStatus, RaftRole, TransferCause

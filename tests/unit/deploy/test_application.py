@@ -9,9 +9,9 @@ import yaml
 
 from raftq_k8s.agent.config import AgentConfig
 from raftq_k8s.agent.config_loader import load_config
-from raftq_k8s.agent.earlier_settings import RENAMED
+from raftq_k8s.agent.legacy_settings import RENAMED
 from raftq_k8s.agent.shutdown import ENDPOINT_SETTLE_S
-from raftq_k8s.programs.factory import SidecarOptions
+from raftq_k8s.programs.options import SidecarOptions
 from tests.support.deploy.rendered_chart import CHART, Deployment, Object, Objects, Refused, copy_with_notes
 
 WEB = {"name": "web", "image": "web"}

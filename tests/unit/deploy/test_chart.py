@@ -22,10 +22,10 @@ from raftq_k8s.agent.config_loader import all_settings
 from raftq_k8s.agent.main import CLOSE_TIMEOUT_S
 from raftq_k8s.agent.shutdown import ENDPOINT_SETTLE_S, QUORUM_WAIT_S, ROUTE_WAIT_S, TRANSFER_ELECTION_TIMEOUTS
 from raftq_k8s.api.server import SHUTDOWN_GRACE_S
-from raftq_k8s.kube.auth_secret import COPIES
+from raftq_k8s.controllers.auth_secret import COPIES
+from raftq_k8s.controllers.label.controller import LabelTimings
+from raftq_k8s.controllers.members import MemberTimings
 from raftq_k8s.kube.client import SERVICE_ACCOUNT
-from raftq_k8s.kube.label_controller import LabelTimings
-from raftq_k8s.kube.member_controller import MemberTimings
 from raftq_k8s.release import VERSION
 from raftq_k8s.transport.authentication import ServiceZone, is_certificate_of
 from tests.support.deploy.fake_cluster import fake_cluster

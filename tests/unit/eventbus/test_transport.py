@@ -10,7 +10,7 @@ import pytest
 from raftq_k8s import RaftEvent, RaftNode, RaftqOptions
 from raftq_k8s.eventbus import transport
 from raftq_k8s.eventbus.codec import EventBusMessage, HandshakeRequest, HandshakeResponse, decode, encode
-from raftq_k8s.eventbus.earlier_codec import is_earlier
+from raftq_k8s.eventbus.legacy_codec import is_earlier
 from raftq_k8s.eventbus.transport import EventBusTransport
 from raftq_k8s.node.transport import PeerMessage
 from raftq_k8s.raft.membership import Hello, Identity, Member, Membership, Rejection

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftq_k8s.kube.busy_api import TimeLimits
+from raftq_k8s.controllers.label.controller import LabelTimings
 from raftq_k8s.kube.client import (
     KEEP_ALIVE_S,
     KubeClient,
@@ -23,7 +23,7 @@ from raftq_k8s.kube.client import (
     NotInCluster,
     create_api_socket,
 )
-from raftq_k8s.kube.label_controller import LabelTimings
+from raftq_k8s.kube.timeouts import TimeLimits
 from tests.support.kube.closed_port import closed_port
 from tests.support.kube.fake_kube_api import FakeKubeApi
 

@@ -8,8 +8,8 @@ import pytest
 
 from raftq_k8s.node.errors import OutcomeUnknown
 from raftq_k8s.node.status import NodeStatus
-from raftq_k8s.programs import desk, election_controller
-from raftq_k8s.programs.desk import USUAL_LEASE, Candidate, Invitation, Refused, Renewed
+from raftq_k8s.programs import coordinator, election_controller
+from raftq_k8s.programs.coordinator import USUAL_LEASE, Candidate, Invitation, Refused, Renewed
 from raftq_k8s.programs.election_controller import Elections, NotServing
 from raftq_k8s.raft.config import ELECTION_VERSION
 from raftq_k8s.raft.output import LeadershipState
@@ -154,7 +154,7 @@ async def test_invited_candidate_has_its_time(elections, node, clock):
     bert = joining(elections, "bert")
     await turn()
     assert len(node.submitted) == 1
-    clock.now += desk.INVITATION
+    clock.now += coordinator.INVITATION
     joining(elections, "carl")
     assert isinstance(await bert, Invitation)
 
@@ -211,7 +211,7 @@ async def test_short_elections_leave_nothing(elections, node):
 
 
 async def test_programs_that_were_lost_make_room_for_others(elections, node, clock, monkeypatch, snapshot):
-    for module in (desk, election_controller):
+    for module in (coordinator, election_controller):
         monkeypatch.setattr(module, "MAX_ELECTIONS", 2)
     await joining(elections, "anna", "mail")
     await joining(elections, "anna", "orders")

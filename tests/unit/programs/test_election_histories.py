@@ -12,9 +12,9 @@ empty volumes.
 
 import pytest
 
-from raftq_k8s.programs import desk as rule
-from raftq_k8s.programs.desk import Desk, Invitation, PreviousStart
-from raftq_k8s.run.wrapper import Wrapper
+from raftq_k8s.programs import coordinator as rule
+from raftq_k8s.programs.coordinator import Desk, Invitation, PreviousStart
+from raftq_k8s.run.election_client import Wrapper
 from simulator.candidates import LEASE
 from tests.support.programs.broken_desks import (
     believes_every_report,

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from raftq_k8s.programs.desk import USUAL_LEASE
+from raftq_k8s.programs.coordinator import USUAL_LEASE
 from raftq_k8s.programs.election_summary import describe
 from raftq_k8s.state.elections import ElectionTable
 from tests.support.programs.desk_member import ANNA, BERT, FOREVER, ORDERS, Member

@@ -12,8 +12,8 @@ from typing import NamedTuple
 import msgspec
 import pytest
 
-from raftq_k8s.programs import desk as rule
-from raftq_k8s.programs.desk import (
+from raftq_k8s.programs import coordinator as rule
+from raftq_k8s.programs.coordinator import (
     TOKENS_PER_TERM,
     Candidate,
     Desk,

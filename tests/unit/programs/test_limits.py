@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftq_k8s.programs.desk import Candidate, Desk
+from raftq_k8s.programs.coordinator import Candidate, Desk
 from raftq_k8s.programs.limits import BURST, LimitReached, NamespaceLimits, RateLimit
 from tests.support.programs.desk_member import ANNA, BERT, CARL, REFUSAL, Member
 

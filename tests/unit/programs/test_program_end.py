@@ -4,7 +4,7 @@ from hashlib import sha256
 
 import pytest
 
-from raftq_k8s.kube.container_end import Doubt, Unproven
+from raftq_k8s.kube.termination import Doubt, Unproven
 from raftq_k8s.programs.program_end import prove_end
 from raftq_k8s.run.termination_log import TerminationLog
 from raftq_k8s.state.commands import ElectionStarting

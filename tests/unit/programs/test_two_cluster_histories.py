@@ -9,7 +9,7 @@ from itertools import count
 
 import pytest
 
-from raftq_k8s.programs import desk as rule
+from raftq_k8s.programs import coordinator as rule
 from raftq_k8s.run.agent_choice import AgentChoice, Failure
 from simulator.candidates import LEASE, SimulatedContainer
 from tests.support.programs.consensus_model import TwoAtOnce

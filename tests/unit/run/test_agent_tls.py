@@ -11,9 +11,9 @@ import pytest
 from raftq_k8s.run import agent_tls
 from raftq_k8s.run.agent_connection import load_tls
 from raftq_k8s.run.agents import Agents, AgentUnavailable, RequestRefused
-from raftq_k8s.run.follower import AgentUnavailable as FollowerFailed
-from raftq_k8s.run.follower import ApplicationClient
-from raftq_k8s.run.wrapper import Request
+from raftq_k8s.run.election_client import Request
+from raftq_k8s.run.sidecar_client import AgentUnavailable as FollowerFailed
+from raftq_k8s.run.sidecar_client import ApplicationClient
 from tests.support import processes
 from tests.support.kube.cluster_authority import ClusterAuthority
 from tests.support.programs.fake_agent import FakeAgent
@@ -195,5 +195,5 @@ def test_follower_verifies_its_agent(serve, ca_file):
 
 
 def test_openssl_is_not_loaded_without_https():
-    code = "import sys, raftq_k8s.run.candidate, raftq_k8s.run.follower; print('_ssl' in sys.modules)"
+    code = "import sys, raftq_k8s.run.candidate, raftq_k8s.run.sidecar_client; print('_ssl' in sys.modules)"
     assert processes.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout == "False\n"

@@ -10,7 +10,7 @@ from raftq_k8s.release import VERSION
 from raftq_k8s.run import agents as agents_module
 from raftq_k8s.run import names as names_module
 from raftq_k8s.run.agents import Agents, AgentUnavailable, RequestRefused
-from raftq_k8s.run.wrapper import Request
+from raftq_k8s.run.election_client import Request
 from tests.support.programs.fake_agent import FakeAgent
 
 RENEW = Request("renew", {"token": 1}, 1000.0)

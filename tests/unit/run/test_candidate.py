@@ -10,7 +10,7 @@ import pytest
 from raftq_k8s.run import candidate
 from raftq_k8s.run.agents import AgentUnavailable, RequestRefused
 from raftq_k8s.run.candidate import RunCandidate
-from raftq_k8s.run.wrapper import KEEPS_MS, Wrapper
+from raftq_k8s.run.election_client import KEEPS_MS, Wrapper
 
 LEASE = 10_000
 PLACE = {"container": "", "pod": "orders-a", "namespace": ""}

@@ -8,8 +8,8 @@ import sys
 import pytest
 
 from raftq_k8s.run import command as run
+from raftq_k8s.run.election_client import KEEPS_MS
 from raftq_k8s.run.image_variables import VARIABLE
-from raftq_k8s.run.wrapper import KEEPS_MS
 from tests.support import processes
 
 
@@ -72,7 +72,7 @@ def test_follower_gives_the_orders_with_server(executed, tmp_path):
     server = f"http://test-{tmp_path.name}:7480"
     with pytest.raises(SystemExit):
         run.main(["--server", server, "--token-file", "/token", "--ca-file", "/ca.crt", "--", sys.executable])
-    assert executed[0]["controller"][1:] == ["-m", "raftq_k8s.run.follower", server, "/token", "/ca.crt"]
+    assert executed[0]["controller"][1:] == ["-m", "raftq_k8s.run.sidecar_client", server, "/token", "/ca.crt"]
 
 
 @pytest.mark.parametrize("mode", [["--election", "jobs"], ["--server", "http://127.0.0.1:1"], ["--name", "raftq-0"]])

@@ -4,7 +4,7 @@ from itertools import product
 
 import pytest
 
-from raftq_k8s.run.wrapper import Wrapper
+from raftq_k8s.run.election_client import Wrapper
 from tests.support.programs.simulated_agents import LEASE, PODS, SERVICE, Outage, SimulatedAgents
 
 ELECTIONS = ((400, 400), (400, 1400), (800, 1400))

@@ -80,7 +80,7 @@ drainSeconds: 3
 {{- end -}}
 
 {{/*
-Return a map from the deprecated names of the agent's settings to their current names, as in agent/earlier_settings.py.
+Return a map from the deprecated names of the agent's settings to their current names, as in agent/legacy_settings.py.
 */}}
 {{- define "raftq.renamedSettings" -}}
 application_signal: application_status_source

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple, TypeAlias
 
 from raftq_k8s.cli.adopt.patches import Manifest
-from raftq_k8s.cli.wrapper_options import is_wrapper, read_options, words_of
+from raftq_k8s.cli.common.wrapper_options import is_wrapper, read_options, words_of
 from raftq_k8s.text_input import trim
 
 CA_ANNOTATION: Final = "raftq.io/ca"

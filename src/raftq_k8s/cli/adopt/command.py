@@ -8,9 +8,9 @@ from typing import Annotated
 import typer
 
 from raftq_k8s.cli.adopt.agents_ca import ConfigMapKey
-from raftq_k8s.cli.client_options import AsJson, run_work
-from raftq_k8s.cli.output import Panel
-from raftq_k8s.cli.wrapper_options import stop_signal_name
+from raftq_k8s.cli.common.client_options import AsJson, run_work
+from raftq_k8s.cli.common.output import Panel
+from raftq_k8s.cli.common.wrapper_options import stop_signal_name
 from raftq_k8s.text_input import trim
 
 commands = typer.Typer()
@@ -111,8 +111,8 @@ def adopt(
     If the agents serve TLS, the singleton uses it. To switch an adopted Deployment
     to TLS or to a new CA, run the command again. That is an ordinary rollout.
     """
-    from raftq_k8s.cli.adopt.conversation import Choices, Conversation, converse  # slow to import
-    from raftq_k8s.cli.kubeconfig import ClusterOptions
+    from raftq_k8s.cli.adopt.workflow import Choices, Conversation, converse  # slow to import
+    from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
 
     namespace, name = _parse_deployment(deployment)
     container = trim(container or "").lower() or None

@@ -9,13 +9,13 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from raftq_k8s.cli import client_options
 from raftq_k8s.cli.adopt.agents_ca import ConfigMapKey
 from raftq_k8s.cli.adopt.decision import CannotAdopt
-from raftq_k8s.cli.adopt.guard import Agents
-from raftq_k8s.cli.adopt.surroundings import check_config_map, find_release
-from raftq_k8s.cli.kubeconfig import ClusterOptions
-from raftq_k8s.cli.kubernetes_api import KubernetesApi
+from raftq_k8s.cli.adopt.injection import Agents
+from raftq_k8s.cli.adopt.snapshot import check_config_map, find_release
+from raftq_k8s.cli.common import client_options
+from raftq_k8s.kube.remote.client import KubernetesApi
+from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
 from raftq_k8s.programs.election_status import ElectionList
 
 

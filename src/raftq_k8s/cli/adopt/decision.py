@@ -13,7 +13,8 @@ from typing import Final, NamedTuple
 import msgspec
 
 from raftq_k8s.cli.adopt.agents_ca import choose_ca
-from raftq_k8s.cli.adopt.guard import (
+from raftq_k8s.cli.adopt.field_managers import find_scaler, find_writer
+from raftq_k8s.cli.adopt.injection import (
     RECORD,
     Agents,
     Program,
@@ -27,12 +28,11 @@ from raftq_k8s.cli.adopt.guard import (
     read_record,
     remove_guard,
 )
-from raftq_k8s.cli.adopt.notes import describe_effects, describe_limitations, describe_removal, selects
 from raftq_k8s.cli.adopt.patches import Manifest, merge
+from raftq_k8s.cli.adopt.preflight import describe_effects, describe_limitations, describe_removal, selects
 from raftq_k8s.cli.adopt.update import Update, find_tls_loss, plan_update
-from raftq_k8s.cli.adopt.writers import find_scaler, find_writer
-from raftq_k8s.cli.wrapper_options import find_wrapped
-from raftq_k8s.leader_services.definition import SOURCE_LABEL
+from raftq_k8s.cli.common.wrapper_options import find_wrapped
+from raftq_k8s.controllers.services.definition import SOURCE_LABEL
 
 _LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
 _ONE_NODE: Final = "kubernetes.io/hostname"

@@ -8,11 +8,11 @@ This module performs no I/O.
 from typing import NamedTuple
 
 from raftq_k8s.cli.adopt import agents_ca
-from raftq_k8s.cli.adopt.guard import Agents, agents_of, image_of
+from raftq_k8s.cli.adopt.injection import Agents, agents_of, image_of
 from raftq_k8s.cli.adopt.patches import Manifest
-from raftq_k8s.cli.wrapper_options import Option, find_wrapped, read_options, with_options
+from raftq_k8s.cli.common.wrapper_options import Option, find_wrapped, read_options, with_options
 from raftq_k8s.run.agent_address import uses_tls
-from raftq_k8s.run.wrapper import ELECTION_NAME
+from raftq_k8s.run.election_client import ELECTION_NAME
 
 
 class Update(NamedTuple):

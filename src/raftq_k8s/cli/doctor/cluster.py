@@ -9,12 +9,12 @@ from typing import NamedTuple
 
 from raftq_k8s.api.cluster_view import ClusterView, LabelReport, MemberView
 from raftq_k8s.api.readiness import OTHER_CLUSTERS_ADVICE, describe_other_clusters
-from raftq_k8s.cli.client_options import error_message, token_advice
-from raftq_k8s.cli.fetch_cluster import fetch_cluster
-from raftq_k8s.cli.findings import Finding
-from raftq_k8s.cli.output import format_seconds
+from raftq_k8s.cli.common.client_options import error_message, token_advice
+from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
+from raftq_k8s.cli.common.findings import Finding
+from raftq_k8s.cli.common.output import format_seconds
+from raftq_k8s.cli.doctor.release.issue import NO_KUBECONFIG, Place
 from raftq_k8s.cli.status import describe_slow_disks
-from raftq_k8s.cli.stuck_release.trouble import NO_KUBECONFIG, Place
 from raftq_k8s.client import AgentStatus, Client, ClientError, Unauthorized, Unreachable
 from raftq_k8s.client.http import HttpRequest
 from raftq_k8s.client.models import decode

@@ -2,7 +2,7 @@
 
 The cluster is checked over HTTP (`cluster.py`, `routing.py`, `singletons.py` and `workloads.py`). In an agent's pod,
 the checks in `environment.py` also run, using the agent's settings from the environment variables. With a kubeconfig,
-the package `stuck_release` first looks in Kubernetes for reasons why pods are not ready.
+the package `doctor.release` first looks in Kubernetes for reasons why pods are not ready.
 """
 
 import asyncio
@@ -15,8 +15,8 @@ from msgspec.structs import replace
 
 from raftq_k8s.agent.config import AgentConfig, ResolvedConfig
 from raftq_k8s.api.cluster_view import ClusterView
-from raftq_k8s.cli.agent_access import LocalTls
-from raftq_k8s.cli.client_options import (
+from raftq_k8s.cli.common.agent_access import LocalTls
+from raftq_k8s.cli.common.client_options import (
     AsJson,
     CaFile,
     Servers,
@@ -25,6 +25,8 @@ from raftq_k8s.cli.client_options import (
     diagnose_release,
     make_client,
 )
+from raftq_k8s.cli.common.findings import Finding, Severity, draw
+from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
 from raftq_k8s.cli.doctor import endpoints
 from raftq_k8s.cli.doctor.cluster import HTTP_TIMEOUT_S, check_cluster, fetch_view
 from raftq_k8s.cli.doctor.environment import (
@@ -36,14 +38,12 @@ from raftq_k8s.cli.doctor.environment import (
     check_settings,
     check_volume,
 )
+from raftq_k8s.cli.doctor.release.issue import NO_KUBECONFIG, Place, PodFinding
 from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
 from raftq_k8s.cli.doctor.singletons import SINGLETONS, check_singletons
 from raftq_k8s.cli.doctor.workloads import LEASES, SERVICES, check_feature, check_leases, check_services
-from raftq_k8s.cli.findings import Finding, Severity, draw
-from raftq_k8s.cli.output import Exit, Panel, fail, print_result
-from raftq_k8s.cli.stuck_release.trouble import NO_KUBECONFIG, Place, PodFinding
 from raftq_k8s.client import Client
-from raftq_k8s.kube import object_names
+from raftq_k8s.controllers import object_names
 
 _CHECK_TIMEOUT_S = 15.0
 _ENDPOINTS_TIMEOUT_S = 8.0

@@ -8,16 +8,16 @@ import asyncio
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from raftq_k8s.cli.findings import Finding
-from raftq_k8s.cli.stuck_release.trouble import NO_KUBECONFIG, Place, with_commands
+from raftq_k8s.cli.common.findings import Finding
+from raftq_k8s.cli.doctor.release.issue import NO_KUBECONFIG, Place, with_commands
+from raftq_k8s.controllers.label.protocol import FOLLOWER, LEADER
+from raftq_k8s.controllers.services.definition import SOURCE_LABEL
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import EndpointSlice, KubeClient, KubeClientConfig, KubeError, NotInCluster, Service
-from raftq_k8s.kube.label_protocol import FOLLOWER, LEADER
-from raftq_k8s.leader_services.definition import SOURCE_LABEL
 from raftq_k8s.raft.types import MemberId
 
 if TYPE_CHECKING:
-    from raftq_k8s.cli.kubernetes_api import KubernetesApi
+    from raftq_k8s.kube.remote.client import KubernetesApi
 
 CHECK = "endpoints"
 _NAME = "app.kubernetes.io/name"

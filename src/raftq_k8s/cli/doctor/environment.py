@@ -15,13 +15,13 @@ from statistics import median
 
 from raftq_k8s.agent.config import ConfigError, ResolvedConfig, resolve
 from raftq_k8s.agent.config_loader import load_config
-from raftq_k8s.cli.findings import Finding
-from raftq_k8s.cli.output import format_milliseconds, format_seconds
+from raftq_k8s.cli.common.findings import Finding
+from raftq_k8s.cli.common.output import format_milliseconds, format_seconds
+from raftq_k8s.controllers import object_names
+from raftq_k8s.controllers.bootstrap.record import parse_config_map
+from raftq_k8s.controllers.direct_route import OwnRoute
 from raftq_k8s.discovery.source import DiscoveryFailed, DnsSource, local_cluster_domain
-from raftq_k8s.kube import object_names
-from raftq_k8s.kube.bootstrap_record import parse_config_map
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig, KubeError, KubeNotFound, NotInCluster
-from raftq_k8s.kube.direct_route import OwnRoute
 from raftq_k8s.reloading_file import UnusableFile
 from raftq_k8s.transport.authentication import PeerTls, ServiceZone, TlsFiles
 

@@ -15,12 +15,12 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from raftq_k8s.api.cluster_view import ClusterView
+from raftq_k8s.cli.common.findings import Finding
+from raftq_k8s.cli.common.pod_shutdown import DEFAULT_GRACE_S, find_early_proxy, pre_stop_s, time_to_stop_s
+from raftq_k8s.cli.common.wrapper_options import find_wrapped, read_options
+from raftq_k8s.cli.doctor.release.issue import Place, with_commands
 from raftq_k8s.cli.doctor.workloads import check_feature
-from raftq_k8s.cli.findings import Finding
-from raftq_k8s.cli.pod_shutdown import DEFAULT_GRACE_S, find_early_proxy, pre_stop_s, time_to_stop_s
-from raftq_k8s.cli.stuck_release.trouble import Place, with_commands
-from raftq_k8s.cli.wrapper_options import find_wrapped, read_options
-from raftq_k8s.kube.container_end import PodRecord, Unproven, check_isolation
+from raftq_k8s.kube.termination import PodRecord, Unproven, check_isolation
 from raftq_k8s.programs.election_status import ElectionList, ElectionStatus, full_name
 
 SINGLETONS: Final = "singletons"

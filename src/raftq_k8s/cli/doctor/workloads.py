@@ -8,11 +8,11 @@ from collections.abc import Awaitable, Callable, Iterator
 from http import HTTPStatus
 from typing import TypeVar
 
-from raftq_k8s.cli.findings import Finding
+from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.services import describe_problem
 from raftq_k8s.client import ClientError, RequestRejected
-from raftq_k8s.leader_services.status import ServiceList
-from raftq_k8s.leases.status import LeaseList
+from raftq_k8s.controllers.leases.status import LeaseList
+from raftq_k8s.controllers.services.status import ServiceList
 
 SERVICES = "services"
 LEASES = "leases"

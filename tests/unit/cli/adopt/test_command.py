@@ -9,12 +9,12 @@ import sys
 import pytest
 import yaml
 
-from raftq_k8s.cli.adopt import changeover, running
+from raftq_k8s.cli.adopt import recreate, verify
 from raftq_k8s.cli.adopt.agents_ca import CA_ANNOTATION
-from raftq_k8s.cli.adopt.guard import find_container, guard_of
+from raftq_k8s.cli.adopt.injection import find_container, guard_of
 from raftq_k8s.cli.adopt.patches import merge
 from raftq_k8s.cli.app import run
-from raftq_k8s.cli.kubernetes_api import RequestRefused
+from raftq_k8s.kube.remote.client import RequestRefused
 from tests.support.agents.http_tls import HttpCertificate
 from tests.support.cli.fake_pods_api import kubeconfig
 from tests.support.cli.fake_shop import FakeShop
@@ -34,9 +34,9 @@ HELM = {"annotations": {"meta.helm.sh/release-name": "jobs"}}
 @pytest.fixture
 def open_shop(node, monkeypatch, tmp_path):
     shops = []
-    for module in (changeover, running):
+    for module in (recreate, verify):
         monkeypatch.setattr(module, "POLL_S", 0.001)
-    monkeypatch.setattr(running, "_IDLE_POLLS", 10)
+    monkeypatch.setattr(verify, "_IDLE_POLLS", 10)
     for name in ("RAFTQ_SERVER", "RAFTQ_TOKEN", "RAFTQ_TOKEN_FILE"):
         monkeypatch.setenv(name, "")  # so that it is restored
     monkeypatch.setattr(sys, "argv", ["raftq"])
@@ -226,7 +226,7 @@ def test_removal_says_that_a_stopped_program_is_stopped_again(open_shop, capsys,
 
 
 def test_pod_on_a_lost_node_is_named_before_anything_changes(shop, capsys, monkeypatch, snapshot):
-    monkeypatch.setattr(changeover, "_GRACE_S", 0.01)
+    monkeypatch.setattr(recreate, "_GRACE_S", 0.01)
     shop.world.deployment["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = 0
     (lost,) = shop.world.pods
     shop.world.end(shop.world.pods[lost], 1000)

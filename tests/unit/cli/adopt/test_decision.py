@@ -15,7 +15,7 @@ from raftq_k8s.cli.adopt.decision import (
     decide_removal,
     source_of,
 )
-from raftq_k8s.cli.adopt.guard import RECORD, Agents, read_record, with_record
+from raftq_k8s.cli.adopt.injection import RECORD, Agents, read_record, with_record
 from raftq_k8s.cli.adopt.patches import merge
 from tests.support.cli.listed_deployments import (
     LAST_APPLIED,

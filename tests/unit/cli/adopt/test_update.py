@@ -6,10 +6,10 @@ from msgspec.structs import replace
 
 from raftq_k8s.cli.adopt.agents_ca import CA_ANNOTATION, ConfigMapKey
 from raftq_k8s.cli.adopt.decision import CannotAdopt, Surroundings, decide, decide_again, decide_removal, decide_update
-from raftq_k8s.cli.adopt.guard import RECORD, Agents, find_container, guard_of, with_record
+from raftq_k8s.cli.adopt.injection import RECORD, Agents, find_container, guard_of, with_record
 from raftq_k8s.cli.adopt.patches import merge
 from raftq_k8s.cli.adopt.update import plan_update
-from raftq_k8s.cli.wrapper_options import Option, read_options, with_options
+from raftq_k8s.cli.common.wrapper_options import Option, read_options, with_options
 from tests.support.cli.listed_deployments import deployment
 
 SERVICE = "http://raftq.raftq:7480"

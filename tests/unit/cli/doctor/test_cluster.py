@@ -5,8 +5,8 @@ import re
 import pytest
 
 from raftq_k8s.api.cluster_view import LabelReport
+from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.doctor.cluster import MemberReport, check_members, clock_difference_s
-from raftq_k8s.cli.findings import Severity
 from raftq_k8s.raft.types import MemberId
 from tests.support.cli.cluster_views import cluster
 

@@ -6,11 +6,11 @@ import re
 import pytest
 
 from raftq_k8s.api.routing_health import RoutingProblem
+from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.doctor import command
 from raftq_k8s.cli.doctor.command import _servers_to_ask
-from raftq_k8s.cli.findings import Finding, Severity
-from raftq_k8s.cli.stuck_release.diagnosis import Diagnosis
-from raftq_k8s.cli.stuck_release.trouble import Place
+from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis
+from raftq_k8s.cli.doctor.release.issue import Place
 from raftq_k8s.kube.client import KubeClientConfig
 from tests.support.cli.cluster_views import cluster
 from tests.support.kube.fake_kube_api import FakeKubeApi

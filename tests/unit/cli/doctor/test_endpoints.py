@@ -2,6 +2,7 @@
 
 import pytest
 
+from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.doctor.endpoints import (
     EndpointsUnreadable,
     check_endpoints,
@@ -9,7 +10,6 @@ from raftq_k8s.cli.doctor.endpoints import (
     read_selecting_services,
     selects_leader,
 )
-from raftq_k8s.cli.findings import Severity
 from raftq_k8s.kube.client import KubeClientConfig
 from tests.support.cli.cluster_views import endpoint_slice, routed
 from tests.support.cli.stuck_objects import LABELS, metadata

@@ -7,6 +7,7 @@ import socket
 
 import pytest
 
+from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.doctor.environment import (
     check_bootstrap_record,
     check_direct_route,
@@ -18,9 +19,8 @@ from raftq_k8s.cli.doctor.environment import (
     check_throttling,
     check_volume,
 )
-from raftq_k8s.cli.findings import Severity
+from raftq_k8s.controllers.direct_route import own_route
 from raftq_k8s.kube.client import ConfigMap, KubeNotFound, KubeUnreachable, ObjectMeta, PodReference
-from raftq_k8s.kube.direct_route import own_route
 
 DAY_S = 86_400
 

@@ -4,10 +4,10 @@ import pytest
 
 from raftq_k8s.api.cluster_view import LabelReport
 from raftq_k8s.api.routing_health import HealthReport, RoutingProblem, find_routing_problems
+from raftq_k8s.cli.common.findings import Severity
+from raftq_k8s.cli.doctor.release.diagnosis import diagnose
+from raftq_k8s.cli.doctor.release.issue import Place
 from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
-from raftq_k8s.cli.findings import Severity
-from raftq_k8s.cli.stuck_release.diagnosis import diagnose
-from raftq_k8s.cli.stuck_release.trouble import Place
 from raftq_k8s.node.handover import StayReason
 from tests.support.cli.cluster_views import cluster, routed
 from tests.support.cli.stuck_objects import BACK_OFF, RUNNING, SHOP, container, pod, seen, terminated
@@ -27,7 +27,7 @@ def unready_leader(others=None):
 
 
 def diagnosed(application, *numbers):
-    """Return what `stuck_release` finds in pods whose agent is ready."""
+    """Return what `doctor.release` finds in pods whose agent is ready."""
     return diagnose(
         seen([pod(each, container(RUNNING, ready=True), application) for each in numbers]), SHOP
     ).pod_findings

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from raftq_k8s.cli.common.findings import Severity
+from raftq_k8s.cli.doctor.release.issue import Place
 from raftq_k8s.cli.doctor.singletons import check_keep, check_singletons, check_wrappers
-from raftq_k8s.cli.findings import Severity
-from raftq_k8s.cli.stuck_release.trouble import Place
 from raftq_k8s.client import Client
 from raftq_k8s.programs.election_status import ElectionList, ElectionStatus
 

@@ -1,0 +1,1 @@
+"""Options, output and other helpers that several commands share."""

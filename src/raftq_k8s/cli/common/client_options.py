@@ -1,0 +1,367 @@
+"""Options shared by the commands that connect to a running cluster, and the client that they configure."""
+
+import asyncio
+import inspect
+import os
+import signal
+import sys
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AbstractAsyncContextManager, contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
+
+import typer
+
+from raftq_k8s.cli.common.agent_access import AgentAccess, LocalTls, choose_access, find_local_tls
+from raftq_k8s.cli.common.output import Exit, broken_pipe_exit_code, discard_output, fail, fail_to_print
+from raftq_k8s.client import Client, ClientError, RequestRejected, errors
+from raftq_k8s.client.http import DEFAULT_ENDPOINT
+from raftq_k8s.client.tls import ServerTrust
+from raftq_k8s.run.agent_address import SET_TOKEN, current_token
+from raftq_k8s.text_input import trim
+
+if TYPE_CHECKING:
+    from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis
+    from raftq_k8s.cli.remote.cluster import RemoteCluster
+    from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
+    from raftq_k8s.programs.election_status import ElectionList
+
+
+def _parse_path(text: str) -> Path | None:
+    """Strip the surrounding whitespace from `text`, and return it as a path. Return `None` if `text` is blank."""
+    return Path(trim(text)) if trim(text) else None
+
+
+CALL_TIMEOUT_S = 9.0
+"""Default timeout of a request to the agents, in seconds.
+
+An agent waits up to 5 s for a leader. This timeout is longer, so that the user sees the agent's error message.
+"""
+
+_TOKEN_FILE_VARIABLES = ["RAFTQ_ADMIN_TOKEN_FILE", "RAFTQ_TOKEN_FILE"]
+"""The variables that name the token file, in order of precedence. In an agent's pod, they are the agent's settings."""
+
+Servers: TypeAlias = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--server",
+        metavar="URL",
+        envvar="RAFTQ_SERVER",
+        show_default=DEFAULT_ENDPOINT,
+        help="URL of an agent or of the agents' Service (repeatable).",
+    ),
+]
+TokenFile: TypeAlias = Annotated[
+    Path | None,
+    typer.Option(
+        "--token-file",
+        metavar="FILE",
+        envvar=_TOKEN_FILE_VARIABLES,
+        parser=_parse_path,
+        help="File that contains the API token or the admin token.",
+    ),
+]
+CaFile: TypeAlias = Annotated[
+    Path | None,
+    typer.Option(
+        "--ca-file",
+        metavar="FILE",
+        envvar="RAFTQ_CA_FILE",
+        parser=_parse_path,
+        help="File with the CA certificate that verifies https servers (default: the system's CAs).",
+    ),
+]
+AsJson: TypeAlias = Annotated[bool, typer.Option("--json", help="Print the output as JSON.")]
+
+
+class ServiceAccountRefused(errors.Unauthorized):
+    """The user has no API token, and a service account token could not be created or was rejected."""
+
+
+_remote: "RemoteCluster | None" = None
+"""The connection to the agents through the kubeconfig, or `None` if commands connect to `--server` directly."""
+
+
+def use_cluster(options: "ClusterOptions", release: str | None, *, needs_pods: bool = True) -> None:
+    """Make the commands in this process reach the agents through the Kubernetes API, using the kubeconfig.
+
+    Raises `KubernetesError`. If `needs_pods` is true, a namespace without agent pods is an error.
+    """
+    global _remote
+    from raftq_k8s.cli.remote.cluster import RemoteCluster  # imported late because it loads slowly
+
+    _remote = RemoteCluster(options, release, needs_pods=needs_pods)
+    os.environ["RAFTQ_SERVER"] = " ".join(_remote.servers)
+    # The CA and the token in the environment may belong to another cluster.
+    if _remote.has_ca:
+        os.environ.pop("RAFTQ_CA_FILE", None)
+    if token := _remote.find_token():
+        os.environ["RAFTQ_TOKEN"] = token
+        for variable in _TOKEN_FILE_VARIABLES:
+            os.environ.pop(variable, None)
+
+
+def leave_cluster() -> None:
+    global _remote
+    if _remote is not None:
+        _remote.disconnect()
+        _remote = None
+
+
+def chosen_cluster() -> "RemoteCluster | None":
+    """Return the connection to the agents through the kubeconfig, or `None` if the kubeconfig is not in use."""
+    return _remote
+
+
+async def diagnose_release() -> "Diagnosis | None":
+    """Use the Kubernetes API to find out why agent pods are not ready. Return `None` if no kubeconfig is in use."""
+    return None if _remote is None else await asyncio.to_thread(_remote.diagnose)
+
+
+def reachable_address(host: str, port: int) -> tuple[str, int]:
+    """Return the address at which this machine can reach a member's port.
+
+    With a kubeconfig, this is a forwarded loopback port, and `OSError` is raised if `host` is not an agent pod.
+    Otherwise `host` and `port` are returned unchanged.
+    """
+    return (host, port) if _remote is None else _remote.local_address(host, port)
+
+
+def find_token(token_file: Path | None) -> Path | str | None:
+    """Return the source of the API token: the path `token_file` if it is set, or else the token in RAFTQ_TOKEN.
+
+    Return `None` if neither is set.
+    """
+    return token_file or current_token(os.environ.get("RAFTQ_TOKEN", "")) or None
+
+
+def find_access(servers: list[str] | None, ca_file: Path | None, local: LocalTls | None = None) -> AgentAccess:
+    """Return how to reach and verify `servers`. Raises `typer.BadParameter` for an invalid address or CA.
+
+    `local` has the TLS settings of the agent on this machine. By default, they come from the environment.
+    """
+    try:
+        if _remote is None:
+            access = choose_access(servers or (), ca_file, local or find_local_tls(os.environ))
+        else:
+            access = _remote.access(servers or (), ca_file)
+    except ValueError as error:
+        raise typer.BadParameter(str(error), param_hint="'--server'") from error
+    try:
+        ServerTrust(ca_file=access.ca_file, ca_pem=access.ca_pem)
+    except ValueError as error:
+        raise typer.BadParameter(str(error), param_hint="'--ca-file'") from error
+    return access
+
+
+def make_client(
+    servers: list[str] | None,
+    token_file: Path | None,
+    timeout_s: float = CALL_TIMEOUT_S,
+    *,
+    ca_file: Path | None = None,
+    local: LocalTls | None = None,
+) -> Client:
+    """Create a client for `servers`. If `servers` is empty, use the agent on this machine.
+
+    Raises `typer.BadParameter` for an invalid address, CA or API token.
+    """
+    access = find_access(servers, ca_file, local)
+    try:
+        return Client(
+            access.servers,
+            token=find_token(token_file),
+            timeout_s=timeout_s,
+            resolver=_remote,
+            ca_file=access.ca_file,
+            ca_pem=access.ca_pem,
+            server_name=access.server_name,
+        )
+    except ValueError as error:
+        raise typer.BadParameter(str(error), param_hint="'--server'") from error
+
+
+async def read_elections(
+    client: Client, namespace: str | None, on_restricted: Callable[[str], object] = lambda _: None
+) -> "ElectionList":
+    """Return all elections, or only those of `namespace` if the user has no token for more. Raises `ClientError`.
+
+    The second case requires a kubeconfig, and calls `on_restricted` with the namespace. If `namespace` is `None`, that
+    of the kubeconfig context is used.
+    """
+    try:
+        return await client.elections()
+    except errors.Unauthorized as error:
+        if _remote is None:
+            raise
+        refusal = error
+    from raftq_k8s.kube.remote.kubeconfig import KubernetesError
+
+    is_given = namespace is not None
+    try:
+        namespace = namespace or _remote.context_namespace()
+        token = await _remote.service_account_token(namespace)
+    except KubernetesError as error:
+        message = (
+            "the agents require a token to list singletons, and no service account token could be created in the "
+            f"namespace {namespace} ({error}); your Kubernetes account needs permission to create "
+            "serviceaccounts/token there, which the role edit includes"
+        )
+        if not is_given:
+            message += "; to select another namespace, use --in NAMESPACE"
+        raise ServiceAccountRefused(message, refusal.problem) from error
+    try:
+        found = await client.elections(service_account_token=token)
+    except errors.Unauthorized as error:
+        if error.problem.kind == "token-missing":  # agents of version 0.2.0 ignore a service account token
+            raise
+        message = f"the agents rejected the token of the service account {namespace}/default: {error}"
+        raise ServiceAccountRefused(message, error.problem) from error
+    on_restricted(namespace)
+    return found
+
+
+def token_advice() -> str:
+    """Return what the user can do if the agents reject a request because of its token."""
+    return SET_TOKEN if _remote is None else _remote.token_advice()
+
+
+def error_message(error: ClientError) -> str:
+    """Return the message of an error, with the URL at which the agent was really reached."""
+    return str(error) if _remote is None else _remote.with_agent_urls(str(error))
+
+
+def client_command(
+    *, timeout_s: float = CALL_TIMEOUT_S, first_server: bool = False
+) -> Callable[[Callable[..., Awaitable[int | None]]], Callable[..., None]]:
+    """Return a decorator that turns a coroutine into a CLI command. It adds the connection options and --json.
+
+    The coroutine is called with the client, the value of --json, and the command's own options. It returns the exit
+    code. `timeout_s` applies to each client call. If `first_server` is true, only the first --server is used.
+    """
+
+    def decorate(work: Callable[..., Awaitable[int | None]]) -> Callable[..., None]:
+        def command(
+            server: Servers = None,
+            token_file: TokenFile = None,
+            ca_file: CaFile = None,
+            json: AsJson = False,
+            **own: Any,
+        ) -> None:
+            if first_server and _remote is not None and server == _remote.servers and len(server) > 1:
+                raise typer.BadParameter(
+                    "this command acts on a single agent, so specify its pod, for example --server raftq-0",
+                    param_hint="'--server'",
+                )
+            client = make_client((server or [])[:1] if first_server else server, token_file, timeout_s, ca_file=ca_file)
+            if code := run_work(client, lambda: work(client, json, **own)):
+                raise typer.Exit(code)
+
+        _, _, *own = inspect.signature(work).parameters.values()
+        *common, _ = inspect.signature(command).parameters.values()
+        command.__signature__ = inspect.Signature([*own, *common])  # type: ignore[attr-defined]  # typer reads it
+        command.__name__, command.__doc__ = work.__name__, work.__doc__
+        return command
+
+    return decorate
+
+
+@contextmanager
+def switched_on_or(advice: str) -> Iterator[None]:
+    """Replace the message of an agent's "no such resource" error with `advice`.
+
+    Agents return this error for a disabled feature, so `advice` should explain how to enable the feature.
+    """
+    try:
+        yield
+    except RequestRejected as error:
+        if error.problem.kind != "no-such-resource":
+            raise
+        raise RequestRejected(advice, error.problem) from error
+
+
+def run_work(resource: AbstractAsyncContextManager[Any], work: Callable[[], Awaitable[int | None]]) -> int:
+    """Run `work` inside the context manager `resource` (usually a client), and return the exit code.
+
+    Client errors and output errors are printed instead of raised.
+    """
+    try:
+        return asyncio.run(_run_until_signal(resource, work)) or 0
+    except ClientError as error:
+        return _fail_with(error)
+    except (UnicodeEncodeError, UnicodeDecodeError) as error:
+        return fail(f"{error.object!r} is not valid Unicode", Exit.USAGE)
+    except (KeyboardInterrupt, asyncio.CancelledError):
+        discard_output()  # flushing could block if nothing reads the pipe
+        return Exit.INTERRUPTED
+    except BrokenPipeError:
+        return broken_pipe_exit_code()
+    except OSError as error:
+        return fail_to_print(error)
+
+
+async def _run_until_signal(
+    resource: AbstractAsyncContextManager[Any], work: Callable[[], Awaitable[int | None]]
+) -> int | None:
+    this, loop = asyncio.current_task(), asyncio.get_running_loop()
+    assert this is not None
+
+    def interrupt(*_: object) -> None:
+        if asyncio.current_task(loop) is not None:  # the task may be blocked writing to standard output
+            raise KeyboardInterrupt
+        this.cancel()
+        loop.call_soon_threadsafe(lambda: None)  # wake up the event loop
+
+    handlers = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT)}
+    previous = {number: handler for number, handler in handlers.items() if handler != signal.SIG_IGN}
+    for number in previous:  # excludes ignored signals, such as SIGINT in a shell script's background job
+        signal.signal(number, interrupt)
+    try:
+        async with resource:
+            code = await work()
+            sys.stdout.flush()
+            return code
+    finally:
+        for number, handler in previous.items():
+            signal.signal(number, handler)
+
+
+def _fail_with(error: ClientError) -> int:
+    """Print a client error, and return the matching exit code. For common errors, add advice on how to fix them."""
+    message = error_message(error)
+    match error:
+        case errors.Unreachable(response_timed_out=True):
+            return fail(
+                f"{message}; the cluster may have no leader, so run raftq doctor with the same connection options",
+                Exit.UNAVAILABLE,
+            )
+        case errors.Unreachable(tls_failed=True):
+            return fail(message, Exit.UNAVAILABLE)
+        case errors.Unreachable():
+            advice = " (set the address with --server URL or RAFTQ_SERVER, or on Kubernetes use raftq --namespace NAME)"
+            return fail(f"{message}{advice if _remote is None else ''}", Exit.UNAVAILABLE)
+        case errors.Unavailable():
+            return fail(f"{message}; try again", Exit.UNAVAILABLE)
+        case errors.RequestOutcomeUnknown():
+            return fail(
+                f"{message}; the request may have been applied, so check before you retry", Exit.OUTCOME_UNKNOWN
+            )
+        case errors.TokenUnreadable():
+            return fail(message, Exit.USAGE)
+        case ServiceAccountRefused():
+            return fail(message, Exit.FAILURE)
+        case errors.Unauthorized() if error.problem.kind != "forbidden":  # no other token would help
+            return fail(f"{message} ({token_advice()})", Exit.FAILURE)
+        case _:
+            return fail(message, Exit.FAILURE)
+
+
+def refuse_group_options(context: typer.Context) -> None:
+    """Raise `BadParameter` if an option such as `--server` precedes the subcommand. Options must follow it."""
+    for parameter in context.command.params:
+        source = context.get_parameter_source(parameter.name or "")
+        if source is not None and source.name == "COMMANDLINE":
+            raise typer.BadParameter(
+                f"put this option after the subcommand {context.invoked_subcommand}",
+                param_hint=f"'{parameter.opts[0]}'",
+            )

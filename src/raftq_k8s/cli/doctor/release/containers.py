@@ -1,0 +1,191 @@
+"""Diagnoses containers that do not start, crash, or do not become ready.
+
+For a container that has never started, the diagnosis uses the kubelet's status and Events. For any other container, it
+also uses the log, where an agent usually explains why it has exited or is waiting.
+"""
+
+import re
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from raftq_k8s import log_markers
+from raftq_k8s.cli.common.findings import Severity
+from raftq_k8s.cli.doctor.release.issue import WAITS, Trouble, quote
+from raftq_k8s.cli.doctor.release.objects import AGENT, ContainerStatus, Event, Terminated, Waiting
+
+_EXIT_UNUSABLE = 2
+"""Exit code of an agent that cannot start because a setting, a port or its volume is unusable.
+
+See `agent/main.py`.
+"""
+
+_STARTING = {"", "ContainerCreating", "PodInitializing"}
+_MISSING = (
+    "if a Secret, ConfigMap or key is missing, create it, or correct its name in your Helm values; to restore an "
+    "object of the chart, upgrade the Helm release; for other errors, see: kubectl describe pod POD"
+)
+_OBSTACLES = {
+    "FailedMount": _MISSING,
+    "FailedAttachVolume": (
+        "if the volume is still attached to another node (a Multi-Attach error), wait until the volume is detached; "
+        "for other errors, read the logs of the storage driver"
+    ),
+    "FailedCreatePodSandBox": "the cause is usually the node or its network, so contact your cluster administrator",
+}
+"""Advice for a container that cannot start, keyed by the reason of the pod's Event."""
+
+
+def check_container(container: ContainerStatus, events: Sequence[Event], log: str) -> Trouble:
+    """Return why a container is not ready. The caller has already ruled out problems with pulling its image.
+
+    `events` are the pod's Events, newest first. `log` contains the container's last log lines, or is empty if they
+    could not be read.
+    """
+    name, state = container.name, container.state
+    before = container.last_state.terminated
+    if state.terminated is not None:
+        return _describe_crash(name, state.terminated, read_message(log))
+    if before is not None and (state.waiting is not None or before.reason == "OOMKilled"):
+        return _describe_crash(name, before, read_message(log))
+    if state.running is not None:
+        return _describe_running(name, events, read_message(log))
+    return _describe_waiting(name, state.waiting or Waiting(), events)
+
+
+def _describe_waiting(name: str, waiting: Waiting, events: Sequence[Event]) -> Trouble:
+    """Diagnose a container that has never started."""
+    if waiting.reason == "CreateContainerConfigError":
+        return Trouble("container", f"the {name} container cannot start: {_without_names(waiting.message)}", _MISSING)
+    if waiting.reason not in _STARTING:
+        found = f"the {name} container cannot start: {_without_names(waiting.message) or waiting.reason}"
+        return Trouble("container", found, "check the container's image and command, and the node's container runtime")
+    lasting = (event for event in events if "failed to sync" not in event.message)  # transient while a pod starts
+    if obstacle := next((event for event in lasting if event.reason in _OBSTACLES), None):
+        found = f"the {name} container cannot start: {_without_names(obstacle.message)}"
+        return Trouble("container", found, _OBSTACLES[obstacle.reason])
+    doing = "is waiting for its image to be pulled" if events and events[0].reason == "Pulling" else "is being created"
+    return Trouble(
+        WAITS, f"the {name} container {doing}", "wait a moment, and run raftq doctor again", severity=Severity.WARNING
+    )
+
+
+def _without_names(message: str) -> str:
+    """Remove volume and pod names from a kubelet message, so that pods with the same problem can be grouped."""
+    return quote(re.sub(r'^MountVolume\.SetUp failed for volume "[^"]*" : | \(pod: .*\)$', "", message))
+
+
+def _describe_crash(name: str, crash: Terminated, said: "LogMessage | None") -> Trouble:
+    if crash.reason == "OOMKilled":
+        found = f"the {name} container was killed because it ran out of memory (OOMKilled)"
+        if name == AGENT:
+            return Trouble(
+                "container", found, "raise the Helm value resources.limits.memory", ("resources.limits.memory=1Gi",)
+            )
+        return Trouble("container", found, "raise resources.limits.memory for this container")
+    last = quote(said.text if said else crash.message)
+    found = f"the {name} container exited with code {crash.exit_code}{f': {last}' if last else ''}"
+    if known := _explain(found, last):
+        return known
+    if name == AGENT and crash.exit_code == _EXIT_UNUSABLE:
+        return Trouble(
+            "container",
+            found,
+            "if the error is about a setting or a port, correct your Helm values, including extraEnv and extraArgs. "
+            "If it is about the volume, see docs/storage.md",
+        )
+    return Trouble("container", found, f"read the full log: kubectl logs POD --previous --container {name}")
+
+
+def _describe_running(name: str, events: Sequence[Event], said: "LogMessage | None") -> Trouble:
+    """Diagnose a container that is running but not ready."""
+    if events and events[0].reason == "NodeNotReady":
+        return Trouble(
+            "node",
+            "the pod's node is not ready",
+            "check the node (kubectl get nodes); the pod recovers when the node does",
+        )
+    if said is None or name != AGENT:
+        advice = f"read the container's log: kubectl logs POD --container {name}"
+        return Trouble(
+            WAITS,
+            f"the {name} container is running but not ready",
+            advice,
+            unready_container="" if name == AGENT else name,
+        )
+    if said.text == log_markers.NO_PEERS:
+        advice = "wait a minute; if the problem persists, check the cluster's DNS and the Helm value clusterDomain"
+        return Trouble(WAITS, f"the {name} is running but has not found any peers through DNS", advice)
+    found = f"the {name} is running but not ready: {quote(said.text)}"
+    if known := _explain(found, said.text):
+        return known
+    if not said.is_problem:
+        return Trouble(WAITS, found, "wait a moment, and run raftq doctor again", severity=Severity.WARNING)
+    return Trouble(WAITS, found, "see docs/troubleshooting.md#no-leader-appears")
+
+
+_CAUSES = (
+    (
+        rf"{log_markers.ROLE_MISSING}|\b403\b",
+        "rights",
+        "if the Kubernetes API refused an agent's request, the agents may lack their Role. Let the chart create the "
+        "Role, or bind an equivalent Role to the agents' service account",
+        ("rbac.create=true",),
+    ),
+    (log_markers.DISCOVERY_FAILED, "DNS", "check the DNS pods in kube-system, and the Helm value clusterDomain", ()),
+    (r"exec format error", "image", "build the image for the CPU architecture of your nodes", ()),
+)
+"""Known failures that can be recognized in a container's log.
+
+Each entry has a regular expression, the check name under which `raftq doctor` reports it, advice, and Helm values that
+fix it.
+"""
+
+
+def _explain(found: str, said: str) -> Trouble | None:
+    for pattern, check, advice, values in _CAUSES:
+        if re.search(pattern, said):
+            return Trouble(check, found, advice, values)
+    return None
+
+
+class LogMessage(NamedTuple):
+    text: str
+    is_problem: bool
+    """Whether the message may indicate a problem. This is true for warnings, errors, and lines in an unknown format."""
+
+
+class _Line(msgspec.Struct, frozen=True):
+    """A log line of an agent that runs with `log.format=json`."""
+
+    message: str
+    level: str = ""
+
+
+_TEXT_LINE = re.compile(r"[\d:.]{12} (?P<level>[A-Z]+) +.*? · (?P<message>.*)")
+_INFORMATION = {"DEBUG", "INFO"}
+_REQUEST = re.compile(r": (?:GET|PATCH|POST) https?://.*")
+"""Matches the HTTP method and URL at the end of a log message. This part is removed to shorten the message."""
+
+
+def read_message(log: str) -> LogMessage | None:
+    """Return the last warning or error in a container's log. If there is none, return the last message.
+
+    Lines in an unknown format count as errors, and warnings about event loop stalls are ignored. Returns `None` if no
+    message remains.
+    """
+    messages = [message for line in log.splitlines() if line.strip() and (message := _parse(line))]
+    return next((each for each in reversed(messages) if each.is_problem), messages[-1] if messages else None)
+
+
+def _parse(line: str) -> LogMessage | None:
+    try:
+        entry = msgspec.json.decode(line, type=_Line)
+    except msgspec.MsgspecError:
+        if (text := _TEXT_LINE.match(line)) is None:
+            return LogMessage(line, is_problem=True)  # from another program, or an agent that failed to start
+        entry = _Line(text["message"], text["level"])
+    if entry.message.startswith(log_markers.LOOP_STALLED):  # a stall never keeps an agent from being ready
+        return None
+    return LogMessage(_REQUEST.sub("", entry.message), entry.level not in _INFORMATION)

@@ -1,0 +1,209 @@
+"""Explains why the pods of a Helm release are not ready. Problems that only follow from another one are omitted.
+
+For example, one stuck pod makes the other agents of a new cluster wait, so only the stuck pod is reported. Likewise, if
+a pod cannot be scheduled because its volume is missing, only the missing volume is reported.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from raftq_k8s.cli.common.findings import Finding, Severity
+from raftq_k8s.cli.doctor.release.containers import check_container
+from raftq_k8s.cli.doctor.release.helm_record import CHART, HelmRecord, check_record
+from raftq_k8s.cli.doctor.release.images import check_image
+from raftq_k8s.cli.doctor.release.issue import (
+    CHART_HINT,
+    NO_KUBECONFIG,
+    WAITS,
+    Place,
+    PodFinding,
+    Trouble,
+    with_commands,
+)
+from raftq_k8s.cli.doctor.release.objects import Pod, ReleaseObjects, Seen
+from raftq_k8s.cli.doctor.release.placement import check_claim, check_creation, check_scheduling
+
+_MAX_NAMES = 5
+
+
+class Diagnosis(NamedTuple):
+    findings: tuple[Finding, ...]
+    """The problems that were found. Empty if all pods are ready and no Helm operation has failed."""
+    has_agents: bool
+    """Whether at least one agent container is running."""
+    pod_findings: tuple[PodFinding, ...] = ()
+    """The findings that explain why pods are not ready. Each lists the affected objects, and is also in `findings`."""
+    place: Place = NO_KUBECONFIG
+    """The kubeconfig context, namespace and Helm release to use in the commands that `raftq doctor` suggests."""
+
+
+def diagnose(seen: Seen, place: Place, release: str | None = None) -> Diagnosis:
+    """Explain why the pods of the raftq Helm releases are not ready.
+
+    `seen` holds the objects that were read from Kubernetes. `release` is the value of `--release`.
+    """
+    of_pods = tuple(found for each in seen.releases if not each.is_ready for found in _check_release(each, place))
+    findings = [each.finding for each in of_pods]
+    is_running = bool(seen.releases) and not findings
+    has_cause = any(each.state is Severity.ERROR for each in findings)
+    for record in _relevant_records(seen, release, has_cause=has_cause):
+        findings.append(check_record(record, place, is_running=is_running))
+    if seen.denied:
+        found = f"your account is not allowed to {', '.join(seen.denied)} in the namespace {place.namespace}"
+        severity = Severity.WARNING if seen.releases else Severity.ERROR
+        findings.append(
+            Finding(
+                severity,
+                "rights",
+                found,
+                "the diagnosis may be incomplete; ask an administrator to grant you the ClusterRole view in this "
+                "namespace",
+            )
+        )
+    if not findings and not seen.releases:
+        findings.append(_describe_absence(seen, place, release))
+    return Diagnosis(tuple(findings), seen.has_agents, of_pods, replace(place, release=release or ""))
+
+
+def _relevant_records(seen: Seen, release: str | None, *, has_cause: bool) -> Iterator[HelmRecord]:
+    """Yield the failed or pending Helm revisions that `raftq doctor` should report.
+
+    `has_cause` is true if another finding already explains why pods are not ready. In that case only pending revisions
+    are yielded, because they would block the `helm upgrade` that fixes the cause. Otherwise only failed revisions are
+    yielded. If no StatefulSet or pod was found, both kinds are yielded.
+    """
+    installed = {each.helm_release for each in seen.releases}
+    for record in seen.helm:
+        is_ours = record.name in installed or (record.chart.metadata.name == CHART and release in (None, record.name))
+        if is_ours and (record.is_pending == has_cause or not seen.releases):
+            yield record
+
+
+def _describe_absence(seen: Seen, place: Place, release: str | None) -> Finding:
+    found = (
+        f"there is no {f'Helm release {release}' if release else 'raftq installation'} in the namespace "
+        f"{place.namespace}"
+    )
+    if seen.elsewhere:
+        advice = with_commands(
+            "raftq is installed in another namespace, so run the diagnosis there:",
+            [replace(place, namespace=each).raftq("doctor") for each in seen.elsewhere],
+        )
+    else:
+        command = place.helm(f"install {release or CHART} CHART --create-namespace --wait")
+        remedy = (
+            "choose another namespace with --namespace, or build the image (docs/install.md) and install raftq. "
+            "CHART is deploy/helm/raftq in your clone of the repository:"
+        )
+        advice = with_commands(remedy, [command])
+    return Finding(Severity.ERROR, "release", found, advice)
+
+
+def _check_release(release: ReleaseObjects, place: Place) -> Iterator[PodFinding]:
+    affected: dict[Trouble, list[str]] = {}
+    for name, trouble in _find_troubles(release):
+        affected.setdefault(trouble, []).append(name)
+    least = min(map(_rank, affected), default=())
+    for trouble, names in affected.items():
+        if _rank(trouble) == least:
+            others = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
+            found = f"{', '.join(names[:_MAX_NAMES])}{others}: {trouble.found}"
+            if trouble.replaces_claim:
+                commands = [*_replace_claims(release, place, names)]
+            else:
+                commands = [*_cure(release, place, names, trouble.values)]
+            hint = f". {CHART_HINT}, and fill in any other uppercase placeholders:" if commands else ""
+            advice = with_commands(
+                trouble.advice.replace("kubectl ", place.kubectl("")).replace("POD", names[0]) + hint, commands
+            )
+            finding = Finding(trouble.severity, trouble.check, found, advice)
+            yield PodFinding(finding, tuple(names), trouble.unready_container)
+
+
+def _rank(trouble: Trouble) -> tuple[bool, ...]:
+    """Return a sort key that puts the most important problems first.
+
+    Root causes come before problems that may only be symptoms. Within each group, errors come before warnings.
+    """
+    return trouble.check == WAITS, trouble.severity is Severity.WARNING
+
+
+def _find_troubles(release: ReleaseObjects) -> Iterator[tuple[str, Trouble]]:
+    """Yield each problem of a Helm release, together with the name of the affected object."""
+    for claim in release.claims:
+        if trouble := check_claim(claim, release.events.of(claim.metadata), release.storage_classes):
+            yield claim.metadata.name, trouble
+    for pod in release.pods:
+        if not pod.is_ready:
+            yield from ((pod.metadata.name, trouble) for trouble in _check_pod(release, pod))
+    if release.statefulset is not None:
+        for name in release.missing_pods:
+            yield name, check_creation(release.events.of(release.statefulset.metadata))
+        if not release.wanted_pods:
+            name = release.statefulset.metadata.name
+            advice = (
+                "scale the StatefulSet back to its previous size, for example: "
+                f"kubectl scale statefulset {name} --replicas=3"
+            )
+            yield name, Trouble("pods", "the StatefulSet has no pods, because it is scaled to 0", advice)
+
+
+def _check_pod(release: ReleaseObjects, pod: Pod) -> Iterator[Trouble]:
+    if pod.metadata.deletion_timestamp is not None:
+        advice = "wait for the pod to terminate; if its node is lost, see docs/failures.md#pod-and-node-failures"
+        yield Trouble(WAITS, "the pod is terminating", advice, severity=Severity.WARNING)
+    elif unscheduled := check_scheduling(pod):
+        yield unscheduled
+    elif not pod.status.container_statuses:
+        yield Trouble(
+            WAITS,
+            "the kubelet has not started the pod yet",
+            "wait a moment, or check the pod's node: kubectl get nodes",
+            severity=Severity.WARNING,
+        )
+    else:
+        events = release.events.of(pod.metadata)
+        for container in pod.unready_containers:
+            log = release.logs.get((pod.metadata.name, container.name), "")
+            yield check_image(container, events) or check_container(container, events, log)
+
+
+def _replace_claims(release: ReleaseObjects, place: Place, unbound: Sequence[str]) -> Iterator[str]:
+    """Yield the shell commands that recreate the `unbound` PVCs from a corrected volume claim template.
+
+    The PVCs are deleted last, so that the StatefulSet cannot recreate them from the old template.
+    """
+    if release.statefulset is not None:
+        yield place.kubectl(f"delete statefulset {release.statefulset.metadata.name} --cascade=orphan")
+    yield f"{place.upgrade(release.helm_release or 'RELEASE')} --values FILE"
+    yield place.kubectl(f"delete pvc {' '.join(unbound)}")
+
+
+def _cure(release: ReleaseObjects, place: Place, names: Sequence[str], values: Sequence[str]) -> Iterator[str]:
+    """Yield the shell commands that fix a stuck Helm release. They set `values`, and delete stuck pods and PVCs.
+
+    Yields nothing if `values` is empty, or if raftq was not installed as its own Helm release.
+
+    Pods without a running agent are deleted explicitly. A rolling update would hang, because it waits for the first new
+    pod, and that pod waits for the others. The update may already have deleted one pod, so the command ignores missing
+    pods. A change to `persistence.*` also requires a new StatefulSet. The old one is deleted with `--cascade=orphan`,
+    so running pods keep running.
+    """
+    if not values or release.statefulset is None or release.helm_release != release.statefulset.metadata.name:
+        return  # not installed by Helm, or installed as a subchart, whose values have different paths
+    claims = [f"pvc/{each.metadata.name}" for each in release.claims if each.metadata.name in names]
+    needs_claims = values[0].startswith("persistence.")
+    pods = [
+        f"pod/{pod.metadata.name}"
+        for pod in release.pods
+        if not pod.runs_agent and (not needs_claims or any(name.endswith(pod.metadata.name) for name in names))
+    ]
+    delete = [place.kubectl(f"delete --ignore-not-found {' '.join([*pods, *claims])}")] if pods or claims else []
+    upgrade = place.upgrade(release.helm_release, values)
+    if needs_claims:
+        yield place.kubectl(f"delete statefulset {release.statefulset.metadata.name} --cascade=orphan")
+        yield from [*delete, upgrade]
+    else:
+        yield from [upgrade, *delete]

@@ -1,0 +1,91 @@
+"""Reads the status and the error message of failed or unfinished Helm operations from Helm's Secrets.
+
+Helm stores each revision in a Secret as gzipped JSON. The data is Base64-encoded twice, once by Helm and once by
+Kubernetes (see `pkg/storage/driver` in Helm). The Secret's labels contain the name and the status of the Helm release.
+"""
+
+import gzip
+import zlib
+from base64 import b64decode
+from collections.abc import Iterable
+
+import msgspec
+
+from raftq_k8s.cli.common.findings import Finding, Severity
+from raftq_k8s.cli.doctor.release.issue import CHART_HINT, Place, quote, with_commands
+from raftq_k8s.kube import go_json
+from raftq_k8s.kube.client import ObjectMeta
+
+CHART = "raftq"
+_UNFINISHED = {"failed", "pending-install", "pending-upgrade", "pending-rollback"}
+
+
+class _Info(msgspec.Struct, frozen=True):
+    status: str = ""
+    description: str = ""
+
+
+class _ChartMetadata(msgspec.Struct, frozen=True):
+    name: str = ""
+
+
+class _Chart(msgspec.Struct, frozen=True):
+    metadata: _ChartMetadata = _ChartMetadata()
+
+
+class HelmRecord(msgspec.Struct, frozen=True):
+    """The latest revision of a Helm release. Its values and templates are not decoded, as they may contain secrets."""
+
+    name: str
+    info: _Info = _Info()
+    chart: _Chart = _Chart()
+
+    @property
+    def is_pending(self) -> bool:
+        return self.info.status.startswith("pending")
+
+
+def decode_record(data: str) -> HelmRecord:
+    """Decode the value of the key `release` in a Helm Secret. Raises `ValueError` if it has an unknown format."""
+    try:
+        return go_json.decode(gzip.decompress(b64decode(b64decode(data))), HelmRecord)
+    except (OSError, EOFError, zlib.error) as error:
+        raise ValueError(str(error)) from error
+
+
+def unfinished_secrets(secrets: Iterable[ObjectMeta]) -> list[str]:
+    """Return the names of the Helm Secrets that hold a failed or pending revision.
+
+    Only the latest revision of each Helm release is considered.
+    """
+    latest: dict[str, ObjectMeta] = {}
+    for secret in sorted(secrets, key=lambda each: int(each.labels.get("version", 0))):
+        latest[secret.labels.get("name", "")] = secret
+    return [secret.name for secret in latest.values() if secret.labels.get("status") in _UNFINISHED]
+
+
+def check_record(record: HelmRecord, place: Place, *, is_running: bool) -> Finding:
+    """Return the finding for a failed or pending Helm revision.
+
+    `is_running` means that no problem was found with the agent pods. A failed revision is then only a warning.
+    """
+    name, info = record.name, record.info
+    if record.is_pending:
+        found = f"the Helm release {name} is in the state {info.status}: a helm command is still running, or was killed"
+        undo = f"uninstall {name}" if info.status == "pending-install" else f"rollback {name}"
+        advice = (
+            "stop the running helm command with Ctrl-C before you run another one; if none is running, undo the "
+            "unfinished operation:"
+        )
+        return Finding(Severity.WARNING, "helm", found, f"{advice}\n  {place.helm(undo)}")
+    found = f"the Helm release {name} has failed: {quote(info.description)}"
+    if "endpointslices" in info.description:
+        advice = (
+            "the direct route needs EndpointSlice permissions that your account is not allowed to grant; disable "
+            f"the direct route. {CHART_HINT}:"
+        )
+        command = place.upgrade(name, ["directRoute.enabled=false"])
+    else:
+        advice, command = (f"fix that error, and run Helm again. {CHART_HINT}:", place.upgrade(name))
+    severity = Severity.WARNING if is_running else Severity.ERROR
+    return Finding(severity, "helm", found, with_commands(advice, [command]))

@@ -1,0 +1,100 @@
+"""Diagnoses images that a node cannot pull.
+
+The registry's error message is read from the container's status, or else from the pod's Events. The Events are needed
+before Kubernetes 1.32, where the status omits that message during ImagePullBackOff.
+"""
+
+import re
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from raftq_k8s.cli.doctor.release.issue import Trouble, quote
+from raftq_k8s.cli.doctor.release.objects import AGENT, ContainerStatus, Event
+
+_PULL_FAILED = {"ErrImagePull", "ImagePullBackOff", "RegistryUnavailable", "SignatureValidationFailed"}
+
+_PREFIX = re.compile(
+    r'^(?:(?:Back-off pulling|Failed to pull|failed to pull and unpack) image "[^"]*"(?:: |$)'
+    r'|failed to resolve (?:reference|image) "[^"]*": |failed to (?:do request|authorize|copy): '
+    r"|ErrImagePull: |rpc error: code = \w+ desc = |Error response from daemon: "
+    r"|unable to pull image or OCI artifact: |pull image err: |initializing source \w+://\S+: "
+    r"|[\w.-]+(?::\d+)?/\S+: )"
+)
+"""Matches the prefixes that the kubelet, containerd, CRI-O and Docker put before the registry's response."""
+
+
+class _Cure(NamedTuple):
+    advice: str
+    values: tuple[str, ...] = ()
+
+
+_NAME = ("image.repository=REPOSITORY", "image.tag=TAG")
+_REGISTRY = _NAME[:1]
+_LOGIN = ("imagePullSecrets[0].name=SECRET",)
+
+_CURES = {
+    r"no match for platform": _Cure("build the image for the CPU architecture of your nodes"),
+    r"toomanyrequests|\b429\b": _Cure(
+        "wait until the registry's rate limit resets, or add a Secret with credentials to imagePullSecrets", _LOGIN
+    ),
+    r"x509|certificate|HTTP response to HTTPS client": _Cure(
+        "configure the nodes' container runtime to trust this registry, or set image.repository to another registry",
+        _REGISTRY,
+    ),
+    r"no such host|connection refused|timeout|no route to host|deadline exceeded|connection reset|EOF": _Cure(
+        "check the nodes' connection to the registry, or set image.repository to a registry that the nodes can reach",
+        _REGISTRY,
+    ),
+    r"authoriz|authentication|denied|forbidden|\b40[13]\b": _Cure(
+        "check image.repository, and add a Secret with credentials for this registry to imagePullSecrets", _LOGIN
+    ),
+    r"not found|unknown|\b404\b": _Cure(
+        "set image.repository and image.tag to an image that exists in the registry", _NAME
+    ),
+}
+"""Advice for image pull errors, keyed by a regular expression for the registry's response. The first match wins.
+
+Many registries respond with "denied" for an image that does not exist. The advice for "denied" therefore covers both a
+wrong image name and missing credentials.
+"""
+_OTHERWISE = _Cure("check image.repository and image.tag", _NAME)
+_LOCAL = _Cure(
+    "load the image into every node (with kind, use its load docker-image command). Alternatively, push the image to "
+    "a registry, and set image.repository and image.tag. With a registry, image.pullPolicy must not be Never",
+    _NAME,
+)
+"""Advice for an image that must be loaded into the nodes: it is named `localhost/…`, or its pull policy is Never."""
+
+
+def check_image(container: ContainerStatus, events: Sequence[Event]) -> Trouble | None:
+    """Return why a container's image is unavailable, or `None` if the image is not the problem.
+
+    `events` are the pod's Events, newest first.
+    """
+    waiting, image = container.state.waiting, container.image
+    if waiting is None:
+        return None
+    if waiting.reason == "InvalidImageName":
+        found, cure = f"{image!r} is not a valid image name", _Cure("correct image.repository and image.tag", _NAME)
+    elif waiting.reason == "ErrImageNeverPull":
+        found, cure = f"the image {image} is not on the node, and its pull policy is Never", _LOCAL
+    elif waiting.reason in _PULL_FAILED:
+        failures = [each.message for each in events if each.reason == "Failed" and image in each.message]
+        answer = next(filter(None, map(_shorten, [waiting.message, *failures])), "")
+        found = f"the image {image} cannot be pulled{f': {answer}' if answer else ''}"
+        known = next((cure for pattern, cure in _CURES.items() if re.search(pattern, answer, re.I)), _OTHERWISE)
+        cure = _LOCAL if image.startswith("localhost/") else known
+    else:
+        return None
+    if container.name == AGENT:
+        return Trouble("image", found, *cure)
+    return Trouble(
+        "image", found, f"in your Helm values, correct the image of the container {container.name}, or imagePullSecrets"
+    )
+
+
+def _shorten(message: str) -> str:
+    """Extract the registry's response from an image pull error. Return an empty string if it contains none."""
+    while message != (rest := _PREFIX.sub("", message, count=1)):
+        message = rest
+    return quote(message)

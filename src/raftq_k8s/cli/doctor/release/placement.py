@@ -1,0 +1,216 @@
+"""Diagnoses pods that never reach a node: they cannot be created, have no volume, or cannot be scheduled.
+
+Kubernetes reports each of these causes in a different place:
+
+- If the API server rejects a pod or its PVC, the StatefulSet controller records an Event: `create Pod raftq-0 in
+  StatefulSet raftq failed error: pods "raftq-0" is forbidden: …`.
+
+- The PersistentVolume controller and the storage drivers record Events on the PVC. The PVC's own fields take
+  precedence, because Events expire after an hour.
+
+- The scheduler sets the pod's PodScheduled condition, with a reason for each node: `0/3 nodes are available: 1
+  Insufficient cpu, 2 node(s) had untolerated taint(s). preemption: …`.
+"""
+
+import re
+from collections.abc import Sequence
+
+from raftq_k8s.cli.doctor.release.issue import WAITS, Trouble, quote
+from raftq_k8s.cli.doctor.release.objects import Claim, Event, Pod, StorageClass
+
+_REJECTED = re.compile(
+    r'^(?:failed to create PVC \S+: )?(?:pods|persistentvolumeclaims) "[^"]*" is forbidden: ', re.IGNORECASE
+)
+
+
+def check_creation(events: Sequence[Event]) -> Trouble:
+    """Return why a StatefulSet has not created its pods. `events` are the StatefulSet's Events, newest first."""
+    message = next((each.message for each in events if each.reason == "FailedCreate"), None)
+    if message is None:
+        return Trouble(
+            "pods",
+            "the pod has not been created yet, and no Event explains why",
+            "wait a moment, or inspect the StatefulSet: kubectl describe statefulset",
+        )
+    answer = _REJECTED.sub("", quote(message.partition("failed error: ")[2] or message))
+    if quota := re.search(r"exceeded quota: (\S+), requested: (\S+), used: (\S+), limited: (\S+)", answer):
+        name, requested, used, limit = quota.groups()
+        found = (
+            f"the pod cannot be created, because the ResourceQuota {name} would be exceeded (limit {limit}, used "
+            f"{used}, requested {requested})"
+        )
+        if "requests.storage" in requested:
+            advice = f"raise the ResourceQuota {name}, or lower the Helm value persistence.size"
+            return Trouble("volume", found, advice, ("persistence.size=SIZE",))
+        return Trouble("pods", found, f"raise the ResourceQuota {name}, or delete unused workloads in the namespace")
+    if quota := re.search(r"failed quota: (\S+): must specify (.+)", answer):
+        found = (
+            f"the ResourceQuota {quota[1]} requires a resource request or limit that the pod does not set: {quota[2]}"
+        )
+        if "limits.cpu" in quota[2]:
+            advice = "set a generous resources.limits.cpu, because a leader whose CPU is throttled can lose leadership"
+            return Trouble("pods", found, advice, ("resources.limits.cpu=1",))
+        return Trouble(
+            "pods", found, "add the missing request or limit to the container's resources in your Helm values"
+        )
+    if violated := re.search(r'violates PodSecurity "([^"]+)": (.+)', answer):
+        found = f"the pod violates the namespace's Pod Security Standard {violated[1]}: {violated[2]}"
+        return Trouble(
+            "pods",
+            found,
+            "the chart's defaults meet this standard, so correct the security settings that your Helm values "
+            "override or add",
+        )
+    if account := re.search(r'service ?account "?(?:\S+/)?([^\s":]+).* not found', answer):
+        found = f"the ServiceAccount {account[1]} does not exist"
+        advice = f"create the ServiceAccount (kubectl create serviceaccount {account[1]}), or let the chart create it"
+        return Trouble("pods", found, advice, ("serviceAccount.create=true",))
+    if webhook := re.search(r'failed calling webhook "([^"]+)"', answer):
+        found = f"the call to the admission webhook {webhook[1]} failed: {answer}"
+        return Trouble("pods", found, "check that the webhook's pods are running, or contact its administrator")
+    if "denied the request" in answer or "denied request" in answer:
+        return Trouble(
+            "pods",
+            f"an admission policy rejected the pod: {answer}",
+            "change your Helm values so that the pod complies with the policy",
+        )
+    return Trouble(
+        "pods",
+        f"Kubernetes refused to create the pod: {answer}",
+        "fix that error; the StatefulSet controller retries automatically",
+    )
+
+
+def check_claim(claim: Claim, events: Sequence[Event], classes: Sequence[StorageClass] | None) -> Trouble | None:
+    """Return why a PVC has no volume. Return `None` if the PVC is bound, or if no problem is known.
+
+    `events` are the PVC's Events, newest first. `classes` is `None` if the StorageClasses could not be read.
+    """
+    trouble = _check_binding(claim, events, classes)
+    if trouble is None or not trouble.values or claim.metadata.labels.get("raftq.io/volume") != "application":
+        return trouble
+    advice = (
+        "correct storageClassName under extraVolumeClaimTemplates in your values file (FILE below). Then recreate "
+        "the StatefulSet and the unbound PVCs with the commands below, which do not stop any running pod"
+    )
+    return Trouble(trouble.check, trouble.found, advice, replaces_claim=True)
+
+
+def _check_binding(claim: Claim, events: Sequence[Event], classes: Sequence[StorageClass] | None) -> Trouble | None:
+    if claim.status.phase == "Bound":
+        return None
+    if claim.status.phase == "Lost":
+        return Trouble(
+            "volume", "the PVC's PersistentVolume no longer exists", "see docs/recovery.md#one-volume-is-lost"
+        )
+    wanted = claim.spec.storage_class_name
+    event = next(iter(events), None)
+    message = "" if event is None else event.message
+    if wanted == "":
+        advice = "create a PersistentVolume without storageClassName for each PVC, or specify a StorageClass"
+        return Trouble(
+            "volume",
+            "the PVC requests no StorageClass, and no matching PersistentVolume is available",
+            advice,
+            _choose(classes),
+        )
+    if wanted is None:
+        if classes is not None and any(each.is_default for each in classes):
+            return None  # Kubernetes assigns the default StorageClass to the PVC within seconds
+        return Trouble(
+            "volume", "the Kubernetes cluster has no default StorageClass", _advise(classes), _choose(classes)
+        )
+    is_unknown = classes is not None and all(each.metadata.name != wanted for each in classes)
+    if is_unknown or re.search(r"storageclass\S* \S+ not found", message):
+        return Trouble("volume", f"there is no StorageClass {wanted}", _advise(classes), _choose(classes))
+    if event is None or event.reason == "WaitForFirstConsumer":
+        return None  # the scheduler must choose a node first, and reports the reason if it cannot
+    if provisioner := re.search(r"external provisioner ['\"]([^'\"]+)", message):
+        found = f"the storage driver {provisioner[1]} has not created the volume yet"
+        return Trouble(
+            "volume", found, "wait a moment; if the problem persists, check that the storage driver's pods are running"
+        )
+    if event.type == "Warning":
+        found = f"the StorageClass {wanted} cannot provision a volume: {quote(message)}"
+        return Trouble(
+            "volume", found, "fix that error in your storage system, or choose another StorageClass", _choose(classes)
+        )
+    return None
+
+
+def _names(classes: Sequence[StorageClass] | None) -> list[str]:
+    return [each.metadata.name for each in classes or ()]
+
+
+def _advise(classes: Sequence[StorageClass] | None) -> str:
+    if classes is not None and not classes:
+        return "the Kubernetes cluster has no StorageClass at all, so install a storage driver that provides one"
+    choice = f" to {' or '.join(_names(classes))}" if classes else " to a class that `kubectl get storageclass` lists"
+    return f"set the Helm value persistence.storageClass{choice}"
+
+
+def _choose(classes: Sequence[StorageClass] | None) -> tuple[str, ...]:
+    if classes is not None and not classes:
+        return ()
+    names = _names(classes)
+    return (f"persistence.storageClass={names[0] if len(names) == 1 else 'CLASS'}",)
+
+
+_CURES = (
+    (
+        r"Insufficient (?:cpu|memory)",
+        "free up CPU or memory on the nodes, add nodes, or lower the Helm value resources.requests",
+    ),
+    (r"Too many pods|were unschedulable", "add nodes, or uncordon any cordoned nodes (kubectl uncordon NODE)"),
+    (
+        r"pod (?:anti-)?affinity",
+        "add nodes, lower replicaCount, or change the Helm value affinity to allow several pods on one node",
+    ),
+    (r"topology spread", "set whenUnsatisfiable: ScheduleAnyway in topologySpreadConstraints, or add nodes"),
+    (
+        r"node affinity/selector",
+        "correct the Helm values nodeSelector and affinity, or add the required labels to the nodes",
+    ),
+    (
+        r"volume node affinity|PersistentVolume's node affinity|persistent volumes to bind|enough free storage",
+        "no eligible node can use the pod's volume. Add a node in the volume's zone, or provide a volume in a zone "
+        "that has nodes",
+    ),
+    (r"taint", "add tolerations for these taints, or add nodes that do not have them"),
+)
+"""Advice for unschedulable pods, as pairs of a regular expression for the scheduler's message and a remedy.
+
+The first match wins. Taints come last, because most clusters have tainted control plane nodes that are not the cause.
+"""
+
+
+def check_scheduling(pod: Pod) -> Trouble | None:
+    scheduled = pod.condition("PodScheduled")
+    if scheduled is None or scheduled.status == "True":
+        return None
+    if scheduled.reason == "SchedulingGated":
+        return Trouble(
+            "node",
+            "a scheduling gate prevents the pod from being scheduled",
+            "find out which controller added the gate: kubectl get pod POD --output yaml",
+        )
+    if re.search(r"persistentvolumeclaim|binding volumes", scheduled.message, re.IGNORECASE):
+        return Trouble(
+            WAITS, "the pod is waiting for its volume", "check that its PVC is bound and free: kubectl describe pvc"
+        )
+    reasons = _reasons(scheduled.message)
+    advice = next(
+        (cure for pattern, cure in _CURES if re.search(pattern, reasons)),
+        "inspect the pod's Events: kubectl describe pod POD",
+    )
+    return Trouble("node", f"the pod cannot be scheduled on any node: {reasons}", advice)
+
+
+def _reasons(message: str) -> str:
+    """Extract reasons such as "Insufficient cpu" from a scheduler message. The node counts are removed.
+
+    Pods with the same problem then get the same text, and can be reported together.
+    """
+    of_nodes = re.sub(r"^\d+/\d+ nodes are available: ", "", message)
+    of_nodes = re.split(r"[.,]? (?:preemption: |no new claims to deallocate)", of_nodes, maxsplit=1)[0].rstrip(". ")
+    return quote(", ".join(sorted({re.sub(r"^\d+ ", "", each) for each in re.split(r", (?=\d+ )", of_nodes)})))

@@ -1,0 +1,147 @@
+"""Reads the Kubernetes objects of the raftq Helm releases in a namespace, as far as the user's permissions allow.
+
+A missing RBAC permission does not stop the diagnosis, which uses the remaining objects. PVCs, Events, StorageClasses
+and logs are read only if a pod is missing or not ready.
+"""
+
+import asyncio
+from contextlib import suppress
+from typing import TypeVar
+
+import msgspec
+
+from raftq_k8s.cli.doctor.release.helm_record import HelmRecord, decode_record, unfinished_secrets
+from raftq_k8s.cli.doctor.release.objects import Claim, Event, Events, Pod, ReleaseObjects, Seen, StorageClass
+from raftq_k8s.kube import go_json
+from raftq_k8s.kube.client import ObjectMeta, PartialObjectMetadata, StatefulSet
+from raftq_k8s.kube.remote.client import AccessDenied, KubernetesApi
+from raftq_k8s.kube.remote.kubeconfig import KubernetesError
+
+_RELEASE = "app.kubernetes.io/instance"
+_STATEFULSETS = "/apis/apps/v1/statefulsets"
+_LOG_LINES = 50
+_METADATA = {"Accept": "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"}
+
+T = TypeVar("T")
+
+
+def _release_of(metadata: ObjectMeta) -> str:
+    return metadata.labels.get(_RELEASE, "")
+
+
+class ReleaseReader:
+    def __init__(self, api: KubernetesApi, release: str | None) -> None:
+        """Prepare to read a Helm release. If `release` is `None`, all raftq Helm releases in the namespace are read."""
+        self._api = api
+        self._release = release
+        self._denied: list[str] = []
+
+    async def read(self) -> Seen:
+        """Read the objects that the diagnosis needs. Raises `KubernetesError` if the Kubernetes API is unavailable."""
+        selector = {"labelSelector": "app.kubernetes.io/name=raftq"}
+        if self._release:
+            selector["labelSelector"] += f",{_RELEASE}={self._release}"
+        sets, pods, helm = await asyncio.gather(
+            self._list("/apis/apps/v1", StatefulSet, "statefulsets", selector),
+            self._list("/api/v1", Pod, "pods", selector),
+            self._read_helm_records(),
+        )
+        names = {_release_of(each.metadata) for each in sets} | {_release_of(each.metadata) for each in pods}
+        releases = [
+            ReleaseObjects(
+                name=name,
+                statefulset=next((each for each in sets if _release_of(each.metadata) == name), None),
+                pods=tuple(each for each in pods if _release_of(each.metadata) == name),
+            )
+            for name in sorted(names)
+        ]
+        elsewhere: tuple[str, ...] = ()
+        if not releases:
+            elsewhere = await self._find_elsewhere(selector)
+        elif not all(release.is_ready for release in releases):
+            releases = await self._look_closer(releases, selector)
+        else:
+            self._denied.clear()  # all pods are ready, so missing permissions do not matter
+        return Seen(releases=tuple(releases), helm=helm, elsewhere=elsewhere, denied=tuple(dict.fromkeys(self._denied)))
+
+    async def _look_closer(self, releases: list[ReleaseObjects], selector: dict[str, str]) -> list[ReleaseObjects]:
+        """Return copies of `releases` with their PVCs, Events, StorageClasses and container logs filled in."""
+        claims, events, classes = await asyncio.gather(
+            self._list("/api/v1", Claim, "persistentvolumeclaims", selector),
+            self._list("/api/v1", Event, "events"),
+            self._list_storage_classes(),
+        )
+        return [
+            msgspec.structs.replace(
+                release,
+                claims=tuple(each for each in claims if _release_of(each.metadata) == release.name),
+                events=Events(events),
+                storage_classes=classes,
+                logs=await self._read_logs(release.pods),
+            )
+            for release in releases
+        ]
+
+    async def _list(self, api: str, kind: type[T], name: str, query: dict[str, str] | None = None) -> tuple[T, ...]:
+        """List the objects of one kind in the namespace.
+
+        If the user lacks the permission, return `()` and remember the missing permission for the diagnosis.
+        """
+        try:
+            found = await self._api.read(f"{api}/namespaces/{self._api.namespace}/{name}", query)
+        except AccessDenied:
+            self._denied.append(f"list {name}")
+            return ()
+        return tuple(go_json.convert(each, kind) for each in found.get("items") or ())
+
+    async def _list_storage_classes(self) -> tuple[StorageClass, ...] | None:
+        """List the StorageClasses, or return `None` if the user lacks the permission."""
+        try:
+            items = (await self._api.read("/apis/storage.k8s.io/v1/storageclasses")).get("items") or ()
+        except AccessDenied:
+            return None
+        return tuple(go_json.convert(each, StorageClass) for each in items)
+
+    async def _read_logs(self, pods: tuple[Pod, ...]) -> dict[tuple[str, str], str]:
+        """Read the last log lines of the containers that are not ready. Containers that never started are skipped."""
+        places = [
+            (pod.metadata.name, container.name)
+            for pod in pods
+            if not pod.is_ready
+            for container in pod.unready_containers
+            if container.has_run
+        ]
+        logs = await asyncio.gather(*(self._read_log(*place) for place in places))
+        return dict(zip(places, logs, strict=True))
+
+    async def _read_log(self, pod: str, container: str) -> str:
+        """Read a container's last log lines, or return an empty string if the log cannot be read."""
+        try:
+            return await self._api.read_log(pod, container, _LOG_LINES)
+        except AccessDenied:
+            self._denied.append("get pods/log")
+        except KubernetesError:
+            pass
+        return ""
+
+    async def _read_helm_records(self) -> tuple[HelmRecord, ...]:
+        """Read the failed and pending Helm revisions in the namespace.
+
+        Returns no records if the user may not read Secrets, which is common, or if Helm was not used.
+        """
+        path = f"/api/v1/namespaces/{self._api.namespace}/secrets"
+        records = []
+        with suppress(AccessDenied):
+            found = await self._api.read(path, {"labelSelector": "owner=helm"}, _METADATA)
+            listed = [go_json.convert(each, PartialObjectMetadata).metadata for each in found.get("items") or ()]
+            for name in unfinished_secrets(listed):
+                secret = await self._api.read(f"{path}/{name}")
+                with suppress(ValueError):  # the record may use the format of another Helm version
+                    records.append(decode_record(secret["data"]["release"]))
+        return tuple(records)
+
+    async def _find_elsewhere(self, selector: dict[str, str]) -> tuple[str, ...]:
+        with suppress(AccessDenied):
+            found = await self._api.read(_STATEFULSETS, selector)
+            return tuple(sorted({each["metadata"]["namespace"] for each in found.get("items") or ()}))
+        return ()

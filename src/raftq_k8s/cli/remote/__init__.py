@@ -1,0 +1,1 @@
+"""Reaches the agents from outside Kubernetes, through the Kubernetes API."""

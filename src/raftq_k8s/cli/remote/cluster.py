@@ -1,0 +1,417 @@
+"""Connects to the agents from outside Kubernetes, through the API server in the kubeconfig.
+
+`RemoteCluster` resolves the name of each agent pod to a forwarded port on this machine (see `port_forward.py`). A
+command can therefore reach every agent, and can follow the member addresses in the agents' responses.
+
+If the agents serve TLS, a command verifies their certificates through the forwarded ports (see `release_tls.py`).
+"""
+
+import asyncio
+import socket
+import threading
+import time
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
+from enum import Enum, auto
+from functools import cache, partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from urllib.parse import urlsplit
+
+import msgspec
+from aiohttp.abc import AbstractResolver, ResolveResult
+
+from raftq_k8s.api.cluster_view import ClusterView, LabelReport, MemberView
+from raftq_k8s.api.routing_health import HealthReport, find_routing_problems
+from raftq_k8s.cli.common.agent_access import AgentAccess
+from raftq_k8s.cli.common.output import fail
+from raftq_k8s.cli.remote import port_forward
+from raftq_k8s.cli.remote.release_tls import ReleaseTls, may_serve_tls, read_release_tls
+from raftq_k8s.cli.remote.release_tokens import ServiceAccountTokens, read_agent_token
+from raftq_k8s.client.http import DEFAULT_ENDPOINT, normalize_endpoint, path_segment
+from raftq_k8s.controllers.label.protocol import CLUSTER_ANNOTATION, TERM_ANNOTATION
+from raftq_k8s.kube.remote.client import AccessDenied, KubernetesApi
+from raftq_k8s.kube.remote.kubeconfig import ClusterOptions, KubernetesError, read_kubeconfig
+from raftq_k8s.raft.quorum import tolerable_failures
+from raftq_k8s.run.agent_address import SET_TOKEN
+
+if TYPE_CHECKING:
+    from raftq_k8s.cli.doctor.endpoints import ServiceEndpoints
+    from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis
+
+_NAME = "app.kubernetes.io/name"
+_RELEASE = "app.kubernetes.io/instance"
+_AGENT_CONTAINER = "agent"
+
+Pod = dict[str, Any]
+Listen: TypeAlias = Callable[[str, int], Coroutine[Any, Any, int]]
+"""Type of a function that exposes a port of a pod on this machine. The function returns the local port number."""
+T = TypeVar("T")
+
+
+class NoPods(KubernetesError):
+    """No agent pods were found in the namespace."""
+
+
+class _Way(Enum):
+    """How the user's Kubernetes account is allowed to reach the agents."""
+
+    PORT_FORWARD = auto()
+    PROXY = auto()
+    """Only GET requests reach the agents, and the API server removes their `Authorization` header."""
+    NONE = auto()
+
+
+class _ApiThread:
+    """A background thread that runs the Kubernetes API client in a separate event loop.
+
+    This keeps the client and its forwarded ports open while a command starts and stops other event loops.
+    """
+
+    def __init__(self, options: ClusterOptions) -> None:
+        """Read the kubeconfig and start the thread. Raises `KubernetesError`."""
+        self.api = KubernetesApi(options)
+        self._loop = asyncio.new_event_loop()
+        self._is_open = threading.Event()
+        self._end = asyncio.Event()
+        self._thread = threading.Thread(target=self._serve, name="Kubernetes API", daemon=True)
+        self._thread.start()
+        self._is_open.wait()
+
+    def run(self, work: Coroutine[Any, Any, T]) -> T:
+        return asyncio.run_coroutine_threadsafe(work, self._loop).result()
+
+    async def wait_for(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run `work` in the Kubernetes API thread, and await its result without blocking the caller's event loop."""
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._loop))
+
+    def close(self) -> None:
+        self._loop.call_soon_threadsafe(self._end.set)
+        self._thread.join()
+
+    def _serve(self) -> None:
+        with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
+            runner.run(self._stay_open())
+
+    async def _stay_open(self) -> None:
+        async with self.api:
+            self._is_open.set()
+            await self._end.wait()
+
+
+class RemoteCluster(AbstractResolver):
+    """A connection to the agents of one Helm release through the Kubernetes API.
+
+    It serves as an aiohttp resolver that maps pod names to forwarded loopback ports. Call `disconnect` to close it.
+    """
+
+    def __init__(self, options: ClusterOptions, release: str | None, *, needs_pods: bool = True) -> None:
+        """Connect to the Kubernetes API and find the agent pods. Raises `KubernetesError`.
+
+        If `needs_pods` is false, finding no pods is accepted, and so is a missing permission to list them, or
+        that no agent reports its TLS settings.
+        """
+        self._release = release
+        self._options = options
+        thread = _ApiThread(options)
+        self._api, self._run, self._wait_for, self.disconnect = thread.api, thread.run, thread.wait_for, thread.close
+        self._namespace = self._api.namespace
+        self._ports: dict[tuple[str, int], int] = {}
+        try:
+            self._found = self._run(self._pods() if needs_pods else self._pods_if_any())
+            self._found.sort(key=_is_ready, reverse=True)
+            self._names = [pod["metadata"]["name"] for pod in self._found]
+            self._way = self._run(self._choose_way())
+            self._tls = self._run(self._read_tls(is_required=needs_pods))
+        except KubernetesError:
+            self.disconnect()
+            raise
+        self._listen = self._listener(uses_tls=self._tls.enabled)
+        self._scheme = "https" if self._tls.enabled and self._way is _Way.PORT_FORWARD else "http"
+        self._account_tokens = ServiceAccountTokens(self._api)
+        self.has_ca = self._tls.ca is not None
+        self.servers = [f"{self._scheme}://{name}:{port_forward.HTTP_PORT}" for name in self._names]
+
+    async def _pods(self) -> list[Pod]:
+        pods = await self._list_pods(self._release)
+        releases = {pod["metadata"]["labels"][_RELEASE] for pod in pods}
+        if not releases:
+            what = f"the Helm release {self._release}" if self._release else "raftq"
+            advice = "select another namespace with --namespace, or run raftq doctor with the same connection options"
+            if self._release and (others := await self._list_pods(None)):
+                found = ", ".join(sorted({pod["metadata"]["labels"][_RELEASE] for pod in others}))
+                advice = f"use --release to select one of: {found}"
+            raise NoPods(f"found no pods of {what} in the namespace {self._namespace}; {advice}")
+        if len(releases) > 1:
+            found = ", ".join(sorted(releases))
+            raise KubernetesError(
+                f"the namespace has several Helm releases of raftq; use --release to select one of: {found}"
+            )
+        return pods
+
+    async def _list_pods(self, release: str | None) -> list[Pod]:
+        """List the agent pods of a Helm release, or of all Helm releases in the namespace if `release` is `None`."""
+        selector = f"{_NAME}=raftq" + (f",{_RELEASE}={release}" if release else "")
+        path = f"/api/v1/namespaces/{self._namespace}/pods"
+        return (await self._api.read(path, {"labelSelector": selector})).get("items") or []
+
+    async def _pods_if_any(self) -> list[Pod]:
+        try:
+            return await self._pods()
+        except (NoPods, AccessDenied):
+            return []
+
+    def diagnose(self) -> "Diagnosis":
+        """Find out from the Kubernetes objects why the agent pods are not ready."""
+        from raftq_k8s.cli.common.findings import Finding, Severity
+        from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis, diagnose
+        from raftq_k8s.cli.doctor.release.issue import Place
+        from raftq_k8s.cli.doctor.release.reading import ReleaseReader
+
+        try:
+            seen = self._run(ReleaseReader(self._api, self._release).read())
+        except KubernetesError as error:
+            return Diagnosis((Finding(Severity.ERROR, "kubernetes", str(error), "try again"),), bool(self._found))
+        return diagnose(seen, Place(self._namespace, self._options.context), self._release)
+
+    async def read_endpoints(self) -> "list[ServiceEndpoints] | None":
+        """Read the Services that select the leader label, or return `None` if there are no pods.
+
+        Raises `EndpointsUnreadable`.
+        """
+        from raftq_k8s.cli.doctor.endpoints import EndpointsUnreadable, read_selecting_services
+
+        if not self._found:
+            return None
+        labels = [pod["metadata"]["labels"] for pod in self._found]
+        try:
+            return await self._wait_for(read_selecting_services(self._api, _label_key(self._found[0]), labels))
+        except AccessDenied as error:
+            raise EndpointsUnreadable("your account needs permission to list services and endpointslices") from error
+        except KubernetesError as error:
+            raise EndpointsUnreadable(str(error)) from error
+
+    async def read_pod(self, namespace: str, name: str) -> Pod | None:
+        """Read a pod of any namespace. Return `None` if it does not exist or cannot be read."""
+        path = f"/api/v1/namespaces/{path_segment(namespace)}/pods/{path_segment(name)}"
+        try:
+            return await self._wait_for(self._api.read(path))
+        except KubernetesError:
+            return None
+
+    async def _choose_way(self) -> _Way:
+        may = partial(self._api.allows, self._namespace)
+        if await may("get", "portforward") and await may("create", "portforward"):
+            return _Way.PORT_FORWARD
+        # The chart's Role allows the proxy only for certain names, and RBAC counts the port as part of the name.
+        name = f"{self._names[0]}:{port_forward.HTTP_PORT}" if self._names else ""
+        return _Way.PROXY if await may("get", "proxy", name=name) else _Way.NONE
+
+    async def _read_tls(self, *, is_required: bool) -> ReleaseTls:
+        if self._way is _Way.NONE:
+            return ReleaseTls()
+        listen = self._listener(uses_tls=False)
+        try:
+            return await read_release_tls(self._found, lambda pod: listen(pod, port_forward.HTTP_PORT))
+        except KubernetesError:
+            if is_required:
+                raise
+            return ReleaseTls(enabled=True)  # an agent that starts in a moment must not get the token without TLS
+
+    def agent_tls(self) -> ReleaseTls:
+        """Return the TLS settings of the agents. Raises `KubernetesError` if the account may not read them."""
+        if self._way is _Way.NONE and any(map(may_serve_tls, self._found)):
+            raise KubernetesError(
+                "to read the agents' TLS settings, your Kubernetes account needs permission to get pods/proxy in the "
+                f"namespace {self._namespace}"
+            )
+        return self._tls
+
+    def access(self, servers: Sequence[str], ca_file: Path | None) -> AgentAccess:
+        """Return how to reach `servers`, by default all agent pods. Raises `ValueError` if one is not an agent pod.
+
+        `ca_file` takes precedence over the CA that the agents report.
+        """
+        urls = []
+        for each in servers or self.servers:
+            url = normalize_endpoint(each)
+            if not self.has_pod(urlsplit(url).hostname or ""):
+                raise ValueError(f"{each} is not an agent pod of the selected cluster")
+            urls.append(f"{self._scheme}://{url.partition('://')[2]}" if self._tls.enabled else url)
+        if not urls:
+            urls.append(DEFAULT_ENDPOINT)
+        return AgentAccess(urls, ca_file, None if ca_file else self._tls.ca, self._tls.server_name)
+
+    def _listener(self, *, uses_tls: bool) -> Listen:
+        if self._way is _Way.PORT_FORWARD:
+            return partial(port_forward.forward, self._api, self._namespace)
+        from raftq_k8s.cli.remote import pod_proxy  # imported late because it loads aiohttp's web server
+
+        if self._way is _Way.PROXY:
+            return partial(pod_proxy.read, self._api, self._namespace, uses_tls=uses_tls)
+
+        @cache
+        def explain_once() -> None:
+            fail(
+                "your account is not allowed to connect to pods, so this output is based only on the pods' "
+                "metadata and status",
+                0,
+            )
+
+        async def describe_cluster() -> object:
+            explain_once()
+            return msgspec.to_builtins(_describe(await self._pods()))
+
+        async def describe_agent() -> object:
+            return {"member": ""}
+
+        return partial(pod_proxy.tell, {"/v1/status": describe_agent, "/v1/cluster": describe_cluster})
+
+    def find_token(self) -> str | None:
+        """Read the admin token, or else the API token, from the Helm release's Secret.
+
+        Return `None` if there is none or it cannot be read.
+        """
+        return self._run(read_agent_token(self._api, self._found))
+
+    def token_advice(self) -> str:
+        """Return what the user can do if the agents reject a request because of its token."""
+        if self._way is _Way.PORT_FORWARD:
+            return (
+                f"{SET_TOKEN}; to use the token in the Helm release's Secret instead, your Kubernetes account needs "
+                f"permission in the namespace {self._namespace} to get that Secret"
+            )
+        from raftq_k8s.cli.remote.pod_proxy import (
+            FOR_ADMINISTRATORS,  # imported late because it loads aiohttp's web server
+        )
+
+        return FOR_ADMINISTRATORS
+
+    def with_agent_urls(self, message: str) -> str:
+        """Give the agents' URLs in `message` the scheme `https` if they use TLS.
+
+        With `pods/proxy`, the client uses `http` for the loopback servers that take the agents' place.
+        """
+        for name in self._names if self._tls.enabled else ():
+            message = message.replace(f"http://{name}", f"https://{name}")
+        return message
+
+    def context_namespace(self) -> str:
+        """Return the namespace of the kubeconfig context, whatever `--namespace` says. Raises `KubernetesError`."""
+        return read_kubeconfig(msgspec.structs.replace(self._options, namespace="")).namespace
+
+    async def service_account_token(self, namespace: str) -> str:
+        """Return a token that allows listing the elections of `namespace`. Raises `KubernetesError`."""
+        return await self._wait_for(self._account_tokens.get(namespace, time.time()))
+
+    def has_pod(self, host: str) -> bool:
+        """Return whether `host` refers to an agent pod. It may be a pod name or a DNS name that starts with one."""
+        pod, *rest = host.split(".")
+        if rest[1:2] not in ([], [self._namespace]):
+            return False
+        if pod not in self._names:  # the pod may have been created since the last listing
+            with suppress(KubernetesError):
+                self._names = [each["metadata"]["name"] for each in self._run(self._pods())]
+        return pod in self._names
+
+    def local_address(self, host: str, port: int) -> tuple[str, int]:
+        """Return the loopback address that forwards to a pod's port. Raises `OSError` if `host` is not an agent pod."""
+        if not self.has_pod(host):
+            raise socket.gaierror(socket.EAI_NONAME, f"no agent pod {host} in the namespace {self._namespace}")
+        pod = host.partition(".")[0]
+        if (pod, port) not in self._ports:
+            self._ports[pod, port] = self._run(self._listen(pod, port))
+        return "127.0.0.1", self._ports[pod, port]
+
+    async def resolve(
+        self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET
+    ) -> list[ResolveResult]:
+        address, local_port = self.local_address(host, port)
+        return [
+            ResolveResult(
+                hostname=host,
+                host=address,
+                port=local_port,
+                family=socket.AF_INET,
+                proto=0,
+                flags=socket.AI_NUMERICHOST,
+            )
+        ]
+
+    async def close(self) -> None:
+        pass
+
+
+# ---------------------------------------------------------------------------------------- cluster view from pod objects
+
+
+def _is_ready(pod: Pod) -> bool:
+    conditions = pod["status"].get("conditions") or ()
+    return any((each["type"], each["status"]) == ("Ready", "True") for each in conditions)
+
+
+def _is_agent_ready(pod: Pod) -> bool:
+    """Return whether the pod's agent container is ready, even if another container keeps the pod unready."""
+    containers = pod["status"].get("containerStatuses") or ()
+    conditions = {each["type"]: each["status"] for each in pod["status"].get("conditions") or ()}
+    # When a node is lost, Kubernetes changes only the pod's Ready condition, and the containers still look ready.
+    has_unready_container = conditions.get("ContainersReady") == "False"
+    is_agent_ready = any(each["name"] == _AGENT_CONTAINER and each.get("ready") for each in containers)
+    return _is_ready(pod) or (has_unready_container and is_agent_ready)
+
+
+def _label_key(pod: Pod) -> str:
+    """Return the key of the leader label that this pod's agent uses (Helm value `roleLabel`, by default `role`)."""
+    variables = (each for container in pod["spec"]["containers"] for each in container.get("env") or ())
+    return next((each["value"] for each in variables if each["name"] == "RAFTQ_LABEL_KEY" and "value" in each), "role")
+
+
+def _describe(pods: list[Pod]) -> ClusterView:
+    """Build a view of the cluster from the Kubernetes Pod objects. No agent is contacted."""
+    members = tuple(map(_describe_pod, pods))
+    leaders = tuple(member.name for member in members if member.label == "leader")
+    annotations = [pod["metadata"].get("annotations") or {} for pod in pods]
+    ready = [_is_agent_ready(pod) for pod in pods]
+    endpoints = [member.name for member in members if member.label == "leader" and member.pod_ready]
+    leader = next(iter(endpoints or leaders), None)
+    health = HealthReport(pod_ready=None if leader is None else leader in endpoints)
+    return ClusterView(
+        at=time.time(),
+        asked=members[0].name,
+        version=None,
+        commit=None,
+        cluster=next((each[CLUSTER_ANNOTATION] for each in annotations if each.get(CLUSTER_ANNOTATION)), None),
+        waiting_for=None,
+        term=max((int(each.get(TERM_ANNOTATION) or 0) for each in annotations), default=0),
+        leader=leader,
+        leader_for_s=None,
+        leaderless_s=0.0,
+        voters=len(members),
+        tolerates=max(-1, tolerable_failures(ready)),
+        paused=None,
+        label=LabelReport(labelled_leaders=len(leaders), leaders=leaders),
+        members=members,
+        last_failover=None,
+        failovers=(),
+        routing_problems=tuple(find_routing_problems(leader, health, endpoints)),
+    )
+
+
+def _describe_pod(pod: Pod) -> MemberView:
+    labels = pod["metadata"]["labels"].values()  # search the values, because the label's key is configurable
+    label = next((role for role in ("leader", "follower") if role in labels), None)
+    unknown = dict.fromkeys(MemberView.__struct_fields__)
+    known = {
+        "name": pod["metadata"]["name"],
+        "role": (label or "follower") if _is_agent_ready(pod) else "away",
+        "pod_ready": _is_ready(pod),
+        "kind": "voter",
+        "label": label,
+        "node": pod["spec"].get("nodeName"),
+        "address": pod["status"].get("podIP"),
+        "slow_sync_ms": 0.0,
+        "volume_full": False,
+        "other_clusters": {},
+        "durations": {},
+    }
+    return msgspec.convert(unknown | known, MemberView)

@@ -1,0 +1,98 @@
+"""Forwards loopback ports to the ports of pods through the Kubernetes API, like `kubectl port-forward`.
+
+This requires permission to forward ports. For other accounts, `pod_proxy.py` provides read-only substitutes.
+"""
+
+import asyncio
+import json
+from contextlib import suppress
+
+import aiohttp
+
+from raftq_k8s.client.errors import PROBLEM_TYPE_PREFIX
+from raftq_k8s.kube.remote.client import KubernetesApi
+from raftq_k8s.kube.remote.kubeconfig import KubernetesError
+
+_CHUNK_BYTES = 1 << 16
+HTTP_PORT = 7480
+_DATA, _ERRORS = b"\0", b"\1"
+_TLS_HANDSHAKE = b"\x16"
+"""The first byte that a TLS client sends."""
+
+
+async def forward(api: KubernetesApi, namespace: str, pod: str, port: int) -> int:
+    """Start forwarding a free loopback port to `port` of the pod, and return the local port number.
+
+    Forwarding continues until the event loop stops.
+    """
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        request = b""
+        try:
+            # In HTTP the client sends first, so wait for its request before connecting to the pod.
+            request = await reader.read(_CHUNK_BYTES) if port == HTTP_PORT else b""
+            async with api.forward_port(namespace, pod, port) as channels:
+                sending = asyncio.create_task(_send(request, reader, channels))
+                try:
+                    await _receive(channels, writer)
+                finally:
+                    sending.cancel()
+                    await asyncio.wait([sending])
+        except KubernetesError as error:
+            # A TLS client would conclude from a plain response that the agent does not serve TLS.
+            if port == HTTP_PORT and not request.startswith(_TLS_HANDSHAKE):
+                await _refuse(reader, writer, f"{pod}: {error}")
+        # Python 3.11 would log a cancelled handler as an error.
+        except (ConnectionError, asyncio.CancelledError):
+            pass
+        finally:
+            writer.close()
+
+    server = await asyncio.start_server(serve, "127.0.0.1", 0)
+    local_port: int = server.sockets[0].getsockname()[1]
+    return local_port
+
+
+async def _send(first: bytes, reader: asyncio.StreamReader, channels: aiohttp.ClientWebSocketResponse) -> None:
+    with suppress(ConnectionError):
+        chunk = first or await reader.read(_CHUNK_BYTES)
+        while chunk:
+            await channels.send_bytes(_DATA + chunk)
+            chunk = await reader.read(_CHUNK_BYTES)
+        await channels.close()
+
+
+async def _receive(channels: aiohttp.ClientWebSocketResponse, writer: asyncio.StreamWriter) -> None:
+    """Copy the pod's data to the local client. Raises `KubernetesError` if the pod cannot be reached."""
+    begun: set[bytes] = set()
+    has_answered = False
+    async for message in channels:
+        if message.type is not aiohttp.WSMsgType.BINARY:  # not from the API server, but from a proxy in between
+            return
+        channel, content = message.data[:1], message.data[1:]
+        if channel not in begun:
+            begun.add(channel)
+        elif channel == _DATA:
+            writer.write(content)
+            await writer.drain()
+            has_answered = True
+        elif not has_answered:
+            raise KubernetesError(content.decode(errors="replace"))
+        else:
+            return
+
+
+async def _refuse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, reason: str) -> None:
+    """Send the local client a 503 response with `reason` as its detail. The client can then try another pod."""
+    body = describe_problem(reason)
+    head = "HTTP/1.1 503 Unavailable\r\nContent-Type: application/problem+json\r\nConnection: close\r\n"
+    with suppress(ConnectionError):
+        writer.write(f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body)
+        writer.write_eof()
+        # Read the rest of the request, or the kernel would reset the connection before the client reads the response.
+        while await reader.read(_CHUNK_BYTES):
+            pass
+
+
+def describe_problem(detail: str) -> bytes:
+    return json.dumps({"type": f"{PROBLEM_TYPE_PREFIX}kubernetes", "detail": detail}).encode()

@@ -1,0 +1,86 @@
+"""Gets tokens for the agents from the Kubernetes API: those of the Helm release, or one for a service account."""
+
+from base64 import b64decode
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import PurePosixPath
+from typing import Any, NamedTuple
+from urllib.parse import quote
+
+from raftq_k8s.kube.remote.client import KubernetesApi
+from raftq_k8s.kube.remote.kubeconfig import KubernetesError
+from raftq_k8s.run.agent_address import current_token
+from raftq_k8s.text_input import to_utf8
+
+_USERS_FOLDER, _GENERATED_FOLDER = "/etc/raftq/token", "/etc/raftq/auth"
+"""Directories of an agent pod in which a Secret that the user supplies, and the chart's own Secret, are mounted."""
+_GENERATED_ADMIN_TOKEN = "/data/raftq.admin-token"
+"""The file to which an agent copies the admin token from the chart's own Secret."""
+_AUDIENCE = "raftq"
+_VALID_S = 600
+"""Seconds for which a service account token is valid. Kubernetes allows no shorter time."""
+
+
+class SecretKey(NamedTuple):
+    secret: str
+    key: str
+
+
+def find_token_keys(pods: Sequence[Mapping[str, Any]]) -> Iterator[SecretKey]:
+    """Yield the places where the token for the agents in `pods` may be stored, starting with the admin token.
+
+    The admin token is used only if every agent accepts it. A Secret may contain one that no agent uses.
+    """
+    if not pods:
+        return
+    spec = pods[0]["spec"]
+    mounts = {each["mountPath"]: each["name"] for one in spec["containers"] for each in one.get("volumeMounts", ())}
+    secrets = {each["name"]: each["secret"]["secretName"] for each in spec["volumes"] if "secret" in each}
+    files = [f"{_USERS_FOLDER}/token", f"{_GENERATED_FOLDER}/token"]
+    if all(map(_admin_token_file, pods)):
+        admin = _admin_token_file(pods[0])
+        files.insert(0, f"{_GENERATED_FOLDER}/admin-token" if admin == _GENERATED_ADMIN_TOKEN else admin)
+    for file in map(PurePosixPath, files):
+        if secret := secrets.get(mounts.get(str(file.parent))):
+            yield SecretKey(secret, file.name)
+
+
+def _admin_token_file(pod: Mapping[str, Any]) -> str:
+    variables = (each for container in pod["spec"]["containers"] for each in container.get("env") or ())
+    return next((each.get("value", "") for each in variables if each["name"] == "RAFTQ_ADMIN_TOKEN_FILE"), "")
+
+
+async def read_agent_token(api: KubernetesApi, pods: Sequence[Mapping[str, Any]]) -> str | None:
+    """Read the token for the agents in `pods` from its Secret. Return `None` if there is none or it cannot be read."""
+    for secret, key in find_token_keys(pods):
+        try:
+            data = (await api.read(f"/api/v1/namespaces/{api.namespace}/secrets/{secret}")).get("data") or {}
+        except KubernetesError:
+            if key == "token":
+                return None
+            continue  # the account may be allowed to read only the Secret with the API token
+        if token := current_token(to_utf8(b64decode(data.get(key, ""))).decode(errors="replace")):
+            return token
+    return None
+
+
+class ServiceAccountTokens:
+    """Requests short-lived tokens for the service account `default` of a namespace.
+
+    The tokens have the audience `raftq`, so the Kubernetes API does not accept them.
+    """
+
+    def __init__(self, api: KubernetesApi) -> None:
+        self._api = api
+        self._tokens: dict[str, tuple[str, float]] = {}
+        """For each namespace, the token and the time at which it was requested."""
+
+    async def get(self, namespace: str, now_s: float) -> str:
+        """Return a token that is valid for at least five more minutes. Raises `KubernetesError`."""
+        token, requested_s = self._tokens.get(namespace, ("", now_s))
+        if not token or abs(now_s - requested_s) > _VALID_S / 2:
+            path = f"/api/v1/namespaces/{quote(namespace, safe='')}/serviceaccounts/default/token"
+            request = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest"}
+            spec = {"audiences": [_AUDIENCE], "expirationSeconds": _VALID_S}
+            token = (await self._api.create(path, {**request, "spec": spec}))["status"]["token"]
+            self._tokens[namespace] = token, now_s
+        return token

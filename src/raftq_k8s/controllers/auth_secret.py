@@ -1,0 +1,252 @@
+"""Generates the credentials in the Secret `NAME-auth`, and copies them to the agent's volume.
+
+The Secret holds the members' shared secret and the clients' API token. It also holds an admin token and a metrics token
+if the agents are configured to use them.
+
+The chart renders the Secret without data, so that rendering is reproducible and upgrades keep the values. The first
+agent generates the values. Every write is conditional on the resourceVersion that the agent read, so the Kubernetes API
+accepts only one of several competing writes, and agents that start together end up with the same values.
+
+Each agent copies the values to files on its volume, where the transport, the HTTP API and commands in the pod read
+them. An agent that has a copy can start without the Kubernetes API. If `kubectl replace` or `helm upgrade --force`
+empties the Secret, an agent restores the values from its copy. If a cluster already exists, an agent without a copy
+waits for that to happen. It does not wait if it lacks only the admin token or the metrics token: a member restores all
+values in one write, so these tokens are missing on their own when they have just been enabled.
+
+The Secret is also mounted in the pod. The kubelet updates the mount within a minute or two, which is too slow for the
+first start but needs no requests from the agents. The agents therefore query the Kubernetes API only while a value is
+missing from the mount.
+"""
+
+import asyncio
+import contextlib
+import logging
+import os
+import secrets
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Final, TypeAlias
+
+import msgspec
+
+from raftq_k8s import log_markers
+from raftq_k8s.control_loop import ControlLoop, loop_time
+from raftq_k8s.controllers import object_names
+from raftq_k8s.controllers.label.protocol import CLUSTER_ANNOTATION, PodSet
+from raftq_k8s.kube.client import KubeClient, KubeConflict, KubeError, KubeForbidden, KubeNotFound
+from raftq_k8s.storage.permissions import check_access
+from raftq_k8s.storage.schema import DATABASE_FILE, replace_file
+from raftq_k8s.storage.volume import VolumeUnusable
+
+COPIES: Final = {
+    "secret": "raftq.secret",
+    "token": "raftq.token",
+    "admin-token": "raftq.admin-token",
+    "metrics-token": "raftq.metrics-token",
+}
+"""Maps each key of the Secret to the name of the file on the volume that holds a copy of its value."""
+_ALWAYS: Final = frozenset({"secret", "token"})
+"""The keys that every installation has. Each other key is generated and copied only if a setting uses its copy."""
+
+_RANDOM_BYTES: Final = 32
+
+Values: TypeAlias = Mapping[str, bytes]
+"""The credentials in the Secret `NAME-auth`, by key. Empty values are omitted."""
+
+log = logging.getLogger(__name__)
+
+
+class AuthTimings(msgspec.Struct, frozen=True):
+    """Timings for reading and refilling the Secret `NAME-auth`, in seconds."""
+
+    retry: float = 0.5
+    """Initial delay between attempts to read the Secret at startup. The delay doubles up to `poll`."""
+    poll: float = 5.0
+    """Interval between two reads of the mounted Secret."""
+    write_back: float = 180.0
+    """Seconds that a starting agent waits for other members to restore an emptied Secret.
+
+    After that, it generates new values. The other members may need 90 seconds to see the change in their mounts.
+    """
+    check: float = 60.0
+    """Seconds between attempts to restore credentials that are missing from the mounted Secret.
+
+    The interval doubles after each attempt, up to `rare_check`.
+    """
+    rare_check: float = 900.0
+
+
+class ValuesKnownElsewhere(Exception):
+    """A credential is missing from the Secret `NAME-auth`. Other members may still have a copy on their volumes."""
+
+
+class AuthSecret:
+    def __init__(
+        self,
+        client: KubeClient,
+        pods: PodSet,
+        mount: Path,
+        data: Path,
+        timings: AuthTimings = AuthTimings(),  # noqa: B008 (it is frozen)
+        *,
+        token_files: Iterable[Path] = (),
+    ) -> None:
+        """Prepare to copy the Secret from its mount directory `mount` to the data directory `data`.
+
+        The mount directory need not contain any files yet. `token_files` are the files from which the agent reads its
+        admin and metrics tokens.
+        """
+        used = {os.path.realpath(file) for file in token_files}
+        self._copies = {
+            key: data / file for key, file in COPIES.items() if key in _ALWAYS or os.path.realpath(data / file) in used
+        }
+        """The keys of the Secret that this agent needs, each with the path of its copy."""
+        self._client = client
+        self._pods = pods
+        self._name = object_names.auth_secret(pods.statefulset)
+        self._mount = mount
+        self._data = data
+        self._timings = timings
+        self._loop = ControlLoop(log)
+        self._may_draw_at = float("inf")
+        """The event loop time at which this agent stops waiting for other members to refill the Secret.
+
+        After it, this agent generates new values.
+        """
+
+    async def obtain(self) -> None:
+        """Get the credentials from the Secret `NAME-auth`, and save a copy on the volume. Retry until that succeeds.
+
+        An existing copy is used if the Secret cannot be read. Raises `VolumeUnusable` if the volume cannot be written.
+        """
+        check_access(self._data)
+        self._may_draw_at = loop_time() + self._timings.write_back
+        while True:
+            values = self._mounted()
+            requested_s = 0.0
+            if not self._is_complete(values):
+                try:
+                    values = await self._fill()
+                except (KubeError, ValuesKnownElsewhere) as error:
+                    self._report(error)
+                    values = self._copied()
+                    requested_s = error.retry_after_s if isinstance(error, KubeError) else 0.0
+            if self._is_complete(values):
+                self._save(values)
+                return
+            await asyncio.sleep(max(requested_s, self._loop.retry_delay(self._timings.retry, self._timings.poll)))
+
+    async def run(self) -> None:
+        """Copy changes of the Secret `NAME-auth` to the volume.
+
+        If the Secret is emptied, refill it. Run until cancelled.
+        """
+        saved = await asyncio.to_thread(self._copied)
+        next_check = loop_time() + self._timings.check
+        while True:
+            await asyncio.sleep(self._timings.poll)
+            values = self._mounted()
+            try:
+                if self._is_complete(values):
+                    self._loop.succeeded()
+                    next_check = loop_time()
+                elif loop_time() >= next_check:
+                    next_check = loop_time() + self._loop.retry_delay(self._timings.check, self._timings.rare_check)
+                    values = await self._fill()
+                if self._is_complete(values):
+                    if values != saved:
+                        await asyncio.to_thread(self._save, values)
+                        saved = values
+                    self._loop.resolved(
+                        f"Secret {self._name} now contains all required credentials, and the agent has saved a copy "
+                        "on its volume"
+                    )
+            except (KubeError, ValuesKnownElsewhere, VolumeUnusable) as error:
+                self._report(error)
+
+    async def _fill(self) -> Values:
+        """Add any missing credentials to the Secret, and return its complete data.
+
+        Raises `KubeError` or `ValuesKnownElsewhere`.
+        """
+        while True:
+            found = await self._client.get_secret(self._name)
+            values = _without_empty({key: value for key, value in (found.data or {}).items() if key in self._copies})
+            missing = self._copies.keys() - values.keys()
+            if not missing:
+                return values
+            copied = await asyncio.to_thread(self._copied)
+            unknown = missing - copied.keys()
+            may_draw = not unknown & _ALWAYS or loop_time() >= self._may_draw_at or self._is_older(copied)
+            if not may_draw and await self._cluster_exists():
+                raise ValuesKnownElsewhere(" and ".join(sorted(unknown)))
+            added = {key: copied.get(key) or _draw() for key in sorted(missing)}
+            state = {"uid": found.metadata.uid, "resourceVersion": found.metadata.resource_version}
+            try:
+                await self._client.patch_secret(self._name, {"metadata": state, "data": added})
+                log.info("Secret %s: added the missing keys: %s", self._name, " and ".join(added))
+            except KubeConflict:
+                log.debug("Secret %s was changed by another agent", self._name)
+
+    async def _cluster_exists(self) -> bool:
+        return any(CLUSTER_ANNOTATION in pod.annotations for pod in await self._client.list_pods(self._pods.selector))
+
+    def _is_older(self, copied: Values) -> bool:
+        """Return whether this member's volume comes from a raftq version that did not have the Secret `NAME-auth` yet.
+
+        Such a volume has a database but no copy of the Secret. Later versions always write the copy first.
+        """
+        return not copied and (self._data / DATABASE_FILE).exists()
+
+    def _mounted(self) -> Values:
+        return _read({key: self._mount / key for key in self._copies})
+
+    def _copied(self) -> Values:
+        return _read(self._copies)
+
+    def _is_complete(self, values: Values) -> bool:
+        return self._copies.keys() <= values.keys()
+
+    def _save(self, values: Values) -> None:
+        copied = self._copied()
+        for key, file in self._copies.items():
+            if values[key] != copied.get(key):
+                try:
+                    replace_file(file, values[key])
+                except OSError as error:
+                    raise VolumeUnusable(f"cannot write {file}: {error.strerror}") from error
+
+    def _report(self, error: Exception) -> None:
+        match error:
+            case KubeNotFound():
+                problem = "does not exist: create it, for example by running helm upgrade"
+            case KubeForbidden():
+                problem = (
+                    f"cannot be read or patched because an RBAC permission is missing: {log_markers.ROLE_MISSING} of "
+                    "the chart to this pod's ServiceAccount"
+                )
+            case ValuesKnownElsewhere():
+                problem = (
+                    "is incomplete. This agent waits up to 3 minutes for other members to restore it, and then "
+                    "generates new credentials. These keys are missing"
+                )
+            case _:
+                problem = "could not be read, updated or copied to the volume (will retry)"
+        self._loop.report(f"Secret {self._name} {problem}", error)
+
+
+def _without_empty(values: Values) -> Values:
+    return {key: value for key, value in values.items() if value.strip()}
+
+
+def _draw() -> bytes:
+    return secrets.token_urlsafe(_RANDOM_BYTES).encode()
+
+
+def _read(files: Mapping[str, Path]) -> Values:
+    """Read the files and return their contents by key. Skip files that are missing, empty or unreadable."""
+    contents = {}
+    for key, file in files.items():
+        with contextlib.suppress(OSError):
+            contents[key] = file.read_bytes()
+    return _without_empty(contents)

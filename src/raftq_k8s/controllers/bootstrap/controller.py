@@ -1,0 +1,280 @@
+"""Reads and writes the ConfigMap `NAME-bootstrap`, which records that a Raft cluster exists.
+
+The module `record` contains the rules.
+
+While the local node belongs to no cluster, the controller reads the ConfigMap every 2 seconds and passes the contents
+to the node. It also does so as soon as the node proposes a new cluster. A cluster cannot be bootstrapped unless the
+ConfigMap can be read and written. Once the cluster exists, the leader updates the record after each election and checks
+it every 10 minutes. Raft never waits for these updates.
+"""
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from raftq_k8s import log_markers
+from raftq_k8s.control_loop import ControlLoop, loop_time
+from raftq_k8s.controllers import object_names
+from raftq_k8s.controllers.bootstrap import record as bootstrap_record
+from raftq_k8s.controllers.bootstrap.record import (
+    BlankNode,
+    BootstrapConfigMap,
+    ClusterNode,
+    RecordWrite,
+    RecoveryRecord,
+    earlier_record_patch,
+    parse_config_map,
+)
+from raftq_k8s.controllers.label.protocol import PodSet
+from raftq_k8s.kube.client import (
+    ConfigMap,
+    KubeClient,
+    KubeConflict,
+    KubeError,
+    KubeForbidden,
+    KubeNotFound,
+    KubeRejected,
+)
+from raftq_k8s.node.raftq import Raftq
+from raftq_k8s.node.serving_role import leads_for_sure
+from raftq_k8s.raft.bootstrap import RecordLookup, RecordUnavailable
+from raftq_k8s.raft.membership import BootstrapRecord
+from raftq_k8s.raft.types import NO_TERM, ClusterId, Milliseconds, Term
+
+log = logging.getLogger(__name__)
+
+_MAX_ROUNDS: Final = 10
+"""Maximum number of read-and-write attempts for one update of the bootstrap ConfigMap.
+
+An update normally needs two reads, and one more after each write conflict.
+"""
+
+
+class BootstrapTimings(msgspec.Struct, frozen=True):
+    """Intervals of the bootstrap controller, in seconds."""
+
+    poll: float = 0.2
+    """Interval between checks of the local Raft node's state. It applies until the node belongs to a cluster."""
+    upkeep: float = 1.0
+    """Seconds between checks of whether the bootstrap ConfigMap needs an update because the local Raft node has
+    changed.
+
+    The checks start once the node belongs to a cluster. A change is written only after two consecutive checks have
+    shown it. This delay lets a new leader update the routing first.
+    """
+    lookup: float = 2.0
+    """Interval between reads of the ConfigMap while the node belongs to no cluster."""
+    check: float = 600.0
+    """Interval at which the leader checks the bootstrap record."""
+    leaderless_check: float = 60.0
+    """Seconds between reads of the bootstrap ConfigMap while the cluster has no leader.
+
+    From these reads, a member learns that an administrator has replaced its cluster through a recovery.
+    """
+    retry: float = 1.0
+    """Initial retry delay when the bootstrap record cannot be checked. The delay doubles up to `leaderless_check`."""
+
+
+class BootstrapController:
+    def __init__(
+        self,
+        client: KubeClient,
+        node: Raftq,
+        pods: PodSet,
+        join: Callable[[ClusterId], None],
+        *,
+        leaderless_ms: Milliseconds,
+        recovered: RecoveryRecord | None = None,
+        timings: BootstrapTimings = BootstrapTimings(),  # noqa: B008 (it is frozen)
+    ) -> None:
+        """Create the controller of the bootstrap record for `node`.
+
+        `join` is called when this node should switch to a recovered cluster, with that cluster's ID. That happens once
+        the ConfigMap shows the recovery and the node has had no leader for `leaderless_ms`. `recovered` is the last
+        recovery recorded on this node's volume.
+        """
+        self._client = client
+        self._node = node
+        self._pods = pods
+        self._name = object_names.bootstrap_record(pods.statefulset)
+        self._earlier_name = f"{pods.statefulset}-birth"
+        self._join = join
+        self._leaderless_ms = leaderless_ms
+        self._recovered = recovered
+        self._timings = timings
+        self._loop = ControlLoop(log)
+        self._may_ask_at = float("-inf")
+        """The earliest event loop time for the next Kubernetes API request, according to the last `Retry-After` header.
+        """
+
+    async def run(self) -> None:
+        """Help the local Raft node to create or find its cluster.
+
+        Then keep the bootstrap ConfigMap up to date until cancelled.
+        """
+        await self._bootstrap()
+        await self._maintain()
+
+    async def _bootstrap(self) -> None:
+        """Poll the bootstrap ConfigMap, and pass each result to the local Raft node.
+
+        Return when the node has a cluster.
+        """
+        proposed: BootstrapRecord | None = None
+        next_lookup = loop_time()
+        while self._node.bootstrap_record is None:
+            proposal = self._node.bootstrap_proposal
+            is_due = loop_time() >= next_lookup or proposal not in (None, proposed)
+            if is_due and loop_time() >= self._may_ask_at:
+                self._node.observe_bootstrap(await self._look_up())
+                proposed, next_lookup = proposal, loop_time() + self._timings.lookup
+            await asyncio.sleep(self._timings.poll)
+
+    async def _look_up(self) -> RecordLookup:
+        try:
+            lookup = await self._read_or_propose()
+        except KubeError as error:
+            self._may_ask_at = loop_time() + error.retry_after_s
+            reason = self._describe(error)
+            self._loop.report(reason)
+            return RecordUnavailable(reason)
+        self._resolved()
+        return lookup
+
+    async def _read_or_propose(self) -> RecordLookup:
+        for _ in range(_MAX_ROUNDS):
+            found = await self._read()
+            highest_term = await self._highest_pod_term() if found.record is None else NO_TERM
+            # Use the node's current proposal. During the requests above, a member may have left, or may have returned
+            # with the volume of an existing cluster.
+            match bootstrap_record.decide_bootstrap(found, BlankNode(self._node.bootstrap_proposal, highest_term)):
+                case bootstrap_record.InformNode(lookup):
+                    return lookup
+                case RecordWrite() as write:
+                    await self._write(write)
+        return RecordUnavailable(f"cannot write ConfigMap {self._name} because other writers keep changing it")
+
+    async def _read(self) -> BootstrapConfigMap:
+        """Read and parse the bootstrap ConfigMap. Raises `KubeError`.
+
+        If it has no data, first copy the record from the legacy ConfigMap `NAME-birth`, if that exists.
+        """
+        found = await self._client.get_config_map(self._name)
+        earlier = None if found.data else await self._read_earlier()
+        while earlier is not None and (patch := earlier_record_patch(found, earlier)):
+            with contextlib.suppress(KubeConflict):
+                await self._client.patch_config_map(self._name, patch)
+                log.info(
+                    "ConfigMap %s: copied the bootstrap record from the legacy ConfigMap %s",
+                    self._name,
+                    self._earlier_name,
+                )
+            found = await self._client.get_config_map(self._name)
+        return parse_config_map(found)
+
+    async def _read_earlier(self) -> ConfigMap | None:
+        """Read the legacy bootstrap ConfigMap `NAME-birth`. Return `None` if it is missing or access is denied.
+
+        Only the first 0.1.0 release created it.
+
+        An installation that never ran that version has neither the ConfigMap nor the RBAC permission to read it.
+        """
+        try:
+            return await self._client.get_config_map(self._earlier_name)
+        except (KubeNotFound, KubeForbidden):
+            return None
+
+    async def _highest_pod_term(self) -> Term:
+        """Return the highest Raft term annotated on the agents' pods.
+
+        Return `NO_TERM` if no pod has a term, or if the Kubernetes API rejects the list request.
+        """
+        try:
+            pods = await self._client.list_pods(self._pods.selector)
+        except KubeRejected:
+            return NO_TERM
+        return max((pod.annotations.term for pod in map(self._pods.pod, pods) if pod.ours), default=NO_TERM)
+
+    def _describe(self, error: KubeError) -> str:
+        waiting = "no cluster can be bootstrapped"
+        match error:
+            case KubeNotFound():
+                return (
+                    f"ConfigMap {self._name} does not exist, so {waiting}: create it without data, as the chart does "
+                    f"({error})"
+                )
+            case KubeForbidden():
+                return (
+                    f"the agent lacks the RBAC permission to get and patch ConfigMap {self._name}, so {waiting}: "
+                    f"{log_markers.ROLE_MISSING} of the chart to this pod's ServiceAccount ({error})"
+                )
+            case _:
+                return f"cannot read or write ConfigMap {self._name}, so {waiting} yet: {error}"
+
+    async def _maintain(self) -> None:
+        seen: ClusterNode | None = None
+        last: ClusterNode | None = None
+        next_check = loop_time()
+        while True:
+            node, seen_before = self._cluster_node(), seen
+            seen = node
+            concerned = node.leading_term is not None or node.recovered_from is not None or node.leaderless
+            is_due = node == seen_before and (node != last or loop_time() >= next_check)
+            if concerned and is_due and loop_time() >= self._may_ask_at:
+                last = node
+                delay_s = self._timings.leaderless_check if node.leaderless else self._timings.check
+                try:
+                    await self._update(node)
+                    self._loop.succeeded()
+                except KubeError as error:
+                    self._may_ask_at = loop_time() + error.retry_after_s
+                    delay_s = self._loop.retry_delay(self._timings.retry, self._timings.leaderless_check)
+                    self._loop.report(f"cannot read or update ConfigMap {self._name} (will retry)", error)
+                next_check = loop_time() + delay_s
+            await asyncio.sleep(self._timings.upkeep)
+
+    def _cluster_node(self) -> ClusterNode:
+        record, status, recovered = self._node.bootstrap_record, self._node.status(), self._recovered
+        assert record is not None  # a node never forgets its cluster while it runs
+        if status.waiting_for is not None:
+            recovered = None  # it is not yet decided whether the recovered cluster is the valid one
+        return ClusterNode(
+            record,
+            leading_term=status.term if leads_for_sure(status) else None,
+            recovered_from=recovered.recovered_from if recovered and recovered.cluster == record.cluster else None,
+            leaderless=status.leader is None and status.leaderless_ms >= self._leaderless_ms,
+        )
+
+    async def _update(self, node: ClusterNode) -> None:
+        for _ in range(_MAX_ROUNDS):
+            match bootstrap_record.decide_upkeep(await self._read(), node):
+                case RecordWrite() as write:
+                    if self._cluster_node() != node:
+                        return  # the node's state has changed since the decision, so the next round decides again
+                    await self._write(write)
+                case bootstrap_record.JoinRecovered(cluster):
+                    self._join(cluster)
+                    return
+                case bootstrap_record.ReportProblem(sentence):
+                    self._loop.report(sentence)
+                    return
+                case _:
+                    self._resolved()
+                    return
+
+    async def _write(self, write: RecordWrite) -> None:
+        with contextlib.suppress(KubeConflict):
+            await self._client.patch_config_map(self._name, bootstrap_record.record_patch(write))
+            log.info(
+                "ConfigMap %s: recorded the cluster ID %s and the Raft term %d",
+                self._name,
+                write.record.cluster,
+                write.term,
+            )
+
+    def _resolved(self) -> None:
+        self._loop.resolved(f"ConfigMap {self._name} is readable, and this member has no update to write")

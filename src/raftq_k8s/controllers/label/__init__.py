@@ -1,0 +1,1 @@
+"""Keeps the leader label on the pod of the Raft leader."""

@@ -1,0 +1,184 @@
+"""Removes members from the cluster after a scale-down, so that they no longer count towards the quorum.
+
+A missing pod is not enough to remove a member, because the pod usually returns with its volume. A member has left
+permanently only if its ordinal is no longer in the StatefulSet's range (`is_scaled_away`). Two processes act on that:
+
+- The departing agent requests its own removal at the end of its shutdown, and waits for it (`complete_scaling`). Until
+  then, it keeps voting and forwarding requests.
+- Every 30 seconds, the leader checks for disconnected members. It removes a member if the scale-down affects its pod
+  and that pod is gone or terminating. This covers pods that were killed, or that stopped while the Kubernetes API was
+  down.
+
+Raft removes one member at a time, and only while the remaining members have a quorum. No member is removed while the
+Kubernetes API is unavailable.
+"""
+
+import asyncio
+import logging
+from typing import Final
+
+import msgspec
+
+from raftq_k8s.control_loop import ControlLoop
+from raftq_k8s.controllers.label.protocol import pod_ordinal
+from raftq_k8s.eventbus.bus import RaftEvent
+from raftq_k8s.kube.client import KubeBusy, KubeClient, KubeError, KubeNotFound, StatefulSet
+from raftq_k8s.node.raftq import Raftq
+from raftq_k8s.raft.types import MemberId
+
+log = logging.getLogger(__name__)
+
+_POLL_S: Final = 0.05
+
+
+class MemberTimings(msgspec.Struct, frozen=True):
+    """Intervals and timeouts of the member controller, in seconds."""
+
+    check: float = 30.0
+    """Interval at which the leader checks for members to remove after a scale-down."""
+    retry: float = 0.5
+    """Minimum delay before `complete_scaling` reads the StatefulSet again after a response with status 429."""
+    complete: float = 15.0
+    """Maximum seconds that an agent delays its exit so that a scale-down can finish.
+
+    The wait matters because the cluster may lose its quorum if a member exits before it has been removed.
+    """
+
+
+def is_scaled_away(member: MemberId, statefulset: StatefulSet | None) -> bool:
+    """Return whether the StatefulSet has been scaled down so that it no longer includes this member's pod.
+
+    Return `False` if the StatefulSet was deleted (`None`), is being deleted, or is scaled to 0. The whole cluster stops
+    in those cases, and all members keep their membership so that they can return together.
+    """
+    if statefulset is None or statefulset.metadata.deletion_timestamp is not None or not statefulset.spec.replicas:
+        return False
+    ordinal = pod_ordinal(member, statefulset.metadata.name)
+    start, replicas = statefulset.spec.ordinals.start, statefulset.spec.replicas
+    return ordinal is not None and ordinal not in range(start, start + replicas)
+
+
+class MemberController:
+    def __init__(
+        self,
+        client: KubeClient,
+        node: Raftq,
+        member: MemberId,
+        statefulset: str,
+        timings: MemberTimings = MemberTimings(),  # noqa: B008 (it is frozen)
+        *,
+        may_lead: bool = True,
+    ) -> None:
+        """Create the member controller. `may_lead` is false if the agent's settings forbid it to become the leader."""
+        self._client = client
+        self._node = node
+        self._member = member
+        self._statefulset = statefulset
+        self._timings = timings
+        self._may_lead = may_lead
+        self._loop = ControlLoop(log)
+
+    def wake(self) -> None:
+        """Trigger an immediate check for members to remove. Call this when a pod has been deleted."""
+        self._loop.wake()
+
+    async def run(self) -> None:
+        """While this member leads, remove the members whose pods a scale-down has deleted. Run until cancelled."""
+        while True:
+            self._loop.start_round()
+            try:
+                await self._remove_departed_members()
+            except KubeError as error:
+                self._loop.report(
+                    "cannot check whether disconnected members should be removed after a scale-down (will retry)", error
+                )
+                await asyncio.sleep(error.retry_after_s)
+            else:
+                self._loop.resolved()
+            await self._loop.rest(self._timings.check)
+
+    async def complete_scaling(self) -> None:
+        """Delay this agent's exit until a scale-down in progress has finished. Await this at the end of a shutdown.
+
+        If the scale-down removes this member, it requests its own removal. Otherwise, it keeps running while departing
+        members are connected, because they may need its vote. This case arises when one upgrade both scales down and
+        changes the pod template. The member then also becomes eligible for election again, because only a leader can
+        remove members.
+
+        After `MemberTimings.complete` seconds, or if the StatefulSet cannot be read, log a warning and return.
+        """
+        if self._node.status().cluster is None:
+            return
+        waiting_for = "the Kubernetes API is busy or slow"
+        try:
+            async with asyncio.timeout(self._timings.complete):
+                statefulset = await self._read_statefulset_of_busy_api()
+                waiting_for = (
+                    "a member was not removed in time, possibly because there is no quorum or the cluster is paused"
+                )
+                if is_scaled_away(self._member, statefulset):
+                    log.info("leaving the cluster because a scale-down of the StatefulSet removes this pod")
+                    self._node.members.leave()
+                elif self._may_lead and self._is_scaling(statefulset):
+                    self._node.set_eligible(True)
+                while self._is_scaling(statefulset):  # noqa: ASYNC110 (no event to wait for)
+                    await asyncio.sleep(_POLL_S)
+        except TimeoutError:
+            log.warning(
+                "shutting down without confirming that any scale-down is complete (%s); if the StatefulSet was scaled "
+                "down, the leader will remove the surplus members when it has a quorum and can read the StatefulSet",
+                waiting_for,
+            )
+        except KubeError as error:
+            log.warning(
+                "shutting down without confirming that any scale-down is complete (%s); if the StatefulSet was scaled "
+                "down, the leader will remove the surplus members when it has a quorum and can read the StatefulSet",
+                error,
+            )
+
+    def _is_scaling(self, statefulset: StatefulSet | None) -> bool:
+        """Return whether this member should delay its exit because a scale-down is still in progress.
+
+        A departing member waits for its own removal. A remaining member waits while departing members are connected.
+        """
+        if is_scaled_away(self._member, statefulset):
+            return self._node.status().fenced is None  # until it is fenced, its removal may be uncommitted
+        connected = [member.name for member in self._node.members.statuses() if member.connected]
+        return any(is_scaled_away(name, statefulset) for name in connected)
+
+    async def _remove_departed_members(self) -> None:
+        if self._node.status().quorum_left_ms <= 0:
+            return  # this node does not lead, or has no quorum
+        missing = [member.name for member in self._node.members.statuses() if not member.connected]
+        if not missing:
+            return
+        statefulset = await self._read_statefulset()
+        for name in missing:
+            if is_scaled_away(name, statefulset) and await self._is_pod_leaving(name):
+                log.info("removing member %s because a scale-down of the StatefulSet deleted its pod", name)
+                await self._node.dispatch(RaftEvent.ACK_NODE, {"id": name, "time": 0, "leave": True})
+
+    async def _read_statefulset_of_busy_api(self) -> StatefulSet | None:
+        """Read the StatefulSet, retrying while the API responds with 429. Raises `KubeError` for other failures."""
+        while True:
+            try:
+                return await self._read_statefulset()
+            except KubeBusy as error:
+                self._loop.report("cannot check yet whether a scale-down removes this pod (will retry)", error)
+                await asyncio.sleep(max(self._timings.retry, error.retry_after_s))
+
+    async def _read_statefulset(self) -> StatefulSet | None:
+        try:
+            return await self._client.get_stateful_set(self._statefulset)
+        except KubeNotFound:
+            return None
+
+    async def _is_pod_leaving(self, name: MemberId) -> bool:
+        """Return whether the pod is gone or terminating.
+
+        As long as it is neither, a scale-down may still be undone.
+        """
+        try:
+            return (await self._client.get_pod(name)).deletion_timestamp is not None
+        except KubeNotFound:
+            return True

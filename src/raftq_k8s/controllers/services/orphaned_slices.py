@@ -1,0 +1,116 @@
+"""Empties the EndpointSlices that remain when a leader Service is deleted or loses its `raftq.io/leader-of` label.
+
+Kubernetes deletes such a slice only together with the pod that it routes to. Until then, the Service, or a new Service
+with the same name, would keep routing to that pod, whether or not it is ready. If the pod has finished, the Service
+would also route to any pod that is later assigned the same address.
+"""
+
+import logging
+import math
+from typing import Final
+
+from raftq_k8s.control_loop import ControlLoop, loop_time
+from raftq_k8s.controllers.services.decision import PATIENCE_S
+from raftq_k8s.controllers.services.definition import SOURCE_LABEL
+from raftq_k8s.controllers.services.rate_limiter import Pace
+from raftq_k8s.controllers.services.route import RELEASE_ANNOTATION
+from raftq_k8s.kube.client import KubeClient, KubeConflict, KubeError, KubeNotFound
+from raftq_k8s.kube.slice_writes import MANAGER, WriteSlice, send
+from raftq_k8s.node.raftq import Raftq
+from raftq_k8s.node.serving_role import Leading, serving_role
+
+CHECK_S: Final = 300.0
+"""Seconds between checks for endpoints that remain from former leader Services.
+
+A change triggers a check sooner.
+"""
+SETTLE_S: Final = 5.0
+"""Seconds to wait before removing the endpoint of a leader Service that has become an ordinary Service.
+
+This gives Kubernetes time to add the endpoints for the new selector.
+"""
+
+log = logging.getLogger(__name__)
+
+
+class LeftoverRoutes:
+    def __init__(self, client: KubeClient, node: Raftq, release: str, pace: Pace) -> None:
+        """Set up the task that empties the EndpointSlices of former leader Services in the namespace of `client`.
+
+        `release` is `NAMESPACE/NAME` of the agents' StatefulSet.
+        """
+        self._client = client
+        self._node = node
+        self._release = release
+        self._pace = pace
+        self._loop = ControlLoop(log)
+        self._unlabelled: dict[str, float] = {}
+        """For each former leader Service, the time at which the agent noticed that its `raftq.io/leader-of` label was
+        gone.
+
+        Only former leader Services that still have an endpoint are included.
+        """
+
+    def check(self) -> None:
+        """Trigger a check for endpoints that remain from former leader Services.
+
+        Call this when a leader Service is deleted or loses its label. Also call it when this agent's role changes,
+        because a Service may have changed while there was no Raft leader.
+        """
+        self._loop.wake()
+
+    async def run(self) -> None:
+        """Remove the endpoints that remain from former leader Services. Run until cancelled."""
+        while True:
+            await self._pace.turn()
+            self._loop.start_round()
+            delay_s = CHECK_S
+            is_leaderless = self._node.leadership().leader is None
+            if is_leaderless:
+                delay_s = SETTLE_S
+            if isinstance(serving_role(self._node, None), Leading) or (
+                is_leaderless and self._node.status().leaderless_ms >= PATIENCE_S * 1000
+            ):
+                try:
+                    delay_s = min(delay_s, await self._empty())
+                except (KubeConflict, KubeNotFound):  # the Service's controller was still writing, or the pod is gone
+                    delay_s = self._loop.retry_delay(0.01, 1.0)
+                except KubeError as error:
+                    self._loop.report("cannot remove the endpoints of former leader Services (will retry)", error)
+                    delay_s = max(self._loop.retry_delay(0.1, 30.0), error.retry_after_s)
+                else:
+                    self._loop.succeeded()
+                    self._loop.resolved()
+            await self._loop.rest(delay_s)
+
+    async def _empty(self) -> float:
+        """Empty the EndpointSlices of former leader Services.
+
+        Return the seconds until another slice must be emptied, or infinity if none is waiting.
+
+        The slices are read before the Services. If a Service is recreated in the meantime and its controller changes
+        the slices, the write from here fails with a conflict.
+        """
+        routes = await self._client.list_written_endpoint_slices(MANAGER)
+        ours = [each for each in routes if each.metadata.annotations.get(RELEASE_ANNOTATION) == self._release]
+        ours = [each for each in ours if each.endpoints]
+        if not ours:
+            self._unlabelled.clear()
+            return math.inf
+        services = {
+            each.metadata.name: SOURCE_LABEL in each.metadata.labels for each in await self._client.list_services()
+        }
+        now, left = loop_time(), []
+        known, self._unlabelled = self._unlabelled, {}
+        for each in ours:
+            name = each.service or ""
+            if services.get(name):
+                continue
+            since = -math.inf
+            if name in services:
+                since = self._unlabelled[name] = known.get(name, now)
+            if since + SETTLE_S <= now:
+                await send(self._client, WriteSlice(each, ()))
+            else:
+                left.append(since + SETTLE_S - now)
+        return min(left, default=math.inf)

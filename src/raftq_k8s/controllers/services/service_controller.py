@@ -1,0 +1,518 @@
+"""Keeps a leader Service routed to a single healthy pod (the *active pod*).
+
+The controller reads the state from the Kubernetes API, probes the pods' ports, lets `decision.py` choose the active
+pod, and writes the route. The Raft leader does this four times a second. The other agents probe the active pod only
+until it has responded once, so that they can interpret later probes if they become the Raft leader.
+"""
+
+import asyncio
+import logging
+import math
+from collections import Counter
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from typing import Final
+
+from raftq_k8s.control_loop import ControlLoop, all_completed, loop_time
+from raftq_k8s.controllers.label.protocol import LeaderAnnotations
+from raftq_k8s.controllers.services.candidates import SLICE_CONTROLLER, candidates
+from raftq_k8s.controllers.services.decision import PATIENCE_S, Absence, Decider, Decision, Lead, Seen, Stay, present
+from raftq_k8s.controllers.services.definition import (
+    FOLLOW_ANNOTATION,
+    SOURCE_LABEL,
+    FollowElection,
+    FollowHttp,
+    FollowLease,
+    InvalidService,
+    LeaderService,
+    advise,
+    check_source,
+    routable,
+    route_ports,
+)
+from raftq_k8s.controllers.services.followed_pod import (
+    CHECK_S,
+    answering,
+    describe_answers,
+    describe_election,
+    describe_holder,
+    election_holder,
+    holder,
+)
+from raftq_k8s.controllers.services.namespace_cache import MAX_SERVICES, RELIST_S, NamespaceView
+from raftq_k8s.controllers.services.port_probe import ask
+from raftq_k8s.controllers.services.rate_limiter import Pace
+from raftq_k8s.controllers.services.reason import Reason, describe
+from raftq_k8s.controllers.services.route import (
+    REASON_ANNOTATION,
+    SINCE_ANNOTATION,
+    Author,
+    Change,
+    Route,
+    check_release,
+    check_term,
+    is_written_by,
+    next_writes,
+    routed_pod,
+    write_order,
+)
+from raftq_k8s.controllers.services.status import ServiceStatus
+from raftq_k8s.kube.client import (
+    MANAGER_LABEL,
+    EndpointSlice,
+    EventSubject,
+    KubeClient,
+    KubeConflict,
+    KubeError,
+    KubeForbidden,
+    KubeNotFound,
+    Uid,
+)
+from raftq_k8s.kube.events import EventQueue
+from raftq_k8s.kube.slice_writes import MANAGER, SliceWrite, WriteSlice, send
+from raftq_k8s.node.errors import NoLeader, NotStarted, Overloaded
+from raftq_k8s.node.raftq import Raftq
+from raftq_k8s.node.serving_role import Leading, serving_role
+from raftq_k8s.timestamp import rfc3339, seconds_since
+
+UNCLEAR_AFTER_S: Final = 15.0
+"""Seconds that the agent waits before it reports that it cannot determine a workload's own elected leader.
+
+A normal election can take this long, because a Kubernetes Lease usually lasts 15 seconds.
+"""
+_QUORUM_S: Final = 1.0
+_MAX_ROUNDS: Final = 4
+"""Maximum number of attempts to update the EndpointSlices for one routing decision.
+
+A new EndpointSlice needs three: create, write and verify.
+"""
+
+log = logging.getLogger(__name__)
+
+
+def _age_s(since: str | None) -> float:
+    """Return the seconds since an RFC 3339 timestamp, or 0 if the timestamp is missing or invalid."""
+    with suppress(ValueError):  # the annotation may have been edited manually
+        return seconds_since(since or "")
+    return 0.0
+
+
+class _Outdated(Exception):
+    """A routing decision is no longer valid, because the EndpointSlices have changed since it was made."""
+
+
+class ServiceController:
+    def __init__(
+        self,
+        name: str,
+        view: NamespaceView,
+        client: KubeClient,
+        events: EventQueue,
+        node: Raftq,
+        release: str,
+        pace: Pace,
+    ) -> None:
+        """Create the controller of the leader Service `name`.
+
+        `client` must be for the namespace of `view`. `release` is `NAMESPACE/NAME` of the agents' StatefulSet.
+        """
+        self.namespace = view.namespace
+        self.name = name
+        self.changes: Counter[Reason] = Counter()
+        """The number of times that this agent has changed the active pod, by reason."""
+        self._view = view
+        self._client = client
+        self._events = events
+        self._node = node
+        self._release = release
+        self._pace = pace
+        self._loop = ControlLoop(log)
+        self._definition: LeaderService | None = None
+        """The parsed leader Service, or `None` if it is invalid or has not been read yet."""
+        self._problem: str | None = None
+        self._advice: str | None = None
+        self._is_told = False
+        """Whether `_problem` needs no further report.
+
+        Either this agent has reported it, or another agent is the Raft leader and will do so.
+        """
+        self._is_changed = True
+        """Whether the Kubernetes objects or this agent's role may have changed since the last reconciliation."""
+        self._decider = Decider()
+        self._absence = Absence()
+        self._routes: dict[str, EndpointSlice] = {}
+        """The EndpointSlices of this Service that the agents manage, by name."""
+        self._leader_changed = asyncio.Event()
+        """Set when the active pod changes. A new `asyncio.Event` then replaces this one."""
+        self._unclear: str | None = None
+        """Why the workload's own elected leader cannot be determined, or `None` if there is no such problem."""
+        self._unclear_since = math.inf
+
+    def changed(self) -> None:
+        """Wake the controller, because an object in the namespace or this agent's role has changed."""
+        self._is_changed = True
+        self._loop.wake()
+
+    async def run(self) -> None:
+        """Keep the leader Service routed to a healthy pod until cancelled."""
+        while True:
+            if self._is_changed:
+                await self._pace.turn()
+            self._loop.start_round()
+            try:
+                delay_s = await self._reconcile()
+            except (KubeConflict, KubeNotFound, _Outdated):  # the next round decides again
+                self._is_changed = True
+                delay_s = self._loop.retry_delay(0.01, 1.0)
+            except KubeForbidden as error:
+                self._is_changed = True
+                self._report(
+                    f"cannot update the EndpointSlices of this leader Service: {error}. If an RBAC permission is "
+                    "missing, apply the chart again"
+                )
+                delay_s = self._loop.retry_delay(0.1, 30.0)
+            except KubeError as error:
+                self._is_changed = True
+                self._loop.report(
+                    f"cannot update the EndpointSlices of the leader Service {self.name} (will retry)", error
+                )
+                delay_s = max(self._loop.retry_delay(0.1, 5.0), error.retry_after_s)
+            else:
+                self._loop.succeeded()
+                self._loop.resolved(f"the EndpointSlices of the leader Service {self.name} can be updated again")
+            await self._loop.rest(delay_s)
+
+    async def _reconcile(self) -> float | None:
+        """Reconcile once. Return the seconds until the next reconciliation, or `None` to wait for a change.
+
+        May raise `KubeError`.
+        """
+        is_changed, self._is_changed = self._is_changed, False
+        try:
+            if is_changed:
+                definition, self._definition = self._read_definition(), None
+                if definition is not None:
+                    self._look(definition, (*self._view.slices(definition.source), *self._view.slices(self.name)))
+                    self._advise(definition)
+                self._definition = definition
+            if self._definition is not None:
+                if (leadership := self._node.leadership()).established:
+                    self._decider.lead_in(leadership.term)
+                    return await self._lead(self._definition, is_changed=is_changed)
+                self._resolved()
+                await self._ask(self._decider.introduction(loop_time()))
+        except InvalidService as error:
+            self._definition = None
+            self._report(str(error))
+        return await self._remove_outlived()
+
+    async def _lead(self, definition: LeaderService, *, is_changed: bool) -> float | None:
+        """Probe the pods, choose the active pod and update the EndpointSlices. Only the Raft leader calls this.
+
+        Return the seconds until the next reconciliation, or `None` to wait for a change. May raise `InvalidService` or
+        `KubeError`.
+        """
+        elected = await self._read_elected(definition)
+        if elected is None:
+            await self._ask(self._decider.first_to_ask(loop_time()))
+            await self._ask(self._decider.next_to_ask(loop_time()))
+        decision = self._decider.decide(loop_time(), elected)
+        if isinstance(decision, Lead) and decision.needs_quorum and not await self._has_quorum():
+            decision = Stay()
+        if is_changed or not isinstance(decision, Stay):
+            await self._carry_out(definition, decision, elected)
+        unclear_s = loop_time() - self._unclear_since
+        if self._unclear is None:
+            self._resolved()
+        elif unclear_s >= UNCLEAR_AFTER_S:
+            self._report(self._unclear)
+        if isinstance(definition.follow, FollowHttp):
+            return CHECK_S
+        if elected is not None and self._decider.leading is not None:
+            return UNCLEAR_AFTER_S - unclear_s if 0.0 <= unclear_s < UNCLEAR_AFTER_S else None
+        return max(self._decider.rest_s(loop_time()), self._pace.least_rest_s())
+
+    # ------------------------------------------------------------------------------------------------------------- read
+
+    def _read_definition(self) -> LeaderService | None:
+        """Parse and validate the cached leader Service. Return `None` if it is gone. Raises `InvalidService`."""
+        service = self._view.service(self.name)
+        definition = LeaderService.of(service) if service is not None else None
+        if definition is not None:
+            if self._view.is_left_out(self.name):
+                raise InvalidService(
+                    f"this leader Service is ignored, because the agents manage only the {MAX_SERVICES} oldest leader "
+                    "Services in a namespace"
+                )
+            others = {
+                each.metadata.name: each.metadata.labels.get(MANAGER_LABEL)
+                for each in self._view.slices(self.name)
+                if each.endpoints and each.metadata.labels.get(MANAGER_LABEL) != MANAGER
+            }
+            has_own_pods = SLICE_CONTROLLER in others.values()
+            check_source(definition, self._view.service(definition.source), has_own_pods=has_own_pods)
+            if others:
+                raise InvalidService(
+                    f"cannot route to a single pod, because the EndpointSlice {min(others)} adds endpoints that raftq "
+                    "does not manage: delete that EndpointSlice"
+                )
+        return definition
+
+    def _look(self, definition: LeaderService, slices: Iterable[EndpointSlice]) -> None:
+        """Read the available pods and the active pod from the EndpointSlices `slices`, and pass them to the `Decider`.
+
+        May raise `InvalidService`.
+        """
+        slices = tuple(slices)
+        self._routes = {
+            each.metadata.name: each
+            for each in slices
+            if each.service == self.name
+            and each.metadata.labels.get(MANAGER_LABEL) == MANAGER
+            and each.address_type in definition.ip_families
+        }
+        listed = candidates(each for each in slices if each.service == definition.source)
+        try:
+            for each in self._routes.values():
+                check_release(each, self._release)
+            listed = routable(definition, listed)
+        finally:  # the status should show the listed pods even if the Service is invalid
+            shown = next((each.metadata.annotations for each in self._routes.values()), {})
+            leader = self._decider.seen.leader
+            seen = Seen(
+                listed,
+                routed_pod(self._routes.values()),
+                shown.get(REASON_ANNOTATION),
+                _age_s(shown.get(SINCE_ANNOTATION)),
+                write_order(self._routes.values()),
+                self._view.latest_route(definition.source, self._release),
+            )
+            self._decider.look(seen, loop_time())
+            if seen.leader != leader:
+                self._leader_changed.set()
+                self._leader_changed = asyncio.Event()
+
+    async def _read_elected(self, definition: LeaderService) -> Collection[Uid] | None:
+        """Return the pods that the workload reports as its leader, or `None` if the agents choose the active pod."""
+        listed = self._decider.seen.listed
+        match definition.follow:
+            case FollowLease(name):
+                lease = self._view.lease(name)
+                pod = holder(lease.spec.holder_identity or "", listed) if lease is not None else None
+                unclear = None if pod is not None else describe_holder(name, lease, definition.source)
+            case FollowElection(name):
+                start = self._node.state.elections.holders.get(f"{self.namespace}/{name}")
+                pod = election_holder(start, listed)
+                unclear = None if pod is not None else describe_election(name, start, definition.source)
+            case FollowHttp() as check:
+                elected = await answering(check, self._decider.voters())
+                self._note_unclear(
+                    describe_answers(check, [listed[uid].pod.name for uid in elected], definition.source)
+                )
+                return elected
+            case None:
+                self._note_unclear(None)
+                return None
+        self._note_unclear(unclear)
+        return () if pod is None else (pod,)
+
+    def _note_unclear(self, why: str | None) -> None:
+        if why is None:
+            self._unclear_since = math.inf
+        elif self._unclear is None:
+            self._unclear_since = loop_time()
+        self._unclear = why
+
+    async def _ask(self, pods: Iterable[Uid]) -> None:
+        listed, evidence = self._decider.seen.listed, self._decider.evidence
+        await all_completed([ask(listed[uid], evidence) for uid in pods])
+
+    async def _has_quorum(self) -> bool:
+        """Return whether this agent can reach a Raft quorum now. If it can, it is not cut off from the network."""
+        try:
+            await self._node.read(_QUORUM_S)
+        except (NoLeader, NotStarted, Overloaded):
+            return False
+        return True
+
+    async def move(self, pod: str | None) -> str:
+        """Move the leader Service to `pod`, or to the best standby if `pod` is `None`.
+
+        Wait until the route has changed, and return the name of the active pod. Raises `InvalidService` if the move is
+        not possible.
+        """
+        decider = self._decider
+        if self._definition is None:
+            raise InvalidService(self._problem or "the agent has not read this leader Service yet: try again")
+        if self._definition.follow is not None:
+            raise InvalidService(
+                "this leader Service follows the workload's own election, so it cannot be moved: make the workload "
+                "elect another pod instead"
+            )
+        leader = decider.leading
+        if pod is not None and leader is not None and leader.pod.name == pod:  # a client may repeat its request
+            return pod
+        ready = decider.spares()
+        wanted = [each for each in ready if pod in (None, each.pod.name)]
+        await self._ask(decider.spread(wanted))  # Kubernetes may still report a crashed pod as ready
+        now = loop_time()
+        working = (
+            uid
+            for uid in (each.pod.uid for each in wanted)
+            if uid in decider.seen.listed and decider.can_take(uid, now)
+        )
+        target = next(working, None)
+        if target is None:
+            names = ", ".join(each.pod.name for each in ready) or "none"
+            raise InvalidService(
+                f"cannot move the Service to {pod or 'another pod'}: the target must be a ready standby pod whose port "
+                f"accepts connections (ready standby pods: {names})"
+            )
+        name = decider.seen.listed[target].pod.name
+        decider.move_to = target
+        self.changed()
+        try:
+            while decider.seen.leader != target:
+                await self._leader_changed.wait()
+        finally:  # otherwise the Service could move long after the request has finished
+            if decider.move_to == target:
+                decider.move_to = None
+        return name
+
+    # ------------------------------------------------------------------------------------------------------------ write
+
+    async def _carry_out(self, definition: LeaderService, decision: Decision, elected: Collection[Uid] | None) -> None:
+        """Write a routing decision to the leader Service's EndpointSlices. Do nothing if they are already correct.
+
+        The pods are listed again first, because the watch may have missed a change and the address may belong to
+        another pod by now. Raise `_Outdated` if the fresh list results in a different decision.
+        """
+        if isinstance(decision, Stay) and self._decider.leading is None:
+            return
+        before, to = self._decider.seen.leader, self._decider.target(decision)
+        reason = decision.reason if isinstance(decision, Lead) else None
+        change, has_written = Change(reason, rfc3339()) if to != before else None, False
+        for _ in range(_MAX_ROUNDS):
+            if not self._next_writes(definition, to):
+                break
+            self._look(definition, await self._view.read_slices(definition.source, self.name))
+            if self._decider.target(self._decider.decide(loop_time(), elected)) != to:
+                raise _Outdated
+            writes = self._next_writes(definition, to, change)
+            await all_completed(map(self._send, writes))
+            has_written = has_written or bool(writes)
+            self._look(definition, (*self._view.slices(definition.source), *self._view.slices(self.name)))
+        if has_written and change is not None and self._decider.seen.leader == to:
+            self._announce(definition, reason)
+
+    def _next_writes(
+        self, definition: LeaderService, pod: Uid | None, change: Change | None = None
+    ) -> list[SliceWrite]:
+        role = serving_role(self._node, None)
+        if not isinstance(role, Leading):
+            return []
+        candidate = self._decider.seen.listed.get(pod or "")
+        ports = route_ports(definition, candidate) if candidate is not None else ()
+        author = Author(self._release, LeaderAnnotations.by(role))
+        for each in self._routes.values():
+            check_term(each, author.annotations)
+        route = Route(candidate, ports, definition.source)
+        return next_writes(self.name, self._routes, definition.ip_families, route, author, change)
+
+    async def _send(self, write: SliceWrite) -> None:
+        self._view.changed(await send(self._client, write))
+
+    async def _remove_outlived(self) -> float | None:
+        """Remove the leader Service's endpoint if its pod no longer exists.
+
+        This is a fallback for when normal reconciliation cannot run.
+
+        The Raft leader does this if the Service is invalid, and any agent does it after 5 seconds without a Raft
+        leader. Return the seconds until the next check, or `None` to wait for a change.
+        """
+        routes = [each for each in self._view.slices(self.name) if is_written_by(each, self._release)]
+        pod, source = routed_pod(routes), self._view.route_source(self.name)
+        listed, evidence = candidates(self._view.slices(source or "")), self._decider.evidence
+        is_doubtful = pod in listed and not listed[pod].serving
+        if is_doubtful and pod is not None:
+            await ask(listed[pod], evidence)
+        left_s = self._absence.left_s(pod, present(listed, evidence), loop_time())
+        if left_s is None or pod is None:
+            return 1.0 if is_doubtful else None
+        is_leaderless = self._node.status().leaderless_ms >= PATIENCE_S * 1000
+        if left_s > 0.0 or not (self._node.leadership().established or is_leaderless):
+            return max(left_s, 1.0)
+        if pod in present(candidates(await self._client.list_written_endpoint_slices(SLICE_CONTROLLER)), evidence):
+            return RELIST_S  # the pod still exists, because another Service selects it
+        for each in routes:
+            if each.endpoints:
+                await self._send(WriteSlice(each, ()))
+                log.info(
+                    "leader Service %s/%s has no endpoint because its active pod is gone", self.namespace, self.name
+                )
+        return None
+
+    # -------------------------------------------------------------------------------------------------------- reporting
+
+    def status(self) -> ServiceStatus:
+        """Return the status of the leader Service as this agent sees it. This works on any agent."""
+        leader, service = self._decider.leading, self._view.service(self.name)
+        routes = self._routes.values() if leader is not None else ()
+        shown = next((each.metadata.annotations for each in routes), {})
+        return ServiceStatus(
+            namespace=self.namespace,
+            name=self.name,
+            source=service.metadata.labels.get(SOURCE_LABEL, "") if service is not None else "",
+            leader=leader.pod.name if leader is not None else None,
+            works=self._decider.works(loop_time()),
+            node=leader.node if leader is not None else None,
+            since=shown.get(SINCE_ANNOTATION),
+            reason=shown.get(REASON_ANNOTATION),
+            spares=tuple(each.pod.name for each in self._decider.spares()),
+            follows=service.metadata.annotations.get(FOLLOW_ANNOTATION) if service is not None else None,
+            problem=self._view.problem or self._problem,
+            advice=self._advice,
+        )
+
+    def _announce(self, definition: LeaderService, reason: Reason | None) -> None:
+        leader = self._decider.leading
+        if reason is not None:
+            self.changes[reason] += 1
+        why = describe(reason) if reason is not None else None
+        message = (
+            f"now routes to pod {leader.pod.name}: {why}"
+            if leader is not None
+            else "has no endpoint because its active pod is gone and no other pod can take over"
+        )
+        log.info("leader Service %s/%s %s", self.namespace, self.name, message)
+        subject = EventSubject("Service", self.name, definition.uid)
+        self._events.create(self._client, subject, "LeaderChanged", message, is_warning=leader is None)
+
+    def _report(self, problem: str) -> None:
+        """Record a problem with the leader Service. The Raft leader also logs it and creates a Kubernetes Event, once.
+
+        If there is no Raft leader at the moment, the next one reports it.
+        """
+        if problem == self._problem and self._is_told:
+            return
+        leadership = self._node.leadership()
+        self._problem = problem
+        self._is_told = leadership.established or (leadership.role != "leader" and leadership.leader is not None)
+        service = self._view.service(self.name)
+        if service is not None and leadership.established:
+            log.warning("leader Service %s/%s: %s", self.namespace, self.name, problem)
+            subject = EventSubject("Service", self.name, service.metadata.uid)
+            self._events.create(self._client, subject, "NoRoute", problem, is_warning=True)
+
+    def _advise(self, definition: LeaderService) -> None:
+        service = self._view.service(self.name)
+        advice = advise(definition, service, self._decider.seen.listed) if service is not None else None
+        if advice is not None and advice != self._advice and self._node.leadership().established:
+            subject = EventSubject("Service", self.name, definition.uid)
+            self._events.create(self._client, subject, "Advice", advice, is_warning=True)
+        self._advice = advice
+
+    def _resolved(self) -> None:
+        if self._problem is not None:
+            log.info("the problem with the leader Service %s/%s is resolved", self.namespace, self.name)
+            self._problem = None

@@ -1,0 +1,132 @@
+"""Detects singletons that were killed together with their container, so that a standby can start early.
+
+The next instance of a container proves that the previous one has exited (rule 5 in `lease.py`). After a second crash,
+however, Kubernetes delays the restart by 10 seconds, and by more after each further crash. The kubelet records the
+termination without that delay (`program_end.py`). The Raft leader therefore reads the pod of each program that has
+stopped renewing, until it finds proof of the exit or no longer needs one.
+
+Silence alone proves nothing. A program that is renewing its lease is alive whatever its pod's status says, so no pods
+are read while all programs are healthy. A lost node can silence hundreds of programs without recording any termination,
+so each pod is read at increasing intervals, and at most 10 pods are read in each check.
+
+Reading can miss the record of a pod that is being deleted. For most singletons, that only means waiting for the lease
+to expire. A singleton with `--on-outage keep` would wait for an operator, so its pod is also watched
+(`pod_watches.py`).
+"""
+
+import asyncio
+import contextlib
+import logging
+from typing import Final
+
+import msgspec
+
+from raftq_k8s.control_loop import ControlLoop, loop_time
+from raftq_k8s.controllers.singletons.pod_watches import PodWatches
+from raftq_k8s.kube.client import KubeClient, KubeError, KubeForbidden, KubeNotFound
+from raftq_k8s.kube.termination import PodRecord, Terminated, Unproven
+from raftq_k8s.programs.coordinator import namespace_of
+from raftq_k8s.programs.election_controller import Elections, NotServing
+from raftq_k8s.programs.program_end import prove_end
+from raftq_k8s.programs.program_record import COMMIT_ERRORS
+from raftq_k8s.state.commands import ElectionStarting
+
+_ROUND_S: Final = 0.2
+"""Seconds between two checks for crashed singletons. The kubelet takes 0.1 to 2 seconds to record a termination."""
+_READS: Final = 10
+"""Maximum number of pods to read from the Kubernetes API in one check for crashed singletons."""
+_SHARE: Final = 0.1
+"""Back-off factor for reading the pod of a singleton that may have crashed.
+
+The delay before the next read is this fraction of the time for which the crash has been suspected.
+"""
+_LONGEST_S: Final = 10.0
+"""Maximum delay in seconds before the pod of a possibly crashed singleton is read again."""
+_FORBIDDEN_S: Final = 60.0
+"""Seconds to pause reading pods in a namespace after the Kubernetes API has responded with 403 Forbidden."""
+
+log = logging.getLogger(__name__)
+
+
+class Silence(msgspec.Struct):
+    """Schedule for checking the pod of a singleton that has stopped renewing its lease.
+
+    Times are seconds on the event loop's clock.
+    """
+
+    since: float
+    read_at: float
+    """Time at which the program's pod is read next."""
+
+
+class CrashedPrograms:
+    def __init__(self, client: KubeClient, elections: Elections) -> None:
+        self._client = client
+        self._elections = elections
+        self._loop = ControlLoop(log)
+        self._silences: dict[int, Silence] = {}
+        """For each singleton that may have crashed, when to read its pod next. The keys are fencing tokens."""
+        self._forbidden: dict[str, float] = {}
+        """Namespaces in which the agents lack permission to read pods, with the time of the next attempt."""
+
+    async def run(self) -> None:
+        """Look for crashed singletons and record their exits, until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(PodWatches(self._client, self._elections, self._record_end).run())
+            tasks.create_task(self._poll())
+
+    async def _poll(self) -> None:
+        while True:
+            await self._loop.rest(await self._round())
+
+    async def _round(self) -> float:
+        """Check the pods of singletons that have stopped renewing. Return the seconds until the next check."""
+        now = loop_time()
+        silent = {start.token: start for start in self._elections.silent_starts() if start.container}
+        self._silences = {token: self._silences.get(token, Silence(now, now + _ROUND_S / 2)) for token in silent}
+        due = sorted((each.read_at, token) for token, each in self._silences.items() if each.read_at <= now)
+        for _, token in due[:_READS]:
+            silence = self._silences[token]
+            silence.read_at = now + min(_SHARE * (now - silence.since), _LONGEST_S)
+            try:
+                await self._end_if_proved(silent[token])
+            except KubeError as error:
+                return max(self._loop.retry_delay(_ROUND_S, _LONGEST_S), error.retry_after_s)
+            self._loop.succeeded()
+        return _ROUND_S
+
+    async def _end_if_proved(self, start: ElectionStarting) -> None:
+        """Read a singleton's pod. If its status proves that the program has exited, record the exit in the Raft log.
+
+        May raise `KubeError`.
+        """
+        namespace = namespace_of(start.election)
+        if loop_time() < self._forbidden.get(namespace, 0.0):
+            return
+        try:
+            end = prove_end(start, await self._client.in_namespace(namespace).read_pod(start.pod, PodRecord))
+        except (KubeNotFound, Unproven):
+            return
+        except KubeForbidden:
+            if namespace not in self._forbidden:
+                log.info(
+                    "the agents lack the RBAC permission to get pods in namespace %s, so a singleton there that "
+                    "crashes repeatedly may not be replaced until its lease expires",
+                    namespace,
+                )
+            self._forbidden[namespace] = loop_time() + _FORBIDDEN_S
+            return
+        await self._record_end(start, end)
+
+    async def _record_end(self, start: ElectionStarting, end: Terminated) -> None:
+        """Record a proven exit in the Raft log, unless the singleton is renewing its lease."""
+        if start not in self._elections.silent_starts():
+            return
+        log.info(
+            "election %s: the program in %s has exited, because its container terminated: %s",
+            start.election,
+            start.pod,
+            end,
+        )
+        with contextlib.suppress(NotServing, *COMMIT_ERRORS):  # the next round retries
+            await self._elections.report_stopped(start.election, start.token, key_digest=start.key_digest, container="")

@@ -1,0 +1,1 @@
+"""Authenticates pods by their service account tokens."""

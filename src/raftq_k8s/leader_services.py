@@ -1,0 +1,7 @@
+"""Keeps the module path `raftq_k8s.leader_services.status` working. The code is in `controllers/services/`."""
+
+import sys
+
+from raftq_k8s.controllers.services import status
+
+sys.modules[f"{__name__}.status"] = status  # the way in which `os` provides `os.path`

@@ -1,0 +1,562 @@
+"""The election coordinator (`Desk`), which decides which candidate may run a singleton, and for how long.
+
+Candidates are wrappers (`raftq run --election NAME -- COMMAND`), and are not Raft members. They send their requests to
+the Raft leader, whose coordinator decides according to the rules in `lease.py`. The coordinator does no I/O.
+`election_controller.py` reads the Raft state and the log, commits the coordinator's proposals, and responds to the
+candidates. The simulator and the tests drive the same coordinator with simulated environments.
+
+ 1. *A candidate joins the election and waits for an invitation.* The coordinator proposes the start of one candidate at
+    a time. Once that start is in the log, it invites the candidate by sending it the fencing token. An invitation
+    grants no running time, because it may be stale when it arrives. The program starts after the first successful
+    renewal of the fencing token, and runs for as long as renewals allow. The candidate measures each lease on its own
+    clock, from just before it sent the request.
+ 2. *An invitation is valid for 1 second.* After that, another candidate is invited and gets twice as long, and so on up
+    to the default lease of 10 seconds. This keeps slow candidates from replacing each other indefinitely.
+ 3. *A program's exit is reported with its fencing token.* The report comes either from its wrapper, which holds the
+    random key of that start, or from the next instance of its container. Such an instance is told the fencing token
+    that is in the log, reports that token as stopped, and only then waits for an invitation. A late report carries an
+    old token, so it does not affect a newer start. While neither reporter is present, the leader looks for the
+    kubelet's record of the exit (`singletons/crashes.py`).
+ 4. *Fencing tokens only increase*, across all elections of a cluster. If the log may have lost earlier starts, the
+    first start derives its token from the wall clock, so that the token is higher than any that an earlier cluster can
+    have issued.
+ 5. *A program that runs with `--on-outage keep`* has a lease of 31 years (`KEEPS_MS`). It therefore needs no special
+    rules, but an operator may have to confirm its exit (`release`).
+"""
+
+import math
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final, TypeAlias, TypeVar
+
+import msgspec
+
+from raftq_k8s.programs.lease import LONGEST_LEASE, RaftView, ends_at, forgotten_until, granted_until
+from raftq_k8s.programs.limits import LimitReached, NamespaceLimits
+from raftq_k8s.raft.types import NEVER, NO_TERM, Instant, Milliseconds, Term
+from raftq_k8s.state.commands import ElectionCommand, ElectionStarting, ElectionStopped
+from raftq_k8s.state.elections import MAX_ELECTIONS, ElectionTable
+
+MAX_WAITING: Final = 100
+"""Maximum number of candidates that may wait in one election."""
+INVITATION: Final[Milliseconds] = 1000.0
+"""Milliseconds that a chosen candidate has to send its first lease renewal. After that, it may be replaced.
+
+The time doubles after each candidate that does not respond, up to `USUAL_LEASE`.
+"""
+TOKENS_PER_TERM: Final = 1 << 20
+TOKENS_PER_SECOND: Final = 1 << 20
+USUAL_LEASE: Final[Milliseconds] = 10_000.0
+"""Default lease duration of a singleton, in milliseconds.
+
+`raftq elections release` is refused until the holder has not renewed its lease for this long.
+"""
+
+_T = TypeVar("_T")
+
+
+class Refused(Exception):
+    """A request about a singleton's election was rejected and had no effect. The message gives the cause."""
+
+
+class ProofMissing(Exception):
+    """A report that a singleton has exited was rejected, because the sender did not prove that it is the holder.
+
+    The proof is the holder's secret key or the identity of its container.
+    """
+
+
+class Candidate(msgspec.Struct, frozen=True):
+    """A `raftq run --election` process that offers to run a singleton."""
+
+    key_digest: bytes
+    """SHA-256 digest of the candidate's random key."""
+    container: str
+    """Identity of the candidate's container, used to recognize container restarts.
+
+    Empty if a restart would not prove that the program has exited.
+    """
+    pod: str
+    stops_within_ms: int
+    version: str = ""
+    """Version of raftq that the wrapper runs. Empty for the first 0.2.0 release, which does not send it."""
+
+
+class Waiting(msgspec.Struct, frozen=True):
+    candidate: Candidate
+    began_at: float
+    """Start time of the `raftq run` process in seconds since the epoch, according to the clock of its machine."""
+    since: Instant
+
+
+class Invitation(msgspec.Struct, frozen=True):
+    """Tells a candidate that it has been chosen to run the singleton, and gives it the fencing token.
+
+    The program may start only after the candidate has renewed its lease with that token.
+    """
+
+    token: int
+
+
+class PreviousStart(msgspec.Struct, frozen=True):
+    """Tells a candidate that its container has restarted and is still recorded as running the singleton.
+
+    `token` is the fencing token of that earlier run. The restart proves that the earlier program has exited, so the
+    candidate must report that exit.
+    """
+
+    token: int
+
+
+class Renewed(msgspec.Struct, frozen=True):
+    """A successful lease renewal. The program may run for `lease_ms`, counted from when the request was sent."""
+
+    lease_ms: Milliseconds
+    is_first: bool
+    """Whether this is the first renewal that the current Raft leader has granted to this holder."""
+    stop: bool = False
+    """Whether the program should stop, because another candidate is to take over."""
+
+
+class NotLeading(msgspec.Struct, frozen=True):
+    """A lease renewal failed because this member is not the Raft leader.
+
+    The program keeps running on its current lease while its wrapper tries another member.
+    """
+
+
+class Lost(msgspec.Struct, frozen=True):
+    """A lease renewal failed because the caller no longer holds the election. Its program must stop."""
+
+
+Renewal: TypeAlias = Renewed | NotLeading | Lost
+
+
+class Proposal(msgspec.Struct, frozen=True):
+    """A Raft log command that records the start or exit of a singleton. Only the leader of `term` may append it.
+
+    The command must not be forwarded to a later leader, because each leader does its own waiting for leases to expire.
+    """
+
+    command: ElectionCommand
+    term: Term
+
+
+class Move(msgspec.Struct, frozen=True):
+    """A pending request to move a singleton to another candidate. `token` identifies the program that must stop."""
+
+    token: int
+    to: str | None
+    """Pod that the operator chose to take over, or `None` for the next candidate."""
+    is_told: bool = False
+    """Whether the holder has been told to stop its program. It is told in the response to a lease renewal."""
+
+
+class Leadership(msgspec.Struct, frozen=True):
+    """What the election coordinator remembers about this member's latest term as the Raft leader."""
+
+    term: Term = NO_TERM
+    elected_at: Instant = NEVER
+    """Time at which this member was first seen to be the Raft leader of `term`."""
+    latest_token: int = 0
+    """Highest fencing token that this member has proposed in `term`."""
+    may_lack_start: bool = False
+    """Whether this Raft leader must first wait for singletons of an earlier cluster to stop.
+
+    Such singletons may still be running after a recovery, restore or reinstallation. The value is fixed when `term`
+    begins.
+    """
+
+
+class Election(msgspec.Struct, frozen=True):
+    """The Raft leader's in-memory state for one singleton's election, such as the list of standbys."""
+
+    waiting: tuple[Waiting, ...] = ()
+    started: int | None = None
+    """Fencing token that this Raft leader last proposed for the singleton.
+
+    It is 0 if the leader has since proposed recording that program's exit, and `None` if it has proposed nothing.
+    """
+    is_starting: bool = False
+    """Whether the Raft leader has chosen a candidate and is waiting for that choice to be committed."""
+    invited_at: Instant = NEVER
+    """Time at which the most recently chosen candidate was first sent its fencing token, or `NEVER`."""
+    in_vain: int = 0
+    """Number of consecutive candidates that were chosen but never renewed their lease."""
+    granted_at: Instant = NEVER
+    """Time at which this Raft leader last renewed the current holder's lease, or `NEVER`."""
+    move: Move | None = None
+    last_pod: str | None = None
+    """Pod in which the singleton last ran."""
+
+
+_NEW: Final = Election()
+
+
+class Desk:
+    """The election coordinator: decides which candidate may run each singleton, and for how long.
+
+    Call `look` before each decision. The argument `table` contains the holders that the Raft log records.
+    """
+
+    def __init__(self, vote_refusal_period: Milliseconds, limits: NamespaceLimits = NamespaceLimits()) -> None:  # noqa: B008
+        """Create the coordinator.
+
+        `vote_refusal_period` is how long a voter may refuse to elect a new leader after hearing from the current one.
+        """
+        self._vote_refusal_period = vote_refusal_period
+        self._limits = limits
+        self.leadership = Leadership()
+        self.elections: dict[str, Election] = {}
+
+    def look(self, raft: RaftView) -> None:
+        """Reset the in-memory state of all singleton elections if this member has just become the Raft leader.
+
+        The waiting candidates are kept.
+        """
+        if raft.leads and raft.term != self.leadership.term:
+            self.leadership = Leadership(raft.term, raft.now, may_lack_start=raft.may_lack_start)
+            self.elections = {
+                name: Election(each.waiting, last_pod=each.last_pod)
+                for name, each in self.elections.items()
+                if each.waiting  # keep the waiting candidates, whose requests are still open
+            }
+
+    # ------------------------------------------------------------------------------------------------------- candidates
+
+    def join(
+        self, raft: RaftView, table: ElectionTable, name: str, candidate: Candidate, began_at: float
+    ) -> Invitation | PreviousStart | None:
+        """Handle a candidate's request to run the singleton `name`.
+
+        Return an `Invitation` if the candidate has been chosen, or a `PreviousStart` if its container was the holder
+        before it restarted. Otherwise add the candidate to the waiting list and return `None`. Raise `Refused` if there
+        are too many candidates or elections, and `LimitReached` if the namespace has too many.
+        """
+        if (known := self._find_start(table, name, candidate)) is not None:
+            self._note_invitation(raft, name, known)
+            return known
+        waiting = self._of(name).waiting
+        earlier = next((each for each in waiting if each.candidate.key_digest == candidate.key_digest), None)
+        if earlier is None:
+            self._check_room(table, name)
+        others = tuple(each for each in waiting if each is not earlier)
+        since = raft.now if earlier is None else earlier.since
+        self._change(name, waiting=(*others, Waiting(candidate, began_at, since)))
+        return None
+
+    def _check_room(self, table: ElectionTable, name: str) -> None:
+        """Raise `Refused` or `LimitReached` if there is no room for a further candidate in the election `name`."""
+        if len(self._of(name).waiting) >= MAX_WAITING:
+            raise Refused(
+                f"cannot join the election, because it already has the maximum of {MAX_WAITING} waiting candidates: "
+                "run fewer replicas"
+            )
+        if name not in table.holders and len(table.holders) >= MAX_ELECTIONS:
+            raise Refused(
+                f"cannot add a singleton, because this raftq cluster already has the maximum of {MAX_ELECTIONS}: use a "
+                "second raftq cluster"
+            )
+        limits, namespace = self._limits, namespace_of(name)
+        if not limits.elections and not limits.candidates:
+            return
+        waiting = {key: len(each.waiting) for key, each in _in_namespace(self.elections, namespace) if each.waiting}
+        # An election always admits one candidate, because otherwise its singleton could not start or fail over.
+        if name in waiting and 0 < limits.candidates <= sum(waiting.values()):
+            raise LimitReached(
+                "namespace_candidate_limit",
+                f"cannot join the election, because this namespace already has the maximum of {limits.candidates} "
+                "standbys: run fewer replicas, or ask an administrator to raise the limit",
+            )
+        if limits.elections and name not in table.holders and name not in waiting:
+            in_use = {key for key, _ in _in_namespace(table.holders, namespace)} | waiting.keys()
+            if len(in_use) >= limits.elections:
+                raise LimitReached(
+                    "namespace_election_limit",
+                    f"cannot add a singleton, because this namespace already has the maximum of {limits.elections}: "
+                    "remove singletons that you no longer need, or ask an administrator to raise the limit",
+                )
+
+    def leave(self, name: str, key_digest: bytes) -> None:
+        """Remove a candidate from the waiting list."""
+        left = tuple(each for each in self._of(name).waiting if each.candidate.key_digest != key_digest)
+        if name in self.elections:
+            self._change(name, waiting=left)
+
+    def answers(self, raft: RaftView, table: ElectionTable, name: str) -> Mapping[bytes, Invitation | PreviousStart]:
+        """Return the responses that are ready for waiting candidates.
+
+        A chosen candidate gets an `Invitation`. A candidate gets a `PreviousStart` if its container was the holder
+        before it restarted.
+
+        The keys of the result are the candidates' key digests. Those candidates are removed from the waiting list.
+        """
+        keys = {each.candidate.key_digest: each.candidate for each in self._of(name).waiting}
+        found = {key: known for key, each in keys.items() if (known := self._find_start(table, name, each)) is not None}
+        for key, known in found.items():
+            self.leave(name, key)
+            self._note_invitation(raft, name, known)
+        return found
+
+    def _note_invitation(self, raft: RaftView, name: str, known: Invitation | PreviousStart) -> None:
+        """Record when the candidate was first told that it has been chosen to run the singleton.
+
+        Repeated requests therefore do not extend the time that it has to begin renewing its lease.
+        """
+        if isinstance(known, Invitation) and self._of(name).invited_at == NEVER:
+            self._change(name, invited_at=raft.now)
+
+    def _find_start(self, table: ElectionTable, name: str, candidate: Candidate) -> Invitation | PreviousStart | None:
+        holder = table.holders.get(name)
+        if holder is None:
+            return None
+        if holder.key_digest == candidate.key_digest:
+            return Invitation(holder.token) if self._grants(name, holder) else None
+        is_same_container = candidate.container != "" and holder.container == candidate.container
+        return PreviousStart(holder.token) if is_same_container else None
+
+    # ----------------------------------------------------------------------------------------------------------- starts
+
+    def next_start(
+        self, raft: RaftView, table: ElectionTable, name: str, time_of_day: int
+    ) -> Proposal | Instant | None:
+        """Choose the next candidate to run the singleton, and return the proposal for the Raft log.
+
+        If it is too early to choose one, return the time at which to try again.
+
+        Return `None` if no candidate is waiting, the previous proposal is still pending, or this member is not the
+        leader. `time_of_day` is in seconds since the epoch.
+        """
+        election = self._of(name)
+        chosen = next_candidate(election.waiting, election.last_pod, election.move.to if election.move else None)
+        if chosen is None or election.is_starting or not raft.leads:
+            return None
+        candidate = chosen.candidate
+        at = self.may_start_at(raft, table, name, candidate.stops_within_ms)
+        if raft.now < at:
+            return at
+        token = max(table.latest_token, self.leadership.latest_token) + 1
+        if raft.may_lack_start:
+            # The latest token in the log may come from a clock that was ahead, and the log may lack later tokens.
+            token = max(token + TOKENS_PER_TERM, raft.term * TOKENS_PER_TERM, time_of_day * TOKENS_PER_SECOND)
+        self.leadership = msgspec.structs.replace(self.leadership, latest_token=token)
+        self._change(
+            name,
+            started=token,
+            is_starting=True,
+            invited_at=NEVER,
+            in_vain=election.in_vain + int(election.invited_at > election.granted_at),
+            granted_at=NEVER,
+        )
+        where = candidate.container, candidate.pod, candidate.stops_within_ms, candidate.key_digest
+        return Proposal(ElectionStarting(name, token, raft.term, *where, time_of_day), raft.term)
+
+    def settled(self, name: str, start: Proposal) -> None:
+        """Record that the attempt to commit a singleton's new holder has finished, successfully or not."""
+        if start.term == self.leadership.term:
+            self._change(name, is_starting=False)
+
+    def may_start_at(
+        self, raft: RaftView, table: ElectionTable, name: str, next_lease: Milliseconds = USUAL_LEASE
+    ) -> Instant:
+        """Return the earliest time at which a standby may be chosen to run the singleton `name`.
+
+        A lease renewal postpones this time, and a recorded exit may bring it forward. `next_lease` is the lease
+        duration of the new holder. A new cluster first waits in case a program of an unknown earlier cluster is still
+        running. That wait lasts `next_lease`, or the default lease if `next_lease` is shorter than the default or never
+        expires.
+        """
+        elected_at, forgotten = self.leadership.elected_at, NEVER
+        if self.leadership.may_lack_start:
+            probable = next_lease if USUAL_LEASE < next_lease <= LONGEST_LEASE else USUAL_LEASE
+            forgotten = forgotten_until(raft, elected_at, LONGEST_LEASE, in_new_cluster=probable)
+        holder, election = table.holders.get(name), self._of(name)
+        if holder is None:
+            return forgotten
+        may_be_granted_by_others = holder.term != self.leadership.term
+        ended = ends_at(holder.stops_within_ms, elected_at if may_be_granted_by_others else NEVER, election.granted_at)
+        patience = min(INVITATION * 2.0 ** min(election.in_vain, 16), USUAL_LEASE)
+        return max(forgotten, ended, election.invited_at + patience)
+
+    def _grants(self, name: str, holder: ElectionStarting) -> bool:
+        """Return whether this Raft leader may renew the lease of the singleton's current holder.
+
+        It must not once it has proposed another holder or this holder's exit (rule 3 in `lease.py`).
+        """
+        return self._of(name).started in (None, holder.token)
+
+    # ---------------------------------------------------------------------------------------------------------- holders
+
+    def renew(self, raft: RaftView, table: ElectionTable, name: str, token: int, key_digest: bytes) -> Renewal:
+        if not raft.leads:
+            return NotLeading()
+        holder, election = table.holders.get(name), self._of(name)
+        if holder is None or (holder.token, holder.key_digest) != (token, key_digest) or not self._grants(name, holder):
+            return Lost()
+        move = election.move if election.move is not None and election.move.token == token else None
+        self._change(
+            name,
+            granted_at=raft.now,
+            in_vain=0,
+            last_pod=holder.pod,
+            move=move and msgspec.structs.replace(move, is_told=True),
+        )
+        lease_ms = granted_until(raft, self._vote_refusal_period, holder.stops_within_ms) - raft.now
+        return Renewed(lease_ms, is_first=election.granted_at == NEVER, stop=move is not None)
+
+    def may_wait(self, table: ElectionTable, name: str, token: int) -> bool:
+        """Return whether the response to a lease renewal may be delayed, as in a long poll.
+
+        It must not be delayed if the caller has lost the election or has yet to be told to stop.
+        """
+        holder, move = table.holders.get(name), self._of(name).move
+        is_told = move is None or move.token != token or move.is_told
+        return holder is not None and holder.token == token and self._grants(name, holder) and is_told
+
+    def end(
+        self, raft: RaftView, table: ElectionTable, name: str, token: int, *, key_digest: bytes | None, container: str
+    ) -> Proposal | None:
+        """Handle a report that a singleton has exited, and return the proposal that records the exit.
+
+        Return `None` if `token` is not the current holder's. Raise `ProofMissing` if neither `key_digest` nor
+        `container` matches the holder.
+        """
+        holder = table.holders.get(name)
+        if holder is None or holder.token != token:
+            return None
+        if key_digest != holder.key_digest and (container == "" or container != holder.container):
+            raise ProofMissing
+        return self._propose_end(raft, holder)
+
+    def _propose_end(self, raft: RaftView, holder: ElectionStarting) -> Proposal:
+        started = 0 if self._grants(holder.election, holder) else self._of(holder.election).started
+        self._change(holder.election, started=started, last_pod=holder.pod)
+        return Proposal(ElectionStopped(holder.election, holder.token), raft.term)
+
+    # --------------------------------------------------------------------------------------------------------- clean-up
+
+    def has_ended(self, raft: RaftView, table: ElectionTable, name: str) -> bool:
+        """Return whether the singleton's lease has expired and there is no standby to take over."""
+        election = self._of(name)
+        is_wanted = bool(election.waiting) or election.is_starting
+        return name in table.holders and not is_wanted and self.may_start_at(raft, table, name) <= raft.now
+
+    def forget(self, raft: RaftView, table: ElectionTable, name: str) -> Proposal | None:
+        """Clean up a singleton's election if it is no longer in use.
+
+        If the holder's lease has expired and this member is the leader, return a proposal that records the program's
+        exit. Otherwise return `None`. If there is no holder, discard the election's in-memory state.
+        """
+        if name in table.holders:
+            can_end = raft.leads and self.has_ended(raft, table, name)
+            return self._propose_end(raft, table.holders[name]) if can_end else None
+        if name in self.elections and not self._of(name).waiting and not self._of(name).is_starting:
+            del self.elections[name]
+        return None
+
+    # -------------------------------------------------------------------------------------------------------- operators
+
+    def move(self, table: ElectionTable, name: str, to: str | None) -> int | None:
+        """Request that the singleton moves to another candidate. `to` optionally specifies the target pod.
+
+        Return the fencing token of the program that must stop, or `None` if it already runs in `to`. Raise `Refused` if
+        no program is running or no suitable candidate is waiting.
+        """
+        holder = table.holders.get(name)
+        if holder is None:
+            raise Refused("this singleton is not running, so it cannot be moved")
+        if holder.pod == to:  # a client may repeat its request
+            return None
+        pods = sorted(each.candidate.pod for each in self._of(name).waiting)
+        if not pods or (to is not None and to not in pods):
+            waiting = (
+                f"that pod is not a standby (the standbys are {', '.join(pods)})"
+                if pods
+                else "this election has no standby"
+            )
+            raise Refused(f"cannot move the singleton to {to or 'another pod'}: {waiting}")
+        self._change(name, move=Move(holder.token, to))
+        return holder.token
+
+    def has_moved(self, table: ElectionTable, name: str, token: int) -> bool:
+        """Return whether a requested move of the singleton is complete.
+
+        It is complete when the new holder has renewed its lease. `token` is the fencing token from before the move.
+        """
+        holder = table.holders.get(name)
+        return holder is not None and holder.token != token and self._of(name).move is None
+
+    def release(self, raft: RaftView, table: ElectionTable, name: str) -> Proposal:
+        """Handle `raftq elections release`, and return the proposal that records the program's exit.
+
+        Raise `Refused` if there is no holder, if it does not use `--on-outage keep`, or if `silent_ms` is less than 10
+        seconds.
+        """
+        holder = table.holders.get(name)
+        if holder is None:
+            raise Refused("this singleton is not running, so its election does not need to be released")
+        if holder.stops_within_ms <= LONGEST_LEASE:
+            raise Refused(
+                "this election does not need to be released: the singleton does not use --on-outage keep, so its "
+                f"lease expires {holder.stops_within_ms / 1000:g} s after the last renewal"
+            )
+        silent_ms = self.silent_ms(raft, name)
+        if silent_ms < USUAL_LEASE:
+            raise Refused(
+                f"cannot release the election yet, because {holder.pod} may still be running the program. If it has "
+                f"stopped, try again in {math.ceil((USUAL_LEASE - silent_ms) / 1000)} s. The wait is "
+                f"{USUAL_LEASE / 1000:.0f} s, and it restarts whenever the lease is renewed or the Raft leader changes"
+            )
+        return self._propose_end(raft, holder)
+
+    def silent_ms(self, raft: RaftView, name: str) -> Milliseconds:
+        """Return the milliseconds since the holder last renewed its lease.
+
+        If it has not renewed with this Raft leader, count from this leader's election.
+        """
+        return raft.now - max(self.leadership.elected_at, self._of(name).granted_at)
+
+    def _of(self, name: str) -> Election:
+        return self.elections.get(name, _NEW)
+
+    def _change(self, name: str, **changes: object) -> None:
+        self.elections[name] = msgspec.structs.replace(self._of(name), **changes)
+
+
+def namespace_of(name: str) -> str:
+    """Return the namespace of the election `name`. It is empty outside Kubernetes."""
+    return name.rpartition("/")[0]
+
+
+def _in_namespace(by_election: Mapping[str, _T], namespace: str) -> Iterator[tuple[str, _T]]:
+    return ((name, each) for name, each in by_election.items() if namespace_of(name) == namespace)
+
+
+def next_candidate(waiting: Iterable[Waiting], last_pod: str | None, wanted_pod: str | None = None) -> Waiting | None:
+    """Return the candidate that should run the program next, or `None` if no candidate is waiting.
+
+    The criteria are, in order of priority:
+
+    1. Prefer the pod that an operator chose (`wanted_pod`).
+    2. Avoid the pod in which the program last ran (`last_pod`), because it crashed there or was moved from there.
+    3. Prefer the newest workload (ReplicaSet), so that a rollout moves the program only once, to a pod that will stay.
+    4. Prefer the candidate that has waited longest.
+    """
+    everyone = tuple(waiting)
+    began_at: dict[str, float] = {}
+    for each in everyone:  # use the oldest wrapper, so that a container restart does not make a workload look new
+        workload = _workload(each)
+        began_at[workload] = min(each.began_at, began_at.get(workload, each.began_at))
+    return min(
+        everyone,
+        key=lambda each: (
+            each.candidate.pod != wanted_pod,
+            each.candidate.pod == last_pod,
+            -began_at[_workload(each)],
+            each.since,
+        ),
+        default=None,
+    )
+
+
+def _workload(waiting: Waiting) -> str:
+    return waiting.candidate.pod.rpartition("-")[0]

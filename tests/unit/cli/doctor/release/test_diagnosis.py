@@ -1,0 +1,123 @@
+"""Each cause once, and no consequence of another one."""
+
+import re
+
+from raftq_k8s.cli.doctor.release.diagnosis import diagnose
+from raftq_k8s.cli.doctor.release.helm_record import HelmRecord, decode_record
+from raftq_k8s.cli.doctor.release.issue import Place
+from raftq_k8s.cli.doctor.release.objects import ReleaseObjects, Seen
+from tests.support.cli.stuck_objects import (
+    IMAGE,
+    RUNNING,
+    SHOP,
+    container,
+    event,
+    findings,
+    helm_record,
+    only,
+    pod,
+    ready_pod,
+    seen,
+    unscheduled_pod,
+    waiting,
+)
+
+NOT_FOUND = container(waiting("ErrImagePull", f"{IMAGE}: not found"))
+
+EVENTS = {"2026-01-05T09:00:01Z": "old", "2026-01-05T09:00:03Z": "new", "2026-01-05T09:00:02Z": "older"}
+
+
+def test_nothing_is_said_of_ready_pods():
+    assert findings([ready_pod(0), ready_pod(1)]) == ()
+
+
+def test_agents_that_wait_for_a_stuck_pod_are_no_cause():
+    pods = [pod(0, container(RUNNING)), pod(1, NOT_FOUND), ready_pod(2)]
+    logs = {"raftq-0": "raftq-1 is missing"}
+    assert re.match(f"image: raftq-1: .*{IMAGE}", only(findings(pods, logs=logs)))
+
+
+def test_agent_that_waits_does_not_hide_the_container_beside_it():
+    own = container(waiting("ErrImagePull", "postgres:99: not found"), name="postgres", image="postgres:99")
+    assert re.match("image: raftq-0: .*postgres:99", only(findings([pod(0, container(RUNNING), own)])))
+
+
+def test_two_causes_are_both_named():
+    pods = [pod(0, NOT_FOUND), unscheduled_pod(1, "0/1 nodes are available: 1 Too many pods.")]
+    assert [each.check for each in findings(pods)] == ["image", "node"]
+
+
+def test_commands_replace_the_pods_that_never_ran_in_the_chosen_cluster():
+    pods = [pod(0, NOT_FOUND), pod(1, NOT_FOUND)]
+    assert only(findings(pods, place=Place("shop", "test"))).splitlines()[1:] == [
+        "  helm --kube-context test --namespace shop upgrade raftq CHART --reuse-values "
+        "--set image.repository=REPOSITORY,image.tag=TAG",
+        "  kubectl --context test --namespace shop delete --ignore-not-found pod/raftq-0 pod/raftq-1",
+    ]
+
+
+def test_commands_also_replace_a_pod_that_has_not_tried_the_image_yet():
+    pods = [pod(0, NOT_FOUND), pod(1, container(waiting("ContainerCreating"))), pod(2, container(RUNNING))]
+    assert only(findings(pods)).endswith("delete --ignore-not-found pod/raftq-0 pod/raftq-1")
+
+
+def test_part_of_another_chart_gets_no_commands_because_its_values_have_other_names():
+    pods = [pod(0, NOT_FOUND)]
+    assert len(only(findings(pods, helm_release="shop")).splitlines()) == 1
+
+
+def test_latest_event_counts():
+    missing = [event("raftq-0", "FailedMount", f'secret "{name}" not found', last=at) for at, name in EVENTS.items()]
+    assert 'secret "new"' in only(findings([pod(0, container(waiting("ContainerCreating")))], events=missing))
+
+
+def test_event_of_an_earlier_pod_with_the_same_name_does_not_count():
+    failed = event("raftq-0", "FailedMount", 'secret "tls" not found')
+    failed["involvedObject"]["uid"] = "of the pod before"
+    assert "tls" not in only(findings([pod(0, container(waiting("ContainerCreating")))], events=[failed]))
+
+
+def test_pod_that_ends_takes_its_time(snapshot):
+    snapshot(only(findings([pod(0, container(RUNNING), deletionTimestamp="2026-01-05T09:00:07Z")])))
+
+
+def test_absent_release_leads_to_another_namespace_or_to_the_installation():
+    [found] = diagnose(Seen(elsewhere=("raftq",)), SHOP).findings
+    assert (found.check, "shop" in found.found) == ("release", True)
+    assert "raftq --namespace raftq doctor" in found.advice
+    [found] = diagnose(Seen(), SHOP, "mail").findings
+    assert found.check == "release"
+    assert re.search("mail.*shop", found.found)
+    assert "helm --namespace shop install mail CHART" in found.advice
+
+
+def test_missing_rights_are_named_and_the_rest_is_told():
+    found = diagnose(Seen(denied=("list pods", "list events")), SHOP).findings[0]
+    assert found.check == "rights"
+    assert re.search("list pods, list events.*shop", found.found)
+    release = ReleaseObjects(name="raftq")
+    states = [each.state.value for each in diagnose(Seen(releases=(release,), denied=("list events",)), SHOP).findings]
+    assert states == ["warning"]
+
+
+def test_failed_releases_of_other_charts_are_not_ours():
+    assert diagnose(Seen(helm=(HelmRecord("web"),)), SHOP).findings[0].check == "release"
+
+
+def test_helm_is_mentioned_if_it_tells_the_cause_or_is_in_the_way_of_the_cure():
+    stuck, starting = NOT_FOUND, container(waiting("ContainerCreating"))
+
+    def checks(status, state):
+        record = decode_record(helm_record(status))
+        return [each.check for each in diagnose(seen([pod(0, state)], helm=(record,)), SHOP).findings]
+
+    assert checks("failed", stuck) == ["image"]
+    assert checks("pending-install", stuck) == ["image", "helm"]
+    assert checks("failed", starting) == ["ready", "helm"]
+    assert checks("pending-install", starting) == ["ready"]
+    assert checks("pending-upgrade", container(RUNNING, ready=True)) == []
+
+
+def test_failure_of_helm_is_a_warning_while_all_pods_are_ready():
+    failed = decode_record(helm_record("failed"))
+    assert [each.state.value for each in diagnose(seen([ready_pod(0)], helm=(failed,)), SHOP).findings] == ["warning"]

@@ -1,0 +1,49 @@
+import pytest
+
+from raftq_k8s.cli.doctor.release.helm_record import check_record, decode_record, unfinished_secrets
+from raftq_k8s.kube.client import ObjectMeta
+from tests.support.cli.stuck_objects import SHOP, encode_record, helm_record
+
+
+def secret(name, revision, status):
+    labels = {"name": name, "owner": "helm", "status": status, "version": str(revision)}
+    return ObjectMeta(f"sh.helm.release.v1.{name}.v{revision}", "uid", "1", labels)
+
+
+def check(status, description=""):
+    return check_record(decode_record(helm_record(status, description)), SHOP, is_running=False)
+
+
+def test_reason_of_the_failure_is_told():
+    found = check("failed", 'Release "raftq" failed: context deadline exceeded')
+    assert 'Release "raftq" failed: context deadline exceeded' in found.found
+    assert found.advice.endswith("helm --namespace shop upgrade raftq CHART --reuse-values")
+
+
+def test_right_that_the_account_may_not_grant_is_not_needed():
+    description = (
+        'Release "raftq" failed: roles.rbac.authorization.k8s.io "raftq-leader-direct" is forbidden: user "jane" is '
+        "attempting to grant RBAC permissions not currently held:\n"
+        '{APIGroups:["discovery.k8s.io"], Resources:["endpointslices"], Verbs:["create" "patch" "delete"]}'
+    )
+    assert check("failed", description).advice.endswith("--set directRoute.enabled=false")
+
+
+@pytest.mark.parametrize(("status", "undo"), [("pending-install", "uninstall"), ("pending-upgrade", "rollback")])
+def test_interrupted_helm_has_to_be_undone(status, undo):
+    assert check(status).advice.endswith(f"helm --namespace shop {undo} raftq")
+
+
+def test_only_the_latest_revision_counts():
+    secrets = [secret("raftq", 10, "deployed"), secret("raftq", 9, "failed"), secret("web", 1, "pending-install")]
+    assert unfinished_secrets(secrets) == ["sh.helm.release.v1.web.v1"]
+
+
+@pytest.mark.parametrize(
+    ("data", "error"),
+    [("abc", "padding"), ("bm9uZQ==", "gzip"), ("SDRzSQ==", "ended"), (encode_record([]), "object")],
+    ids=["no base64", "no gzip", "cut off", "a list"],
+)
+def test_record_of_another_kind_is_an_error(data, error):
+    with pytest.raises(ValueError, match=error):
+        decode_record(data)

@@ -1,0 +1,104 @@
+"""What is read of a release, and what is left out without the right to it."""
+
+import asyncio
+
+from raftq_k8s.cli.doctor.release.reading import ReleaseReader
+from raftq_k8s.kube.remote.client import AccessDenied, KubernetesError
+from tests.support.cli.stuck_objects import (
+    BACK_OFF,
+    LABELS,
+    claim,
+    container,
+    event,
+    helm_record,
+    metadata,
+    pod,
+    ready_pod,
+    statefulset,
+    storage_class,
+    terminated,
+)
+
+CRASHED = pod(0, container(BACK_OFF, last_state=terminated(2)))
+RECORD = "sh.helm.release.v1.raftq.v1"
+
+
+class StoredObjects:
+    """The part of `KubernetesApi` that reads. Kinds that are not in it are forbidden."""
+
+    namespace = "shop"
+
+    def __init__(self, **kinds):
+        self._kinds = kinds
+        self.asked = []
+
+    async def read(self, path, query=None, headers=None):
+        self.asked.append(path)
+        *_, parent, name = path.split("/")
+        if parent == "secrets":
+            return {"data": {"release": helm_record("failed", "no room")}}
+        if name not in self._kinds:
+            raise AccessDenied(f"{name} is forbidden")
+        return {"items": self._kinds[name] or None}
+
+    async def read_log(self, pod, container, lines):
+        if "log" not in self._kinds:
+            raise AccessDenied("pods/log is forbidden")
+        if self._kinds["log"] is None:
+            raise KubernetesError("the node does not answer")
+        return f"{self._kinds['log']} of {pod}/{container}"
+
+
+def read(api, release=None):
+    return asyncio.run(ReleaseReader(api, release).read())
+
+
+def test_healthy_release_costs_three_requests_and_needs_only_the_pods():
+    api = StoredObjects(pods=[ready_pod(0)])
+    seen = read(api)
+    assert (seen.releases[0].is_ready, seen.has_agents, seen.denied, len(api.asked)) == (True, True, (), 3)
+
+
+def test_stuck_release_is_read_with_all_that_belongs_to_it():
+    secret = {"metadata": metadata(RECORD, labels={"name": "raftq", "version": "1", "status": "failed"})}
+    seen = read(
+        StoredObjects(
+            statefulsets=[statefulset(2)],
+            pods=[CRASHED],
+            persistentvolumeclaims=[claim(0)],
+            events=[event("raftq-0", "BackOff", "Back-off restarting failed container")],
+            storageclasses=[storage_class("fast", is_default=True)],
+            secrets=[secret],
+            log="last words",
+        )
+    )
+    [release] = seen.releases
+    assert (release.missing_pods, release.helm_release) == (["raftq-1"], "raftq")
+    assert [each.metadata.name for each in release.claims] == ["data-raftq-0"]
+    assert [each.reason for each in release.events.of(release.pods[0].metadata)] == ["BackOff"]
+    assert release.storage_classes[0].is_default
+    assert release.logs == {("raftq-0", "agent"): "last words of raftq-0/agent"}
+    assert (seen.helm[0].info.description, seen.denied) == ("no room", ())
+
+
+def test_rights_that_are_missing_are_named_once():
+    seen = read(StoredObjects(pods=[CRASHED, pod(1, container(BACK_OFF, last_state=terminated(2)))]))
+    assert seen.denied == (*("list statefulsets", "list persistentvolumeclaims", "list events"), "get pods/log")
+    assert [each.metadata.name for each in seen.releases[0].pods] == ["raftq-0", "raftq-1"]
+
+
+def test_log_of_a_lost_node_is_no_error():
+    assert read(StoredObjects(pods=[CRASHED], log=None)).releases[0].logs == {("raftq-0", "agent"): ""}
+
+
+def test_releases_of_a_namespace_are_kept_apart():
+    other = ready_pod(0)
+    other["metadata"]["labels"] = LABELS | {"app.kubernetes.io/instance": "mail"}
+    seen = read(StoredObjects(statefulsets=[statefulset()], pods=[other], events=[], persistentvolumeclaims=[]))
+    assert [(each.name, len(each.pods)) for each in seen.releases] == [("mail", 1), ("raftq", 0)]
+
+
+def test_absent_release_is_looked_for_in_other_namespaces():
+    api = StoredObjects(statefulsets=[], pods=[], events=[], persistentvolumeclaims=[])
+    assert read(api, "raftq").elsewhere == ()
+    assert "/apis/apps/v1/statefulsets" in api.asked

@@ -1,0 +1,248 @@
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+import pytest
+
+from raftq_k8s.controllers.bootstrap.record import (
+    MAX_PREVIOUS_CLUSTERS,
+    BlankNode,
+    BootstrapConfigMap,
+    ClusterNode,
+    InformNode,
+    JoinRecovered,
+    RecordWrite,
+    ReportProblem,
+    UpToDate,
+    decide_bootstrap,
+    decide_upkeep,
+    earlier_record_patch,
+    parse_config_map,
+    record_patch,
+)
+from raftq_k8s.kube.client import ConfigMap, ObjectMeta
+from raftq_k8s.raft.bootstrap import NoRecord, RecordFound, RecordUnavailable
+from raftq_k8s.raft.membership import BootstrapRecord, Member
+from raftq_k8s.raft.types import MAX_TERM_JUMP, ClusterId, Incarnation, MemberId, Term
+
+MINE, OLD, NEW = ClusterId("mine"), ClusterId("old"), ClusterId("new")
+
+
+def record(cluster: str = MINE, first_term: int = 1) -> BootstrapRecord:
+    members = tuple(Member(MemberId(f"raftq-{number}"), Incarnation(f"i{number}")) for number in range(2))
+    return BootstrapRecord(ClusterId(cluster), members, Term(first_term))
+
+
+def config_map(data: dict[str, str] | None, version: str = "7") -> ConfigMap:
+    return ConfigMap(ObjectMeta("raftq-bootstrap", "uid", version), data)
+
+
+def written(write: RecordWrite) -> dict[str, str]:
+    data: dict[str, str] = record_patch(write)["data"]
+    return data
+
+
+def recorded(cluster: ClusterId, term: int = 1, recovered_from: tuple[ClusterId, ...] = ()) -> BootstrapConfigMap:
+    """As it is read after an agent wrote it."""
+    return parse_config_map(config_map(written(RecordWrite(EMPTY, record(cluster), Term(term), recovered_from))))
+
+
+EMPTY = parse_config_map(config_map(None))
+
+
+def test_written_record_can_be_parsed() -> None:
+    found = recorded(MINE, term=9, recovered_from=(OLD, NEW))
+    assert (found.record, found.term, found.recovered_from, found.invalid) == (record(), 9, (OLD, NEW), None)
+
+
+def test_format_of_the_record() -> None:
+    assert written(RecordWrite(EMPTY, record(), Term(9), (OLD,))) == {
+        "cluster": "mine",
+        "record": '{"members":{"raftq-0":"i0","raftq-1":"i1"},"firstTerm":1}',
+        "term": "9",
+        "recovered-from": "old",
+    }
+
+
+def test_record_patch_is_conditional() -> None:
+    write = decide_bootstrap(EMPTY, BlankNode(record()))
+    assert isinstance(write, RecordWrite)
+    assert record_patch(write)["metadata"] == {"uid": "uid", "resourceVersion": "7"}
+
+
+def test_copy_of_an_earlier_record_is_conditional_and_replaces_nothing() -> None:
+    earlier = config_map({"cluster": "first", "term": "7"})
+    patch = earlier_record_patch(config_map(None), earlier)
+    assert patch is not None
+    assert patch["metadata"] == {"uid": "uid", "resourceVersion": "7"}
+    assert earlier_record_patch(config_map({"cluster": "mine"}), earlier) is None
+
+
+GOOD = written(RecordWrite(EMPTY, record(), Term(9), ()))
+
+GARBAGE: list[dict[str, str]] = [
+    {**GOOD, "record": ""},
+    {**GOOD, "record": "["},
+    {**GOOD, "record": "[" * 100_000},
+    {**GOOD, "record": "[]"},
+    {**GOOD, "record": '{"members":{},"firstTerm":1}'},
+    {**GOOD, "record": '{"members":{"":"i0"},"firstTerm":1}'},
+    {**GOOD, "record": '{"members":{"raftq-0":"i0"},"firstTerm":0}'},
+    {**GOOD, "record": '{"members":{"raftq-0":"i0"},"firstTerm":4294967297}'},
+    {**GOOD, "record": '{"members":{"raftq-0":7},"firstTerm":1}'},
+    {**GOOD, "term": "many"},
+    {**GOOD, "term": "-1"},
+    {**GOOD, "term": "٣"},
+    {**GOOD, "term": "4294967297"},
+    {**GOOD, "term": "9" * 5000},
+    {"term": "many"},
+    {"cluster": "mine"},
+]
+
+
+@pytest.mark.parametrize("data", GARBAGE, ids=lambda data: str(data)[:60])
+def test_invalid_data_is_reported_and_never_overwritten(data: dict[str, str]) -> None:
+    found = parse_config_map(config_map(data))
+    assert found.invalid is not None
+    for proposal in (None, record()):
+        step = decide_bootstrap(found, BlankNode(proposal))
+        assert isinstance(step, InformNode)
+        assert isinstance(step.lookup, RecordUnavailable)
+        assert """--patch '{"data":null}'""" in step.lookup.reason
+    assert isinstance(
+        decide_upkeep(found, ClusterNode(record(), leading_term=Term(3), recovered_from=OLD, leaderless=True)),
+        ReportProblem,
+    )
+
+
+@pytest.mark.parametrize(
+    "data", [None, {}, {"cluster": ""}, {"record": "[", "recovered-from": ""}, {"note": "hands off"}]
+)
+def test_config_map_without_cluster_is_empty(data: dict[str, str] | None) -> None:
+    assert decide_bootstrap(parse_config_map(config_map(data)), BlankNode(None)) == InformNode(NoRecord())
+
+
+def test_term_stays_when_a_person_removes_the_cluster() -> None:
+    found = parse_config_map(config_map({**GOOD, "cluster": ""}))
+    assert decide_bootstrap(found, BlankNode(None)) == InformNode(NoRecord(Term(9)))
+
+
+# ------------------------------------------------------------------------------------------------------ a node is blank
+
+
+@pytest.mark.parametrize(
+    ("in_found", "on_pods", "first"),
+    [(0, 0, 1), (9, 4, 10), (4, 9, 10), (4, MAX_TERM_JUMP, 5), (MAX_TERM_JUMP - 1, 0, MAX_TERM_JUMP)],
+)
+def test_first_term_is_above_the_highest_known_term(in_found: int, on_pods: int, first: int) -> None:
+    found = parse_config_map(config_map({"term": str(in_found)}))
+    write = decide_bootstrap(found, BlankNode(record(), Term(on_pods)))
+    assert isinstance(write, RecordWrite)
+    assert (write.record.first_term, write.term) == (first, first)
+    assert parse_config_map(config_map(written(write))).invalid is None
+    assert decide_bootstrap(found, BlankNode(None, Term(on_pods))) == InformNode(NoRecord(Term(first - 1)))
+
+
+def test_first_term_is_above_terms_that_only_the_proposer_has_seen() -> None:
+    write = decide_bootstrap(EMPTY, BlankNode(record(first_term=20), Term(4)))
+    assert isinstance(write, RecordWrite)
+    assert (write.record.first_term, write.term) == (20, 20)
+
+
+def test_blank_node_is_told_about_the_recorded_cluster(snapshot: Callable[..., None]) -> None:
+    for proposal in (None, record(NEW)):
+        step = decide_bootstrap(recorded(MINE), BlankNode(proposal))
+        assert isinstance(step, InformNode)
+        assert isinstance(step.lookup, RecordFound)
+        assert step.lookup.record == record()
+        for word in ("raftq-bootstrap", "mine", """--patch '{"data":{"cluster":null}}'"""):
+            assert word in step.lookup.advice
+    snapshot(step.lookup.advice)
+
+
+# -------------------------------------------------------------------------------------------------- a node is a member
+
+
+def state_after(write: Any) -> tuple[ClusterId | None, int, tuple[ClusterId, ...]]:
+    assert isinstance(write, RecordWrite)
+    found = parse_config_map(config_map(written(write)))
+    return found.record.cluster if found.record else None, found.term, found.recovered_from
+
+
+LEADER = ClusterNode(record(), leading_term=Term(5))
+FOLLOWER = ClusterNode(record())
+
+
+def test_only_a_leader_fills_an_empty_config_map() -> None:
+    assert state_after(decide_upkeep(EMPTY, LEADER)) == (MINE, 5, ())
+    assert decide_upkeep(EMPTY, FOLLOWER) == UpToDate()
+    assert decide_upkeep(EMPTY, ClusterNode(record(), leaderless=True)) == UpToDate()
+
+
+def test_recorded_term_never_decreases() -> None:
+    assert state_after(decide_upkeep(recorded(MINE, 4), LEADER)) == (MINE, 5, ())
+    assert decide_upkeep(recorded(MINE, 5), LEADER) == UpToDate()
+    assert decide_upkeep(recorded(MINE, 6), LEADER) == UpToDate()
+    assert decide_upkeep(recorded(MINE, 4), FOLLOWER) == UpToDate()
+    assert decide_upkeep(recorded(MINE, 0), FOLLOWER) == UpToDate()
+    vacated = parse_config_map(config_map({"term": "60", "recovered-from": "old"}))
+    assert state_after(decide_upkeep(vacated, LEADER)) == (MINE, 60, (OLD,))
+
+
+def test_record_of_the_own_cluster_stays_as_it_was_written() -> None:
+    found = msgspec.structs.replace(recorded(MINE, 4), record=record(MINE, 3))
+    write = decide_upkeep(found, LEADER)
+    assert isinstance(write, RecordWrite)
+    assert write.record == record(MINE, 3)
+
+
+def test_implausible_term_is_not_written() -> None:
+    far = ClusterNode(record(), leading_term=Term(MAX_TERM_JUMP + 1))
+    assert decide_upkeep(recorded(MINE, 4), far) == UpToDate()
+
+
+def test_leader_reports_another_recorded_cluster_and_keeps_it(snapshot: Callable[..., None]) -> None:
+    step = decide_upkeep(recorded(NEW), LEADER)
+    assert isinstance(step, ReportProblem)
+    snapshot(step.sentence)
+    assert decide_upkeep(recorded(NEW), FOLLOWER) == UpToDate()
+
+
+def test_recovered_cluster_replaces_the_old_one() -> None:
+    for leads in (None, Term(1005)):
+        recovered = ClusterNode(record(MINE, 1001), leads, recovered_from=OLD)
+        expected = (MINE, leads or 1001, (OLD,))
+        assert state_after(decide_upkeep(recorded(OLD, 4), recovered)) == expected
+        assert decide_upkeep(recorded(MINE, 1005, (OLD,)), recovered) == UpToDate()
+        assert state_after(decide_upkeep(recorded(MINE, 1005), recovered)) == (MINE, 1005, (OLD,)), (
+            "others hear of it by that"
+        )
+        assert not isinstance(decide_upkeep(recorded(NEW), recovered), RecordWrite)
+
+
+def test_oldest_previous_clusters_are_dropped() -> None:
+    many = tuple(ClusterId(f"c{number}") for number in range(MAX_PREVIOUS_CLUSTERS))
+    recovered = ClusterNode(record(), Term(5), recovered_from=OLD)
+    assert state_after(decide_upkeep(recorded(OLD, 1, many), recovered))[2] == (*many[1:], OLD)
+
+
+def test_leaderless_member_joins_the_cluster_recovered_from_its_own() -> None:
+    found = recorded(NEW, 1001, (MINE,))
+    assert decide_upkeep(found, ClusterNode(record(), leaderless=True)) == JoinRecovered(NEW)
+    assert decide_upkeep(found, FOLLOWER) == UpToDate()
+    assert isinstance(decide_upkeep(found, LEADER), ReportProblem)
+
+
+def test_leaderless_member_does_not_join_an_unrelated_cluster() -> None:
+    silent = ClusterNode(record(), leaderless=True)
+    assert decide_upkeep(recorded(NEW), silent) == UpToDate()
+    assert decide_upkeep(recorded(NEW, 1, (OLD,)), silent) == UpToDate()
+    assert decide_upkeep(recorded(MINE), silent) == UpToDate()
+    assert decide_upkeep(EMPTY, silent) == UpToDate()
+
+
+def test_upkeep_write_is_conditional() -> None:
+    found = msgspec.structs.replace(recorded(MINE, 4), resource_version="99")
+    write = decide_upkeep(found, LEADER)
+    assert isinstance(write, RecordWrite)
+    assert record_patch(write)["metadata"]["resourceVersion"] == "99"

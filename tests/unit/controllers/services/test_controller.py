@@ -1,0 +1,142 @@
+import asyncio
+import contextlib
+
+import msgspec
+import pytest
+
+from raftq_k8s.control_loop import ControlLoop
+from raftq_k8s.controllers.services import controller, orphaned_slices, port_probe
+from raftq_k8s.controllers.services.controller import LeaderServices
+from raftq_k8s.controllers.services.probe_state import CLOSED_PORT, Attempt
+from raftq_k8s.controllers.services.rate_limiter import Pace
+from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from tests.support.kube.fake_kube_api import FakeKubeApi
+from tests.support.kube.fake_leadership import FakeNode
+from tests.support.kube.workload import pod, service, slice_of
+
+
+class SilentWatch:
+    """A watch that shows nothing: everything is found by lists."""
+
+    started = 0
+
+    def __init__(self, config, kinds, on_event):
+        self._plural = kinds[0].plural
+
+    async def run(self):
+        SilentWatch.started += self._plural == "leases"
+        await asyncio.Event().wait()
+
+
+@pytest.fixture
+async def api():
+    async with FakeKubeApi() as fake:
+        for each in (service("orders"), service("orders-leader", leader_of="orders")):
+            fake.services[each.metadata.name] = msgspec.to_builtins(each)
+        fake.slices["orders-abcde"] = msgspec.to_builtins(slice_of("orders", pod("a")))
+        yield fake
+
+
+@pytest.fixture
+async def services(api, monkeypatch):
+    async def attempt(address, port, timeout_s):
+        """The pods have invented addresses, which may belong to real hosts."""
+        return Attempt.REFUSED if port == CLOSED_PORT else Attempt.ANSWERED
+
+    monkeypatch.setattr(port_probe, "attempt", attempt)
+    monkeypatch.setattr(controller, "ObjectWatch", SilentWatch)
+    monkeypatch.setattr("raftq_k8s.controllers.services.namespace_cache.RELIST_S", 0.02)
+    SilentWatch.started = 0
+    client = KubeClient(KubeClientConfig(api.url, "infra"))
+    found = LeaderServices(client, FakeNode(), ["test", "missing"], "raftq")
+    task = asyncio.create_task(found.run())
+    yield found
+    task.cancel()
+    with contextlib.suppress(asyncio.CancelledError):
+        await task
+    await client.close()
+
+
+async def test_namespace_that_cannot_be_read_stops_no_other(api, services):
+    await api.until(lambda: services.list().services and services.list().problems)
+    (listed,) = services.list().services
+    assert (listed.namespace, listed.name, listed.source) == ("test", "orders-leader", "orders")
+    assert services.list().problems.keys() == {"missing"}
+
+
+async def test_many_leader_services_ask_their_pods_less_often(api, services, monkeypatch):
+    """The same process holds Raft's elections."""
+    rests = set()
+
+    async def rest(self, seconds):
+        rests.add(seconds)
+        await asyncio.sleep(0.01)
+
+    monkeypatch.setattr(ControlLoop, "rest", rest)
+    monkeypatch.setattr(Pace, "least_rest_s", lambda self: 100.0 * self._controllers())
+    await services._node.lead(5)
+    await api.until(lambda: 100.0 * len(services.controllers) in rests)
+
+
+async def test_route_of_a_deleted_service_is_emptied_and_still_belongs_to_its_pod(api, services):
+    """Else another Service that gets the same name would also lead to that pod."""
+    await services._node.lead(5)
+    await api.until(lambda: api.slices.get("orders-leader-raftq-ipv4", {}).get("endpoints"))
+    del api.services["orders-leader"]
+    await api.until(lambda: not api.slices["orders-leader-raftq-ipv4"]["endpoints"], 5)
+    (owner,) = api.slices["orders-leader-raftq-ipv4"]["metadata"]["ownerReferences"]
+    assert owner["name"] == "a"
+
+
+async def test_route_is_emptied_whose_service_was_deleted_while_no_agent_led(api, services):
+    await services._node.lead(5)
+    await api.until(lambda: api.slices.get("orders-leader-raftq-ipv4", {}).get("endpoints"))
+    await services._node.follow(6)
+    del api.services["orders-leader"]
+    await api.until(lambda: not services.controllers)
+    assert api.slices["orders-leader-raftq-ipv4"]["endpoints"]
+    await services._node.lead(7)
+    await api.until(lambda: not api.slices["orders-leader-raftq-ipv4"]["endpoints"], 5)
+
+
+async def test_route_is_emptied_soon_after_the_label_was_removed(api, services, monkeypatch):
+    """Kubernetes routes the Service by its selector now. The former leader may not be ready."""
+    monkeypatch.setattr(orphaned_slices, "SETTLE_S", 0.05)
+    await services._node.lead(5)
+    await api.until(lambda: api.slices.get("orders-leader-raftq-ipv4", {}).get("endpoints"))
+    api.services["orders-leader"] = msgspec.to_builtins(service("orders-leader"))
+    await api.until(lambda: not api.slices["orders-leader-raftq-ipv4"]["endpoints"], 5)
+
+
+async def test_route_without_a_label_is_emptied_without_a_quorum(api, services, monkeypatch):
+    monkeypatch.setattr(orphaned_slices, "SETTLE_S", 0.05)
+    await services._node.lead(5)
+    await api.until(lambda: api.slices.get("orders-leader-raftq-ipv4", {}).get("endpoints"))
+    services._node.leaderless_ms = 60_000.0
+    await services._node.follow(6)
+    api.services["orders-leader"] = msgspec.to_builtins(service("orders-leader"))
+    await api.until(lambda: not api.slices["orders-leader-raftq-ipv4"]["endpoints"], 5)
+
+
+async def test_deleted_service_has_no_controller(api, services):
+    await api.until(lambda: services.controllers)
+    del api.services["orders-leader"]
+    await api.until(lambda: not services.controllers)
+
+
+async def test_deleted_service_has_no_controller_even_if_slices_cannot_be_read_meanwhile(api, services):
+    api.services["web-leader"] = msgspec.to_builtins(service("web-leader", leader_of="orders"))
+    await api.until(lambda: len(services.controllers) == 2)
+    api.refuse = lambda request: 503 if request.path.endswith("endpointslices") else None
+    del api.services["web-leader"]
+    await api.until(lambda: api.requests[-1][1:] == ("endpointslices", 503))
+    api.refuse = lambda request: None
+    await api.until(lambda: len(services.controllers) == 1, 5)
+
+
+async def test_leases_are_watched_only_where_one_is_followed(api, services):
+    await api.until(lambda: services.controllers)
+    assert SilentWatch.started == 0
+    followed = service("orders-leader", leader_of="orders", follow="lease/lock")
+    api.services["orders-leader"] = msgspec.to_builtins(followed)
+    await api.until(lambda: SilentWatch.started)

@@ -1,0 +1,102 @@
+import pytest
+
+from raftq_k8s.controllers.services.probe_state import (
+    HIDDEN_AFTER_S,
+    LOST_AFTER_S,
+    UNREACHABLE_AFTER_S,
+    Attempt,
+    PortEvidence,
+    PortState,
+)
+
+ANSWERED, REFUSED, SILENT = Attempt.ANSWERED, Attempt.REFUSED, Attempt.SILENT
+
+
+def state(port, closed_port=(), *, other=None, now=0.0):
+    """State of a pod after these results, in their order. `other`: result of another pod of the workload."""
+    evidence = PortEvidence()
+    for result in port:
+        evidence.port_asked("pod", result, 0.0)
+    for result in closed_port:
+        evidence.closed_port_asked("pod", result, 0.0)
+    if other is not None:
+        evidence.port_asked("other", other, now)
+    return evidence.state("pod", now)
+
+
+def test_pod_that_was_not_asked():
+    assert PortEvidence().state("pod", 0.0) is PortState.NOT_ASKED
+
+
+@pytest.mark.parametrize(
+    ("port", "closed_port", "expected"),
+    [
+        ([ANSWERED], [REFUSED], PortState.ANSWERS),
+        ([ANSWERED, REFUSED], [REFUSED], PortState.ANSWERS),
+        ([ANSWERED, REFUSED, REFUSED], [REFUSED], PortState.PROCESS_GONE),
+        ([ANSWERED, REFUSED, REFUSED, ANSWERED], [REFUSED], PortState.ANSWERS),
+        ([ANSWERED, REFUSED, REFUSED], [ANSWERED], PortState.UNKNOWABLE),
+        ([ANSWERED, SILENT], [REFUSED], PortState.OVERLOADED),
+        ([ANSWERED, SILENT], [SILENT], PortState.SILENT),
+        ([SILENT], [SILENT], PortState.UNKNOWABLE),
+    ],
+)
+def test_row_of_the_table(port, closed_port, expected):
+    assert state(port, closed_port) is expected
+
+
+def test_refusal_counts_only_where_a_pod_of_the_workload_ever_answered():
+    assert state([REFUSED, REFUSED], other=REFUSED) is PortState.UNKNOWABLE
+    assert state([REFUSED, REFUSED], other=ANSWERED) is PortState.REFUSES
+
+
+@pytest.mark.parametrize("closed_port", [REFUSED, ANSWERED])
+def test_node_is_lost_once_both_ports_are_silent_for_long_while_another_pod_answers(closed_port):
+    """Behind a proxy, which answered on the closed port too, as without one."""
+    lost = {"port": [ANSWERED, SILENT], "closed_port": [closed_port, SILENT]}
+    assert state(**lost, other=ANSWERED, now=LOST_AFTER_S) is PortState.NODE_LOST
+    assert state(**lost, other=ANSWERED, now=LOST_AFTER_S - 0.1) is PortState.SILENT
+    assert state(**lost, other=SILENT, now=LOST_AFTER_S) is PortState.SILENT
+
+
+def test_pod_is_unreachable_after_longer_if_a_policy_hides_the_closed_port():
+    lost = {"port": [ANSWERED, SILENT], "closed_port": [SILENT]}
+    assert state(**lost, other=ANSWERED, now=UNREACHABLE_AFTER_S - 0.1) is PortState.SILENT
+    assert state(**lost, other=ANSWERED, now=UNREACHABLE_AFTER_S) is PortState.UNREACHABLE
+
+
+def test_silent_pod_is_not_behind_a_firewall_if_another_one_answers():
+    """A firewall hides all pods of a workload, or none."""
+    evidence = PortEvidence()
+    evidence.port_asked("pod", SILENT, 0.0)
+    evidence.closed_port_asked("pod", SILENT, 0.0)
+    evidence.port_asked("other", ANSWERED, 0.0)
+    evidence.closed_port_asked("other", REFUSED, 0.0)
+    assert evidence.state("pod", 0.0) is PortState.SILENT
+    assert evidence.state("pod", LOST_AFTER_S) is PortState.NODE_LOST
+
+
+def test_firewall_that_begins_to_drop_everything_is_recognized():
+    evidence = PortEvidence()
+    for result, now in ((ANSWERED, 0.0), (SILENT, 1.0)):
+        evidence.port_asked("pod", result, now)
+        evidence.closed_port_asked("pod", result, now)
+    assert evidence.state("pod", 1.0) is PortState.SILENT
+    assert evidence.state("pod", 1.0 + HIDDEN_AFTER_S) is PortState.UNKNOWABLE
+
+
+def test_answer_ends_the_silence():
+    evidence = PortEvidence()
+    evidence.closed_port_asked("pod", REFUSED, 0.0)
+    evidence.closed_port_asked("pod", SILENT, 0.0)
+    for result, now in ((SILENT, 0.0), (ANSWERED, 0.5), (SILENT, 0.6)):
+        evidence.port_asked("pod", result, now)
+    evidence.port_asked("other", ANSWERED, 1.2)
+    assert evidence.state("pod", 1.2) is PortState.SILENT
+
+
+def test_pods_that_are_not_listed_are_forgotten():
+    evidence = PortEvidence()
+    evidence.port_asked("pod", ANSWERED, 0.0)
+    evidence.keep({"other"})
+    assert evidence.state("pod", 0.0) is PortState.NOT_ASKED

@@ -1,0 +1,29 @@
+import asyncio
+from itertools import pairwise
+
+from raftq_k8s.controllers.services.rate_limiter import Pace
+
+
+async def test_others_are_served_between_two_controllers_that_were_woken_together():
+    pace, log = Pace(lambda: 20), []
+
+    async def controller(number):
+        await pace.turn()
+        log.append(number)
+
+    async def heartbeats():
+        while True:
+            log.append(None)
+            await asyncio.sleep(0)
+
+    beating = asyncio.create_task(heartbeats())
+    await asyncio.gather(*map(controller, range(20)))
+    beating.cancel()
+    assert [each for each in log if each is not None] == [*range(20)]
+    assert all(None in pair for pair in pairwise(log))
+
+
+def test_controllers_rest_longer_the_more_there_are_and_do_not_keep_step():
+    rests = [Pace(lambda: 1000).least_rest_s() for _ in range(100)]
+    assert 0.7 < min(rests) < 0.9 < 1.1 < max(rests) < 1.3
+    assert Pace(lambda: 10).least_rest_s() < 0.02

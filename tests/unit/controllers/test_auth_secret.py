@@ -1,0 +1,253 @@
+"""Agents that fill the Secret NAME-auth and copy it, with a fake Kubernetes API."""
+
+import asyncio
+import logging
+from base64 import b64decode
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from raftq_k8s.controllers.auth_secret import COPIES, AuthSecret, AuthTimings
+from raftq_k8s.controllers.label.protocol import PodSet
+from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from raftq_k8s.storage.schema import DATABASE_FILE
+from raftq_k8s.storage.volume import VolumeUnusable
+from tests.support import timeouts
+from tests.support.kube.fake_kube_api import FakeKubeApi
+from tests.support.kube.logged import logged
+from tests.support.kube.overload import Overload
+
+NAME = "raftq-auth"
+LONG = 3600.0
+FAST = AuthTimings(retry=0.005, poll=0.005, write_back=LONG, check=0.01, rare_check=0.02)
+
+
+class Member:
+    """One agent with its volume, and the directory where the kubelet mounts the Secret."""
+
+    def __init__(self, api: FakeKubeApi, folder: Path, timings: AuthTimings = FAST) -> None:
+        self.mount, self.data = folder / "mount", folder / "data"
+        self.mount.mkdir(parents=True)
+        self.data.mkdir()
+        self.client = KubeClient(KubeClientConfig(api.url, "test"), first_limit_s=1)
+        self.secret = AuthSecret(self.client, PodSet("raftq", "app=raftq"), self.mount, self.data, timings)
+
+    def use_tokens(self, *files: Path) -> None:
+        """Restart the agent with settings that name these token files. By default, they name both copies."""
+        files = files or (self.data / "raftq.admin-token", self.data / "raftq.metrics-token")
+        pods = PodSet("raftq", "app=raftq")
+        self.secret = AuthSecret(self.client, pods, self.mount, self.data, FAST, token_files=files)
+
+    async def obtain(self) -> dict[str, str]:
+        await self.secret.obtain()
+        return self.copies()
+
+    def copies(self) -> dict[str, str]:
+        """Without the new file that is about to replace one."""
+        return {key: (self.data / file).read_text() for key, file in COPIES.items() if (self.data / file).exists()}
+
+    def copy(self, **values: str) -> None:
+        for key, value in values.items():
+            (self.data / f"raftq.{key}").write_text(value)
+
+    def mounted(self, **values: str) -> None:
+        for key, value in values.items():
+            (self.mount / key).write_text(value)
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        task = asyncio.create_task(self.secret.run())
+        try:
+            yield
+        finally:
+            task.cancel()
+
+
+@pytest.fixture
+async def api() -> AsyncIterator[FakeKubeApi]:
+    async with FakeKubeApi() as fake:
+        fake.create_secret(NAME)
+        yield fake
+
+
+@pytest.fixture
+async def members(api: FakeKubeApi, tmp_path: Path) -> AsyncIterator[list[Member]]:
+    members = [Member(api, tmp_path / str(ordinal)) for ordinal in range(3)]
+    yield members
+    for member in members:
+        await member.client.close()
+
+
+@pytest.fixture
+def member(members: list[Member]) -> Member:
+    return members[0]
+
+
+def written(api: FakeKubeApi) -> dict[str, str]:
+    return {key: b64decode(value).decode() for key, value in api.secrets[NAME].get("data", {}).items()}
+
+
+async def test_members_that_start_at_once_end_with_the_same_values(api: FakeKubeApi, members: list[Member]) -> None:
+    first, *others = await asyncio.gather(*(member.obtain() for member in members))
+    assert first == written(api)
+    assert others == [first, first]
+    assert min(map(len, first.values())) >= 32
+
+
+async def test_copies_are_for_owner_and_group_alone(member: Member) -> None:
+    await member.obtain()
+    assert {file.name: file.stat().st_mode & 0o777 for file in member.data.iterdir()} == {
+        "raftq.secret": 0o660,
+        "raftq.token": 0o660,
+    }
+
+
+async def test_mounted_values_need_no_request(api: FakeKubeApi, member: Member) -> None:
+    member.mounted(secret="s", token="t")
+    assert await member.obtain() == {"secret": "s", "token": "t"}
+    assert api.requests == []
+
+
+async def test_member_with_copies_starts_without_the_api(api: FakeKubeApi, member: Member) -> None:
+    api.refuse = lambda request: 503
+    member.copy(secret="s", token="t")
+    assert await member.obtain() == {"secret": "s", "token": "t"}
+
+
+async def test_blank_member_waits_for_the_api(api: FakeKubeApi, member: Member) -> None:
+    api.refuse = lambda request: 503
+    task = asyncio.create_task(member.obtain())
+    await api.until(lambda: len(api.requests) > 3)
+    assert not task.done()
+    api.refuse = lambda request: None
+    assert await task == written(api)
+
+
+async def test_emptied_secret_gets_the_copied_values(api: FakeKubeApi, member: Member) -> None:
+    member.copy(secret="s", token="t")
+    await member.obtain()
+    assert written(api) == {"secret": "s", "token": "t"}
+
+
+async def test_only_the_missing_value_is_written(api: FakeKubeApi, member: Member) -> None:
+    api.create_secret(NAME, token="chosen by a person")
+    member.copy(secret="s", token="t")
+    assert await member.obtain() == written(api) == {"secret": "s", "token": "chosen by a person"}
+
+
+async def test_blank_member_leaves_an_emptied_secret_to_members_with_copies(
+    api: FakeKubeApi, members: list[Member]
+) -> None:
+    api.create("raftq-1", term=7)
+    blank, old, _ = members
+    old.copy(secret="s", token="t")
+    task = asyncio.create_task(blank.obtain())
+    await api.until(lambda: len(api.requests) > 4)
+    assert written(api) == {}
+    with old.running():
+        assert await task == {"secret": "s", "token": "t"}
+
+
+async def test_values_are_drawn_if_nobody_writes_them_back_in_time(api: FakeKubeApi, tmp_path: Path) -> None:
+    """As in a cluster that used other Secrets before."""
+    api.create("raftq-1", term=7)
+    member = Member(api, tmp_path / "new", AuthTimings(retry=0.005, poll=0.005, write_back=0.0))
+    assert await member.obtain() == written(api)
+    await member.client.close()
+
+
+async def test_member_that_is_older_than_the_secret_waits_for_nobody(api: FakeKubeApi, member: Member) -> None:
+    """After an upgrade from the first 0.1.0 release, which had no such Secret."""
+    api.create("raftq-1", term=7)
+    (member.data / DATABASE_FILE).touch()
+    assert await member.obtain() == written(api)
+    assert written(api).keys() == {"secret", "token"}
+
+
+async def test_replaced_values_are_copied_while_the_agent_runs(api: FakeKubeApi, member: Member) -> None:
+    member.mounted(secret="s", token="t")
+    await member.obtain()
+    with member.running():
+        member.mounted(token="t\nnew")
+        await api.until(lambda: member.copies() == {"secret": "s", "token": "t\nnew"})
+    assert api.requests == []
+
+
+async def test_running_agent_refills_an_emptied_secret(api: FakeKubeApi, member: Member) -> None:
+    member.mounted(secret="s", token="t")
+    await member.obtain()
+    with member.running():
+        member.mounted(token="new")
+        await api.until(lambda: member.copies()["token"] == "new")
+        for file in member.mount.iterdir():
+            file.unlink()
+        await api.until(lambda: written(api) == {"secret": "s", "token": "new"})
+
+
+@pytest.mark.parametrize("status", [404, 403, 503])
+async def test_log_says_what_to_do(
+    api: FakeKubeApi, member: Member, status: int, caplog: pytest.LogCaptureFixture, snapshot: Callable[..., None]
+) -> None:
+    api.refuse = lambda request: status
+    with caplog.at_level(logging.WARNING):
+        task = asyncio.create_task(member.obtain())
+        await api.until(lambda: logged(caplog, "kube.auth_secret"))
+        task.cancel()
+    snapshot(logged(caplog, "kube.auth_secret")[0], {api.url: "API"})
+
+
+async def test_missing_volume_is_reported_at_once(member: Member, snapshot: Callable[..., None]) -> None:
+    member.data.rmdir()
+    with pytest.raises(VolumeUnusable) as raised:
+        await member.obtain()
+    snapshot(str(raised.value), {str(member.data): "DATA"})
+
+
+async def test_blank_member_waits_as_a_busy_api_asks(member: Member, overload: Overload) -> None:
+    overload.begin("GET", NAME)
+    await member.obtain()
+    assert await overload.is_obeyed()
+
+
+async def test_only_the_tokens_whose_copies_are_used_are_generated(api: FakeKubeApi, member: Member) -> None:
+    member.use_tokens(member.mount / ".." / "data" / "raftq.admin-token", member.mount / "raftq.metrics-token")
+    assert await member.obtain() == written(api)
+    assert written(api).keys() == {"secret", "token", "admin-token"}
+
+
+@pytest.mark.parametrize("is_emptied", [False, True], ids=["helm upgrade", "helm upgrade --force"])
+async def test_tokens_are_enabled_in_a_running_cluster_without_waiting(
+    api: FakeKubeApi, members: list[Member], is_emptied: bool
+) -> None:
+    api.create("raftq-1", term=7)
+    api.create_secret(NAME, **({} if is_emptied else {"secret": "s", "token": "t"}))
+    for member in members:
+        member.copy(secret="s", token="t")
+        member.use_tokens()
+    copies = await asyncio.wait_for(asyncio.gather(*(each.obtain() for each in members)), timeouts.CONDITION_S)
+    assert copies == 3 * [written(api)]
+    assert (written(api)["secret"], written(api)["token"], len(set(written(api).values()))) == ("s", "t", 4)
+
+
+async def test_emptied_secret_gets_the_same_admin_and_metrics_tokens(api: FakeKubeApi, members: list[Member]) -> None:
+    blank, old, _ = members
+    blank.use_tokens()
+    old.use_tokens()
+    before = await old.obtain()
+    api.create("raftq-1", term=7)
+    api.create_secret(NAME)
+    api.requests.clear()
+    task = asyncio.create_task(blank.obtain())
+    await api.until(lambda: len(api.requests) > 4)
+    with old.running():
+        assert await task == before == written(api)
+
+
+async def test_agent_that_does_not_use_the_tokens_leaves_them_alone(api: FakeKubeApi, member: Member) -> None:
+    """This happens during the rollout that enables them, and after a rollback."""
+    values = {"secret": "s", "token": "t", "admin-token": "a", "metrics-token": "m"}
+    api.create_secret(NAME, **values)
+    assert await member.obtain() == {"secret": "s", "token": "t"}
+    assert written(api) == values

@@ -1,0 +1,78 @@
+"""The readiness of the pods, from the watch and from lists, with a fake Kubernetes API."""
+
+import asyncio
+
+import pytest
+
+from raftq_k8s.controllers import pod_readiness
+from raftq_k8s.controllers.label.protocol import PodSet
+from raftq_k8s.controllers.pod_readiness import PodReadiness, WatchedPod
+from raftq_k8s.kube import go_json
+from raftq_k8s.kube.client import KubeClient, KubeClientConfig, Pod
+from tests.support.kube.fake_kube_api import FakeKubeApi
+from tests.support.waiting import until
+
+PODS = PodSet("raftq", "app=raftq")
+
+
+@pytest.fixture
+async def api():
+    async with FakeKubeApi() as api:
+        for name, role in (("raftq-0", "leader"), ("raftq-1", "follower")):
+            api.create(name, role=role)
+            api.set_ready(name, True)
+        yield api
+
+
+@pytest.fixture
+async def readiness(api):
+    client = KubeClient(KubeClientConfig(api.url, "test"))
+    yield PodReadiness(client, PODS, lambda: {name: watched(api, name).metadata for name in api.pods})
+    await client.close()
+
+
+def watched(api, name):
+    return WatchedPod.of(go_json.convert(api.pods[name], Pod), PODS)
+
+
+async def test_endpoints_are_the_ready_pods_with_the_leader_label(api, readiness):
+    assert (readiness.ready_leaders(), readiness.health("raftq-0")) == (None, None)
+    await readiness.refresh()
+    assert (readiness.ready_leaders(), readiness.unready()) == (("raftq-0",), set())
+    api.set_ready("raftq-0", False)
+    readiness.pod_changed(watched(api, "raftq-0"), deleted=False)
+    assert (readiness.ready_leaders(), readiness.unready()) == ((), {"raftq-0"})
+    readiness.pod_changed(watched(api, "raftq-0"), deleted=True)
+    assert readiness.health("raftq-0") is None
+
+
+async def test_pods_are_listed_only_if_the_watch_has_missed_a_change(api, readiness):
+    for name in api.pods:
+        readiness.pod_changed(watched(api, name), deleted=False)
+    await readiness.refresh_if_outdated()
+    assert api.statuses("GET") == []
+    api.set_ready("raftq-0", False)
+    api.delete("raftq-1")
+    await readiness.refresh_if_outdated()
+    assert (readiness.unready(), readiness.health("raftq-1")) == ({"raftq-0"}, None)
+
+
+async def test_list_does_not_overwrite_an_event_that_arrived_meanwhile(api, readiness):
+    api.set_ready("raftq-0", False)
+    event = watched(api, "raftq-0")
+    api.set_ready("raftq-0", True)
+    listing = asyncio.create_task(readiness.refresh())
+    await asyncio.sleep(0)
+    readiness.pod_changed(event, deleted=False)
+    await listing
+    assert readiness.unready() == {"raftq-0"}
+    assert readiness.health("raftq-1").ready
+
+
+async def test_silent_watch_is_repaired_after_a_list_of_the_label_controller(api, readiness, monkeypatch):
+    monkeypatch.setattr(pod_readiness, "_WATCH_DELAY_S", 0.0)
+    running = asyncio.create_task(readiness.run())
+    api.set_ready("raftq-0", False)
+    readiness.pods_listed()
+    await until(lambda: readiness.unready() == {"raftq-0"}, "the list")
+    running.cancel()

@@ -1,0 +1,1 @@
+from tests.support.cli.fixtures import closed_address, no_system_certificates  # noqa: F401

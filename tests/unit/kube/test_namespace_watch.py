@@ -1,0 +1,143 @@
+"""kopf in its thread, with a fake Kubernetes API that ends watches, fails and forgets changes."""
+
+import asyncio
+import contextlib
+import gc
+import threading
+
+import pytest
+
+from raftq_k8s.kube.client import KubeClientConfig
+from raftq_k8s.kube.namespace_watch import ObjectWatch, WatchedKind
+from tests.support.kube.cluster_authority import ClusterAuthority
+from tests.support.kube.fake_kube_api import FakeKubeApi
+from tests.support.kube.logged import logged
+
+
+@pytest.fixture(autouse=True, scope="module")
+def collect_failed_tasks():
+    """kopf leaves failed tasks behind, which log a traceback when they are collected. In Python 3.11, that raises a
+    SystemError in a later test if it happens during `ast.parse` (python/cpython#106905)."""
+    yield
+    gc.collect()
+
+
+@pytest.fixture(autouse=True)
+def short_delays(monkeypatch):
+    monkeypatch.setattr("raftq_k8s.kube.namespace_watch._REQUEST_DELAYS_S", (0.01,))
+    monkeypatch.setattr("raftq_k8s.kube.namespace_watch._AUTHORITY_CHECK_S", 0.01)
+
+
+@pytest.fixture
+async def api():
+    async with FakeKubeApi() as fake:
+        fake.create("raftq-0", role="leader")
+        fake.create("other", labels={"app": "other"})
+        yield fake
+
+
+@contextlib.asynccontextmanager
+async def watching(config):
+    """Events of a running watch: name of the pod, and its role; `None` if it was deleted."""
+    shown = []
+
+    def decode(pod):
+        return pod["metadata"]["name"], pod["metadata"]["labels"].get("role")
+
+    def on_event(pod, deleted):
+        name, role = pod
+        shown.append((name, None if deleted else role))
+
+    watch = ObjectWatch(config, [WatchedKind("", "v1", "pods", decode, "app=raftq")], on_event, first_restart_s=0.05)
+    task = asyncio.create_task(watch.run())
+    yield shown
+    task.cancel()
+    with contextlib.suppress(asyncio.CancelledError):
+        await task
+    for thread in threading.enumerate():
+        if thread.name == "watch-test":
+            thread.join(30.0)
+            assert not thread.is_alive()
+
+
+@pytest.fixture
+async def shown(api):
+    async with watching(KubeClientConfig(api.url, "test")) as shown:
+        yield shown
+
+
+async def test_existing_and_changed_and_deleted_pods_are_shown(api, shown):
+    await api.until(lambda: api.watches)
+    api.create("raftq-1")
+    await api.until(lambda: ("raftq-1", None) in shown)
+    api.touch("raftq-0", labels={"role": "follower"})
+    await api.until(lambda: ("raftq-0", "follower") in shown)
+    api.delete("raftq-0")
+    await api.until(lambda: shown[-1] == ("raftq-0", None))
+    assert shown[0] == ("raftq-0", "leader")
+    assert "other" not in dict(shown)
+    assert api.patches == []
+
+
+@pytest.mark.parametrize("status", [None, 410, 500])
+async def test_watch_goes_on_after_it_was_ended(api, shown, status):
+    await api.until(lambda: api.watches)
+    api.end_watches(status)
+    await api.until(lambda: api.watches)
+    api.create("raftq-1", role="follower")
+    await api.until(lambda: ("raftq-1", "follower") in shown)
+
+
+@pytest.mark.parametrize("status", [403, 503])
+async def test_missing_right_or_outage_is_reported_once_and_ends(api, shown, caplog, status):
+    api.refuse = lambda request: status if request.path.endswith("pods") else None
+    await api.until(lambda: caplog.records)
+    refused = api.statuses("GET").count(status)
+    await api.until(lambda: api.statuses("GET").count(status) > refused + 3)
+    (warning,) = caplog.messages
+    assert logged(caplog, "kube.object_watch") == [warning]
+    assert "pods" in warning
+    assert "test" in warning
+    api.refuse = lambda request: None
+    await api.until(lambda: shown)
+
+
+async def test_only_pods_of_the_namespace_are_read(api, shown):
+    await api.until(lambda: api.watches)
+    assert {name for _, name, _ in api.requests} <= {"api", "v1", "apis", "pods"}
+
+
+async def test_new_authority_of_the_api_is_trusted(server_tls, strict_default, tmp_path):
+    """Neither has the extensions that Python demands since 3.13."""
+    old, new = ClusterAuthority(), ClusterAuthority()
+    trusted = tmp_path / "ca.crt"
+    trusted.write_bytes(old.pem)
+    old.issue(server_tls, tmp_path)
+    async with FakeKubeApi(server_tls) as api, watching(KubeClientConfig(api.url, "test", authority=trusted)) as shown:
+        api.create("raftq-0")
+        await api.until(lambda: ("raftq-0", None) in shown)
+        new.issue(server_tls, tmp_path)
+        api.close_connections()
+        new.replace(trusted)
+        api.create("raftq-1")
+        await api.until(lambda: ("raftq-1", None) in shown)
+
+
+async def test_rejected_token_is_reported_until_it_is_replaced(api, tmp_path, caplog):
+    token = tmp_path / "token"
+    token.write_text("expired")
+    api.refuse = lambda request: 401 if request.headers["Authorization"] == "Bearer expired" else None
+    async with watching(KubeClientConfig(api.url, "test", token)) as shown:
+        await api.until(lambda: logged(caplog, "kube.object_watch"))
+        token.write_text("new")
+        await api.until(lambda: shown)
+    assert set(api.tokens) == {"Bearer expired", "Bearer new"}
+
+
+@pytest.mark.parametrize("status", [429, 503])
+async def test_watch_waits_as_a_busy_api_asks(api, overload, status):
+    overload.begin("GET", "pods", status=status)
+    api.retry_after = "1"
+    async with watching(KubeClientConfig(api.url, "test")) as shown:
+        assert await overload.is_obeyed()
+        await api.until(lambda: shown)
