@@ -1,10 +1,10 @@
 """Simulates the candidates of a singleton's election, and the members' handling of their requests.
 
-The election coordinator (`Desk`), the wrapper and the watchdog are the real code. The rest of this module replaces the
-HTTP API and `programs/election_controller.py`: requests and responses arrive late, in any order, or not at all. A
-container can be killed and restarted, and its wrapper can be frozen or disconnected. The watchdog never freezes.
-`election.py` connects these candidates to simulated members, and `tests/unit/programs/test_election_histories.py`
-connects them to a much faster model of consensus.
+The election coordinator (`ElectionCoordinator`), the wrapper and the watchdog are the real code. The rest of this
+module replaces the HTTP API and `programs/election_controller.py`: requests and responses arrive late, in any order, or
+not at all. A container can be killed and restarted, and its wrapper can be frozen or disconnected. The watchdog never
+freezes. `election.py` connects these candidates to simulated members, and
+`tests/unit/programs/test_election_histories.py` connects them to a much faster model of consensus.
 """
 
 from collections.abc import Callable, Mapping
@@ -15,8 +15,8 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from raftq_k8s.programs.coordinator import (
     Candidate,
-    Desk,
-    Invitation,
+    ElectionCoordinator,
+    Grant,
     Lost,
     PreviousStart,
     ProofMissing,
@@ -72,7 +72,7 @@ class SimulatedDesk:
     """Carries out the decisions of one member's election coordinator, for the lifetime of the member's process."""
 
     def __init__(self, member: Member, rng: Rng, vote_refusal_period: Milliseconds) -> None:
-        self.desk = Desk(vote_refusal_period)
+        self.desk = ElectionCoordinator(vote_refusal_period)
         self._member = member
         self._rng = rng
         self._requests: dict[bytes, _Open] = {}
@@ -152,8 +152,8 @@ def _digest(key: str) -> bytes:
     return sha256(key.encode()).digest()
 
 
-def _joined(found: Invitation | PreviousStart) -> Answer:
-    is_invitation = isinstance(found, Invitation)
+def _joined(found: Grant | PreviousStart) -> Answer:
+    is_invitation = isinstance(found, Grant)
     return {
         "token": found.token if is_invitation else None,
         "previous": None if is_invitation else found.token,

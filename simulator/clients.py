@@ -26,7 +26,7 @@ from raftq_k8s.state.commands import (
     UnknownSession,
     encode,
 )
-from simulator.determinism import EventQueue, SimulationRng
+from simulator.determinism import EventRecorder, SimulationRng
 from simulator.invariants import Invariant, Violation
 from simulator.linearizability import KeyOperation, OperationKind
 from simulator.machine import SimulatedMachine
@@ -57,7 +57,7 @@ class _PendingRead:
 class SimulatedReaders:
     """Reads in progress."""
 
-    def __init__(self, events: EventQueue, history: OperationHistory) -> None:
+    def __init__(self, events: EventRecorder, history: OperationHistory) -> None:
         self.reads = 0
         self.lease_reads = 0
         self._events, self._history = events, history
@@ -128,7 +128,7 @@ class SimulatedClients:
     """All clients without a session, and the commands in progress of all clients."""
 
     def __init__(
-        self, events: EventQueue, observer: ClusterObserver, machines: list[SimulatedMachine], keys: int
+        self, events: EventRecorder, observer: ClusterObserver, machines: list[SimulatedMachine], keys: int
     ) -> None:
         self.stopped = False
         self.history = OperationHistory(observer, keys)
@@ -266,7 +266,7 @@ class SimulatedSessionClient:
         think_time: Milliseconds,
         clients: SimulatedClients,
         checks: SessionChecks,
-        events: EventQueue,
+        events: EventRecorder,
         machines: list[SimulatedMachine],
     ) -> None:
         self._name, self._rng, self._think_time = name, rng, think_time

@@ -5,7 +5,7 @@ from raftq_k8s.raft.election import MAX_DISK_ALLOWANCE
 from raftq_k8s.raft.membership import BootstrapRecord, Member
 from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds, Term
 from simulator.clients import SimulatedClient, SimulatedClients, SimulatedSessionClient
-from simulator.determinism import EventQueue, SimulationRng
+from simulator.determinism import EventRecorder, SimulationRng
 from simulator.election import SimulatedElection
 from simulator.faults import FaultPlan
 from simulator.invariants import Invariant, Violation
@@ -23,7 +23,7 @@ RECONNECT_TIME: Milliseconds = 3000.0
 class SimulatedCluster:
     def __init__(self, plan: FaultPlan) -> None:
         self.plan = plan
-        self.events = EventQueue()
+        self.events = EventRecorder()
         self.network = SimulatedNetwork(
             self.events, SimulationRng(plan.seed, 2), NetworkConditions(plan.latency), plan.stream
         )

@@ -39,7 +39,7 @@ class SimulationRng(config.SplitMix64):
         return [left.pop(self.integer_below(len(left))) for _ in range(count)]
 
 
-class EventQueue:
+class EventRecorder:
     """Events in the order of their virtual time. Events of the same instant run in the order in which they were
     scheduled."""
 

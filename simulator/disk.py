@@ -15,7 +15,7 @@ from raftq_k8s.raft.output import LoadEntries
 from raftq_k8s.raft.persistence import HardState, Restored, Write
 from raftq_k8s.raft.types import Incarnation, Index, MemberId, Milliseconds
 from raftq_k8s.storage.volume import TAIL_BYTES, VolumeState, VolumeUnusable
-from simulator.determinism import EventQueue, SimulationRng
+from simulator.determinism import EventRecorder, SimulationRng
 
 
 class DiskOwner(Protocol):
@@ -32,7 +32,7 @@ _Operation: TypeAlias = tuple[WriteReceipt, Write] | VolumeRead
 
 
 class SimulatedDisk:
-    def __init__(self, member: MemberId, events: EventQueue, rng: SimulationRng, owner: DiskOwner) -> None:
+    def __init__(self, member: MemberId, events: EventRecorder, rng: SimulationRng, owner: DiskOwner) -> None:
         self.member = member
         self.latency: tuple[Milliseconds, Milliseconds] = (0.2, 2.0)
         """Shortest and longest time of a sync."""

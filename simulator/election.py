@@ -15,7 +15,7 @@ from raftq_k8s.run.election_client import Request
 from raftq_k8s.state.elections import ElectionTable
 from simulator.candidates import Answer, SimulatedContainer, SimulatedDesk
 from simulator.clients import SimulatedClients
-from simulator.determinism import EventQueue, SimulationRng
+from simulator.determinism import EventRecorder, SimulationRng
 from simulator.faults import FaultPlan
 from simulator.invariants import Invariant, Violation
 from simulator.machine import SimulatedMachine
@@ -70,7 +70,7 @@ class SimulatedElection:
     def __init__(
         self,
         plan: FaultPlan,
-        events: EventQueue,
+        events: EventRecorder,
         machines: Sequence[SimulatedMachine],
         clients: SimulatedClients,
         rng: SimulationRng,

@@ -41,7 +41,7 @@ from raftq_k8s.raft.types import (
 )
 from raftq_k8s.state.machine import StateMachine
 from raftq_k8s.storage.volume import DiskSpace
-from simulator.determinism import EventQueue, SimulationRng
+from simulator.determinism import EventRecorder, SimulationRng
 from simulator.disk import SimulatedDisk
 
 MAX_ANSWER_TIME: Milliseconds = 6000.0
@@ -151,7 +151,7 @@ class SimulatedMachine(ABC):
     """
 
     def __init__(
-        self, name: MemberId, number: int, config: RaftConfig, events: EventQueue, rng: SimulationRng, host: MemberId
+        self, name: MemberId, number: int, config: RaftConfig, events: EventRecorder, rng: SimulationRng, host: MemberId
     ) -> None:
         self.name = name
         self.number = number

@@ -18,7 +18,7 @@ from raftq_k8s.node.transport import PeerMessage
 from raftq_k8s.raft.membership import Hello, Identity, Rejection
 from raftq_k8s.raft.output import PeerAccepted, PeerRejected
 from raftq_k8s.raft.types import Instant, MemberId, Milliseconds
-from simulator.determinism import EventQueue, SimulationRng
+from simulator.determinism import EventRecorder, SimulationRng
 from simulator.machine import SimulatedMachine
 
 SILENCE_TIMEOUT: tuple[Milliseconds, Milliseconds] = (4000.0, 6000.0)
@@ -81,7 +81,7 @@ class NetworkConditions:
 
 
 class SimulatedNetwork:
-    def __init__(self, events: EventQueue, rng: SimulationRng, conditions: NetworkConditions, stream: bool) -> None:
+    def __init__(self, events: EventRecorder, rng: SimulationRng, conditions: NetworkConditions, stream: bool) -> None:
         self.conditions = conditions
         self._events, self._rng, self._stream = events, rng, stream
         self._machines: dict[MemberId, SimulatedMachine] = {}

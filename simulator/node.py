@@ -17,7 +17,7 @@ from raftq_k8s.raft.config import RaftConfig
 from raftq_k8s.raft.types import BootId, ClusterId, Instant, MemberId, Milliseconds
 from raftq_k8s.storage.volume import VolumeUnusable
 from simulator.clients import SimulatedClients
-from simulator.determinism import EventQueue, SimulationRng
+from simulator.determinism import EventRecorder, SimulationRng
 from simulator.log_checks import TrackedStateMachine
 from simulator.machine import SimulatedMachine
 from simulator.network import SimulatedNetwork
@@ -38,7 +38,7 @@ class SimulatedNode(SimulatedMachine):
         config: RaftConfig,
         snapshots: SnapshotBounds,
         bootstrap_rule: BootstrapRule,
-        events: EventQueue,
+        events: EventRecorder,
         network: SimulatedNetwork,
         observer: ClusterObserver,
         clients: SimulatedClients,

@@ -33,7 +33,7 @@ from raftq_k8s.raft.types import (
     TransferId,
 )
 from raftq_k8s.state.commands import Applied, RevisionMismatch, SessionOpened, TransactionApplied
-from simulator.determinism import EventQueue
+from simulator.determinism import EventRecorder
 from simulator.invariants import Invariant, Violation
 from simulator.log_checks import LogChecks
 from simulator.machine import MachineHistory, SimulatedMachine, VoteRefusal
@@ -86,7 +86,7 @@ class TransferChecks:
 
 
 class ClusterObserver:
-    def __init__(self, events: EventQueue) -> None:
+    def __init__(self, events: EventRecorder) -> None:
         self.history_digest = 0
         """Digest of every step so far. The same seed gives the same digest on every computer."""
         self.leader_of: dict[Term, MemberId] = {}

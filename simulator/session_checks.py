@@ -21,7 +21,7 @@ from raftq_k8s.state.commands import (
     TransactionApplied,
     UnknownSession,
 )
-from simulator.determinism import EventQueue
+from simulator.determinism import EventRecorder
 from simulator.invariants import Invariant, Violation
 
 MAX_SESSIONS: Final = 3
@@ -61,7 +61,7 @@ class SessionRequest:
 
 
 class SessionChecks:
-    def __init__(self, events: EventQueue) -> None:
+    def __init__(self, events: EventRecorder) -> None:
         self._events = events
         self._attempts: dict[bytes, tuple[SessionRequest, Instant]] = {}
 

@@ -1,6 +1,6 @@
 """Bugs that let two instances of a singleton run at the same time."""
 
-from raftq_k8s.programs.coordinator import Desk, Renewal, Renewed
+from raftq_k8s.programs.coordinator import ElectionCoordinator, Renewal, Renewed
 from raftq_k8s.programs.lease import RaftView
 from raftq_k8s.raft.types import NEVER, Instant, Milliseconds
 from raftq_k8s.state.elections import ElectionTable
@@ -17,11 +17,11 @@ def _with_programs(plan: FaultPlan) -> FaultPlan:
     "next-program-does-not-wait",
     Invariant.ONE_PROGRAM,
     "a leader starts a singleton while its previous instance may still be running",
-    Desk.may_start_at,
+    ElectionCoordinator.may_start_at,
     adjust_plan=_with_programs,
 )
 def _start_at_once(
-    self: Desk, raft: RaftView, table: ElectionTable, name: str, next_lease: Milliseconds = 0.0
+    self: ElectionCoordinator, raft: RaftView, table: ElectionTable, name: str, next_lease: Milliseconds = 0.0
 ) -> Instant:
     return NEVER
 
@@ -30,10 +30,10 @@ def _start_at_once(
     "everybody-is-renewed",
     Invariant.ONE_PROGRAM,
     "a leader renews a singleton's lease for a candidate that is not the holder",
-    Desk.renew,
+    ElectionCoordinator.renew,
     adjust_plan=_with_programs,
 )
 def _renew_everybody(
-    self: Desk, raft: RaftView, table: ElectionTable, name: str, token: int, key_digest: bytes
+    self: ElectionCoordinator, raft: RaftView, table: ElectionTable, name: str, token: int, key_digest: bytes
 ) -> Renewal:
     return Renewed(4500.0, is_first=False)

@@ -28,40 +28,40 @@ class ControlLoop:
 
     def __init__(self, log: logging.Logger) -> None:
         self._log = log
-        self._is_woken = False
-        self._rest: asyncio.Future[None] | None = None
+        self._is_queued = False
+        self._waiter: asyncio.Future[None] | None = None
         self._failures = 0
         self._problems: dict[str, str] = {}
 
-    def wake(self) -> None:
-        """Wake the controller from `rest`. If it is not in `rest` now, its next call to `rest` returns immediately."""
-        self._is_woken = True
-        self._end_rest()
+    def enqueue(self) -> None:
+        """Wake the controller from `wait`. If it is not in `wait` now, its next call to `wait` returns immediately."""
+        self._is_queued = True
+        self._end_wait()
 
-    def start_round(self) -> None:
-        """Discard earlier calls to `wake`. Call this at the start of each reconciliation, before reading any state."""
-        self._is_woken = False
+    def dequeue(self) -> None:
+        """Discard earlier calls to `enqueue`. Call this before each reconciliation reads any state."""
+        self._is_queued = False
 
-    async def rest(self, seconds: float | None) -> bool:
-        """Sleep until `wake` is called or `seconds` have passed. Return whether `wake` was called.
+    async def wait(self, seconds: float | None) -> bool:
+        """Sleep until `enqueue` is called or `seconds` have passed. Return whether `enqueue` was called.
 
         If `seconds` is `None`, there is no timeout.
         """
-        if not self._is_woken:
+        if not self._is_queued:
             loop = asyncio.get_running_loop()
-            self._rest = loop.create_future()
+            self._waiter = loop.create_future()
             # Cheaper than a timeout that cancels this task: there may be thousands of calls per second.
-            timer = None if seconds is None else loop.call_later(seconds, self._end_rest)
+            timer = None if seconds is None else loop.call_later(seconds, self._end_wait)
             try:
-                await self._rest
+                await self._waiter
             finally:
                 if timer is not None:
                     timer.cancel()
-        return self._is_woken
+        return self._is_queued
 
-    def _end_rest(self) -> None:
-        if self._rest is not None and not self._rest.done():
-            self._rest.set_result(None)
+    def _end_wait(self) -> None:
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
 
     def retry_delay(self, first_s: float, maximum_s: float) -> float:
         """Count a failure, and return the seconds to wait before retrying.

@@ -2,7 +2,7 @@
 
 Every module lists its earlier names in one table, after its definitions:
 
-    keep_earlier_names(
+    deprecated_aliases(
         __name__,
         {
             "Keys": "KeyValues",  # module attribute; a dotted current name refers to another module
@@ -25,7 +25,7 @@ from operator import attrgetter
 from typing import Any
 
 
-def keep_earlier_names(module: str, names: Mapping[str, str]) -> None:
+def deprecated_aliases(module: str, names: Mapping[str, str]) -> None:
     """Make deprecated names available in `module`. `names` maps each deprecated name to the current one.
 
     Call this at the end of the module. Using a deprecated name emits a `DeprecationWarning`.
@@ -42,7 +42,7 @@ def keep_earlier_names(module: str, names: Mapping[str, str]) -> None:
         if argument:
             renamed: object = _with_earlier_argument(vars(namespace[owner])[method], argument.rstrip(")"), today)
         else:
-            renamed = EarlierMember(owner, member, today)
+            renamed = DeprecatedMember(owner, member, today)
         setattr(namespace[owner], method, renamed)
 
 
@@ -59,7 +59,7 @@ def _module_getattr(module: str, names: Mapping[str, str]) -> Callable[[str], An
     return find
 
 
-class EarlierMember:
+class DeprecatedMember:
     """A descriptor for a deprecated attribute name. Reading it emits a warning and returns the renamed attribute.
 
     The current name may be a dotted path, such as `state.document`.

@@ -8,7 +8,7 @@ from raftq_k8s.raft.output import LoadChunk, LoadEntries
 from raftq_k8s.raft.persistence import Receipt, Write
 from raftq_k8s.raft.types import Index, MemberId, Term
 from raftq_k8s.storage.volume import VolumeUnusable
-from simulator.determinism import EventQueue, SimulationRng
+from simulator.determinism import EventRecorder, SimulationRng
 from simulator.disk import SimulatedDisk
 
 
@@ -17,7 +17,7 @@ class Process:
         self.ended: list[WriteReceipt] = []
         self.found: list[VolumeData] = []
         self.failed = False
-        self.events = EventQueue()
+        self.events = EventRecorder()
         self.disk = SimulatedDisk(MemberId("n0"), self.events, SimulationRng(seed), self)
         self.disk.open(1)
 

@@ -23,18 +23,18 @@ def test_delay_begins_again_after_a_success() -> None:
 
 async def test_wake_up_during_a_round_ends_the_next_rest() -> None:
     loop = ControlLoop(log)
-    loop.start_round()
-    loop.wake()
-    assert await loop.rest(None) is True
-    loop.start_round()
-    assert await loop.rest(0.001) is False
+    loop.dequeue()
+    loop.enqueue()
+    assert await loop.wait(None) is True
+    loop.dequeue()
+    assert await loop.wait(0.001) is False
 
 
 async def test_rest_ends_when_woken() -> None:
     loop = ControlLoop(log)
-    rest = asyncio.create_task(loop.rest(60.0))
+    rest = asyncio.create_task(loop.wait(60.0))
     await asyncio.sleep(0)
-    loop.wake()
+    loop.enqueue()
     assert await rest is True
 
 

@@ -7,7 +7,7 @@ from types import ModuleType
 import pytest
 
 from raftq_k8s.client import MemberInfo
-from raftq_k8s.renamed import keep_earlier_names
+from raftq_k8s.renamed import deprecated_aliases
 
 
 class Store:
@@ -24,7 +24,7 @@ def module(monkeypatch):
     found = ModuleType("shop")
     found.Store = type("Store", (Store,), {"find": Store.find})
     monkeypatch.setitem(sys.modules, "shop", found)
-    keep_earlier_names(
+    deprecated_aliases(
         "shop",
         {
             "Cellar": "Store",

@@ -33,7 +33,7 @@ from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import leads_for_sure, watch_serving_role
 from raftq_k8s.node.status import MemberStatus, TransferCause
 from raftq_k8s.node.transfer_target import Candidate, best_successor, successor_candidates
-from raftq_k8s.programs.application_controller import SidecarController
+from raftq_k8s.programs.application_controller import ApplicationController
 from raftq_k8s.programs.health_watch import PermanentApplicationWatch
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.types import MemberId
@@ -67,7 +67,7 @@ class HandoverController:
         *,
         pods: PodReadiness | None,
         health_check: PermanentApplicationWatch | None,
-        application: SidecarController | None = None,
+        application: ApplicationController | None = None,
         may_lead: Callable[[], bool] = lambda: True,
         ask: Callable[[str, float], Awaitable[PeerHealth | None]] = ask_peer,
         clock: Callable[[], float] = time.monotonic,
@@ -99,7 +99,7 @@ class HandoverController:
         if pods is not None:
             pods.on_change = self._pods_changed
         if health_check is not None:
-            health_check.on_failure = self._loop.wake
+            health_check.on_failure = self._loop.enqueue
 
     @property
     def follows_readiness(self) -> bool:
@@ -131,12 +131,12 @@ class HandoverController:
         While this member is an unhealthy leader, `check` is also called every second.
         """
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(watch_serving_role(self._node, None, self._loop.wake))
+            tasks.create_task(watch_serving_role(self._node, None, self._loop.enqueue))
             while True:
-                self._loop.start_round()
+                self._loop.dequeue()
                 await self.check()
                 is_unhealthy_leader = self._node.leadership().role == "leader" and find_cause(self._leader_health())
-                await self._loop.rest(_POLL_S if is_unhealthy_leader else None)
+                await self._loop.wait(_POLL_S if is_unhealthy_leader else None)
 
     async def check(self) -> None:
         """If this member is the leader and is unhealthy, try to transfer leadership to another member.
@@ -172,7 +172,7 @@ class HandoverController:
     def _pods_changed(self) -> None:
         pod = self._pod(self._member)
         self._ready_until = math.inf if pod is not None and pod.ready else min(self._ready_until, self._clock())
-        self._loop.wake()
+        self._loop.enqueue()
 
     def _pod(self, name: MemberId) -> PodHealth | None:
         return None if self._pods is None else self._pods.health(name)

@@ -26,7 +26,7 @@ from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role
 from raftq_k8s.node.status import Failover, MemberStatus, TransferCause
 from raftq_k8s.node.transfer_target import Candidate, best_successor, successor_candidates
-from raftq_k8s.programs.application_controller import SidecarController
+from raftq_k8s.programs.application_controller import ApplicationController
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.types import MemberId
 
@@ -92,7 +92,7 @@ class PreferenceController:
         kube: KubeClient | None,
         service: str,
         readiness: PodReadiness | None = None,
-        application: SidecarController | None = None,
+        application: ApplicationController | None = None,
         is_shutting_down: Callable[[], bool] = lambda: False,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:

@@ -28,21 +28,21 @@ from raftq_k8s.controllers.tokens.pod_tokens import PodTokens
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import (
     EndpointSlice,
-    EventSubject,
     KubeClient,
     KubeClientConfig,
     KubeError,
     KubeUnreachable,
     NotInCluster,
+    ObjectReference,
     Pod,
     Uid,
 )
-from raftq_k8s.kube.events import EventQueue
-from raftq_k8s.kube.namespace_watch import ObjectWatch, WatchedKind
+from raftq_k8s.kube.events import EventRecorder
+from raftq_k8s.kube.namespace_watch import NamespaceWatch, WatchedKind
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import MemberStatus
 from raftq_k8s.node.transfer_target import Candidate, best_successor, successor_candidates
-from raftq_k8s.programs.application_controller import SidecarController
+from raftq_k8s.programs.application_controller import ApplicationController
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.state.commands import ElectionStarting
 
@@ -58,7 +58,7 @@ class PodControllers:
         self,
         resolved: ResolvedConfig,
         raftq: Raftq,
-        application: SidecarController | None,
+        application: ApplicationController | None,
         operations: LocalAgentOperations,
     ) -> None:
         """Create the controllers and their Kubernetes API client. The caller must close `client`.
@@ -102,14 +102,14 @@ class PodControllers:
 
         The setting `follow_pod_readiness` decides this.
         """
-        self._pod_watch = ObjectWatch(client.config, [_watched(pods)], self._pod_observed)
+        self._pod_watch = NamespaceWatch(client.config, [_watched(pods)], self._pod_observed)
         self.leader_services = (
             LeaderServices(client, raftq, resolved.leader_services, release) if resolved.leader_services else None
         )
         self.leases = ReleasedLeases(client, raftq, resolved.released_leases) if resolved.released_leases else None
         self._auth_secret = _auth_secret(resolved, client) if config.auth_secret else None
         self.tokens = PodTokens(client, Path(config.data), review=config.pod_token_review == "on")
-        self._election_events = EventQueue("the start of a singleton", is_optional=True)
+        self._election_events = EventRecorder("the start of a singleton", is_optional=True)
 
     async def run(self) -> None:
         """Run all controllers until cancelled."""
@@ -139,7 +139,7 @@ class PodControllers:
         namespace, _, name = start.election.rpartition("/")
         pod, _, container = start.container.partition("/")
         if namespace and container:
-            subject = EventSubject("Pod", start.pod, Uid(pod))
+            subject = ObjectReference("Pod", start.pod, Uid(pod))
             message = f"starting the singleton {name} in this pod with fencing token {start.token}"
             self._election_events.create(self.client.in_namespace(namespace), subject, "ProgramStarted", message)
         if self.leader_services is not None:

@@ -28,7 +28,7 @@ from raftq_k8s.kube.client import KubeError
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import NodeStatus, TransferCause
-from raftq_k8s.programs.application_controller import SidecarController
+from raftq_k8s.programs.application_controller import ApplicationController
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.quorum import majority
 from raftq_k8s.raft.types import MemberId
@@ -67,7 +67,7 @@ class Shutdown:
         timeouts: ShutdownTimeouts,
         *,
         redirect_clients: Callable[[], None],
-        application: SidecarController | None,
+        application: ApplicationController | None,
         pods: PodControllers | None,
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
     ) -> None:

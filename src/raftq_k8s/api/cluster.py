@@ -37,7 +37,7 @@ from raftq_k8s.node.errors import TransferFailed
 from raftq_k8s.node.offline_recovery import BackupHeader
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import MemberStatus, NodeStatus
-from raftq_k8s.programs.application_controller import SidecarController
+from raftq_k8s.programs.application_controller import ApplicationController
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.membership import ChangeRejected, Member, PromoteLearner, RemoveMember
 from raftq_k8s.raft.types import Incarnation, MemberId, Milliseconds, Term
@@ -105,7 +105,7 @@ class ClusterApi:
     def __init__(
         self,
         raftq: Raftq,
-        sidecar: SidecarController | None,
+        sidecar: ApplicationController | None,
         timeout_s: float,
         own_answer: Callable[[], Answer],
         *,

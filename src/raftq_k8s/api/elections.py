@@ -56,7 +56,7 @@ _Token = Annotated[int, msgspec.Meta(ge=1, le=2**63 - 1)]
 _Hold = Annotated[Milliseconds, msgspec.Meta(ge=0, le=_MAX_HOLD)]
 
 
-class _Whereabouts(msgspec.Struct, frozen=True, kw_only=True):
+class CandidateLocation(msgspec.Struct, frozen=True, kw_only=True):
     """The request fields that identify the pod and container of a `raftq run --election` process."""
 
     container: _Place = ""
@@ -72,7 +72,7 @@ class _Whereabouts(msgspec.Struct, frozen=True, kw_only=True):
     namespace: _Place = ""
 
 
-class JoinRequest(_Whereabouts, frozen=True, kw_only=True):
+class JoinRequest(CandidateLocation, frozen=True, kw_only=True):
     key: _Key
     """Random secret that identifies this candidate."""
     stops_within_ms: Annotated[int, msgspec.Meta(ge=SHORTEST_LEASE, le=KEEPS_MS)] = 10_000
@@ -125,7 +125,7 @@ class RenewAnswer(msgspec.Struct, frozen=True):
     """Whether the program should stop, because another candidate is to take over."""
 
 
-class StopReport(_Whereabouts, frozen=True, kw_only=True):
+class StopReport(CandidateLocation, frozen=True, kw_only=True):
     token: _Token
     key: _Key | None = None
     """Secret key of the candidate that ran the program.

@@ -36,7 +36,7 @@ from raftq_k8s.controllers.services.controller import LeaderServices
 from raftq_k8s.node import histograms
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus, RaftRole
-from raftq_k8s.programs.application_controller import SidecarController
+from raftq_k8s.programs.application_controller import ApplicationController
 from raftq_k8s.programs.election_controller import Elections
 from raftq_k8s.programs.hooks import ApplicationCondition
 from raftq_k8s.raft.quorum import tolerable_failures
@@ -619,7 +619,7 @@ def _election_metrics(elections: Elections, *, leads: bool) -> Iterator[Metric]:
     yield _metrics("raftq_election_starts_total", elections.starts)
 
 
-def _application_metrics(sidecar: SidecarController) -> Iterator[Metric]:
+def _application_metrics(sidecar: ApplicationController) -> Iterator[Metric]:
     current = sidecar.state().state
     yield _metrics(
         "raftq_application_state", {state: int(state == current) for state in get_args(ApplicationCondition)}

@@ -18,7 +18,7 @@ from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.node.handover import StayReason
 from raftq_k8s.node.histograms import Histogram
 from raftq_k8s.node.status import Failover, NodeStatus, RaftRole
-from raftq_k8s.programs.application_controller import SidecarController
+from raftq_k8s.programs.application_controller import ApplicationController
 from raftq_k8s.programs.election_controller import Elections
 from raftq_k8s.programs.health_watch import PermanentApplicationWatch, StartedApplicationWatch
 from raftq_k8s.raft.types import MemberId
@@ -69,7 +69,7 @@ class AgentParts(NamedTuple):
     transport: WebsocketTransport | None = None
     discovery: DiscoveryPoller | None = None
     pods: KubernetesParts | None = None
-    application: SidecarController | None = None
+    application: ApplicationController | None = None
     health_watch: StartedApplicationWatch | PermanentApplicationWatch | None = None
     handover: Handovers | None = None
     loop: LoopStatistics | None = None

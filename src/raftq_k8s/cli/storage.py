@@ -14,7 +14,7 @@ from rich.markup import escape
 
 from raftq_k8s.agent.config import ConfigError, split_member_name
 from raftq_k8s.agent.startup_tasks import write_recovery_record
-from raftq_k8s.cli.common.atomic_file import complete_file
+from raftq_k8s.cli.common.atomic_file import atomic_file
 from raftq_k8s.cli.common.client_options import AsJson, client_command
 from raftq_k8s.cli.common.output import Exit, Panel, fail, format_bytes, print_result
 from raftq_k8s.client import Client, SnapshotStream
@@ -63,7 +63,7 @@ async def save(
     if file.exists() and not force:
         raise typer.BadParameter(f"{file} already exists; choose another name or use --force", param_hint="'FILE'")
     try:
-        with complete_file(file) as opened:
+        with atomic_file(file) as opened:
             async with client.snapshot() as received:
                 size = await _write(received, opened)
     except OSError as error:

@@ -31,7 +31,7 @@ from raftq_k8s.client.models import (
 )
 from raftq_k8s.client.sessions import Condition, Delete, ExpectedRevision, Patch, Presence, Put, Replace, WriteSession
 from raftq_k8s.node.status import Failover
-from raftq_k8s.renamed import keep_earlier_names
+from raftq_k8s.renamed import deprecated_aliases
 
 __all__ = [
     "AgentStatus",
@@ -72,7 +72,7 @@ __all__ = [
     "WriteSession",
 ]
 
-keep_earlier_names(
+deprecated_aliases(
     __name__,
     {
         "Changed": "ChangeSet",

@@ -21,7 +21,7 @@ from raftq_k8s.controllers.leases.status import LeaseList
 from raftq_k8s.controllers.services.status import ServiceList
 from raftq_k8s.node.status import Failover
 from raftq_k8s.programs.election_status import ElectionList
-from raftq_k8s.renamed import keep_earlier_names
+from raftq_k8s.renamed import deprecated_aliases
 from raftq_k8s.state.json_text import encode_value
 from raftq_k8s.text_input import trim
 
@@ -461,7 +461,7 @@ def _change_set(text: bytes) -> models.ChangeSet:
     return models.ChangeSet(event.revision, tuple(changes))
 
 
-keep_earlier_names(
+deprecated_aliases(
     __name__,
     {
         "Client.history": "failover_history",

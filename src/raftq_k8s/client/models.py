@@ -6,7 +6,7 @@ import msgspec
 
 from raftq_k8s.client.errors import InvalidResponse
 from raftq_k8s.node.status import NodeStatus
-from raftq_k8s.renamed import keep_earlier_names
+from raftq_k8s.renamed import deprecated_aliases
 
 _T = TypeVar("_T")
 
@@ -169,4 +169,4 @@ def decode_field(text: bytes, name: str, kind: type[_T]) -> _T:
     return decode(decode(text, dict[str, msgspec.Raw]).get(name, msgspec.Raw(b"null")), kind)
 
 
-keep_earlier_names(__name__, {"MemberInfo.heard_ms": "last_seen_ms"})
+deprecated_aliases(__name__, {"MemberInfo.heard_ms": "last_seen_ms"})

@@ -22,7 +22,7 @@ from raftq_k8s.client.errors import ClientError, InvalidResponse, RequestRejecte
 from raftq_k8s.client.http import DATA_PATH, HttpRequest, HttpResponse, key_path
 from raftq_k8s.client.models import TransactionResult, WriteResult, decode, decode_field
 from raftq_k8s.client.retries import RetryingTransport, RetrySafety
-from raftq_k8s.renamed import keep_earlier_names
+from raftq_k8s.renamed import deprecated_aliases
 from raftq_k8s.state.json_text import encode_value
 
 REPLY_WINDOW = 32
@@ -241,4 +241,4 @@ class WriteSession(WriteMethods):
         return await self._transport.call(request, RetrySafety.IDEMPOTENT)
 
 
-keep_earlier_names(__name__, {"WriteMethods.patch(change)": "patch", "WriteMethods.transact_text": "transact_json"})
+deprecated_aliases(__name__, {"WriteMethods.patch(change)": "patch", "WriteMethods.transact_text": "transact_json"})

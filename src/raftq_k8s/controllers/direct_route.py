@@ -272,7 +272,7 @@ class DirectRouteController:
             self._leadership = leadership
             self.pending = True
             self._client.time_limits.start_again()
-            self._loop.wake()
+            self._loop.enqueue()
 
     def _role(self, absent: Iterable[Uid] = ()) -> RouteRole:
         """Return what this member should do with the direct route, as a `Serving`, `Promoting` or `Following` state.
@@ -296,7 +296,7 @@ class DirectRouteController:
     async def _reconcile_until_cancelled(self) -> None:
         changed = True
         while True:
-            self._loop.start_round()
+            self._loop.dequeue()
             try:
                 async with self._lock:
                     self.pending = not await self._reconcile()
@@ -313,7 +313,7 @@ class DirectRouteController:
                     self._loop.resolved("the direct route is up to date")
                     soon = changed or self._node.leadership().leader is None
                     delay_s = self._timings.recheck if soon else self._timings.check
-            changed = await self._loop.rest(delay_s)
+            changed = await self._loop.wait(delay_s)
             if not changed:
                 self._slices = None
 

@@ -80,12 +80,12 @@ class MemberController:
 
     def wake(self) -> None:
         """Trigger an immediate check for members to remove. Call this when a pod has been deleted."""
-        self._loop.wake()
+        self._loop.enqueue()
 
     async def run(self) -> None:
         """While this member leads, remove the members whose pods a scale-down has deleted. Run until cancelled."""
         while True:
-            self._loop.start_round()
+            self._loop.dequeue()
             try:
                 await self._remove_departed_members()
             except KubeError as error:
@@ -95,7 +95,7 @@ class MemberController:
                 await asyncio.sleep(error.retry_after_s)
             else:
                 self._loop.resolved()
-            await self._loop.rest(self._timings.check)
+            await self._loop.wait(self._timings.check)
 
     async def complete_scaling(self) -> None:
         """Delay this agent's exit until a scale-down in progress has finished. Await this at the end of a shutdown.

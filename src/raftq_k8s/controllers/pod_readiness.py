@@ -91,13 +91,13 @@ class PodReadiness:
 
     def pods_listed(self) -> None:
         """Schedule a check for missed watch events. Call this after the label controller has listed the pods."""
-        self._loop.wake()
+        self._loop.enqueue()
 
     async def run(self) -> None:
         """List the pods again whenever the watch appears to have missed a change. Run until cancelled."""
         while True:
-            await self._loop.rest(None)
-            self._loop.start_round()
+            await self._loop.wait(None)
+            self._loop.dequeue()
             events = self._events
             await asyncio.sleep(_WATCH_DELAY_S)
             if self._events == events:

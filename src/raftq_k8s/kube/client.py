@@ -288,7 +288,7 @@ class TokenKeys(msgspec.Struct, frozen=True):
     keys: tuple[dict[str, Any], ...] = ()
 
 
-class EventSubject(NamedTuple):
+class ObjectReference(NamedTuple):
     """The Pod, Service or Lease that a Kubernetes Event is about."""
 
     kind: str
@@ -566,7 +566,7 @@ class KubeClient:
         return await self._patch(f"{self._endpoint_slices}/{name}", patch, _OBJECT, EndpointSlice)
 
     async def create_event(
-        self, name: str, subject: EventSubject, reason: str, message: str, *, warning: bool = False
+        self, name: str, subject: ObjectReference, reason: str, message: str, *, warning: bool = False
     ) -> None:
         """Create a Kubernetes Event about `subject`. Raises `KubeConflict` if an Event with this name exists."""
         now = rfc3339()

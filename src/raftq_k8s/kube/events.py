@@ -6,7 +6,7 @@ import time
 from typing import Final, NamedTuple
 
 from raftq_k8s.control_loop import ControlLoop
-from raftq_k8s.kube.client import EventSubject, KubeClient, KubeError, KubeForbidden
+from raftq_k8s.kube.client import KubeClient, KubeError, KubeForbidden, ObjectReference
 
 _MAX_WAITING: Final = 100
 
@@ -15,13 +15,13 @@ log = logging.getLogger(__name__)
 
 class _Event(NamedTuple):
     client: KubeClient
-    subject: EventSubject
+    subject: ObjectReference
     reason: str
     message: str
     is_warning: bool
 
 
-class EventQueue:
+class EventRecorder:
     def __init__(self, about: str, *, is_optional: bool = False) -> None:
         """Create an empty queue.
 
@@ -35,7 +35,7 @@ class EventQueue:
         self._loop = ControlLoop(log)
 
     def create(
-        self, client: KubeClient, subject: EventSubject, reason: str, message: str, *, is_warning: bool = False
+        self, client: KubeClient, subject: ObjectReference, reason: str, message: str, *, is_warning: bool = False
     ) -> None:
         """Queue a Kubernetes Event. `client` must be a client for the namespace of `subject`.
 

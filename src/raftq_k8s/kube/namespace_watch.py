@@ -55,7 +55,7 @@ It is called once for each existing object when the watch starts, and then for e
 """
 
 
-class ObjectWatch:
+class NamespaceWatch:
     def __init__(
         self,
         config: KubeClientConfig,
@@ -185,7 +185,7 @@ class _KopfThread(threading.Thread):
     async def _operate(self) -> None:
         import kopf  # imported late, because it is slow to load, takes 5 MiB, and is needed only in pods
 
-        # kopf logs every failed attempt, whereas `ObjectWatch` logs each problem once.
+        # kopf logs every failed attempt, whereas `NamespaceWatch` logs each problem once.
         logging.getLogger("kopf").setLevel(logging.CRITICAL)
         registry = kopf.OperatorRegistry()
         credentials: kopf.AiohttpSession | None = None

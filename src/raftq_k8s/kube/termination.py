@@ -155,7 +155,7 @@ class PodRecord(msgspec.Struct, frozen=True):
         return *status.container_statuses, *status.init_container_statuses, *status.ephemeral_container_statuses
 
 
-class Doubt(StrEnum):
+class UnprovenReason(StrEnum):
     """The reason why a pod's status does not prove that a container has exited."""
 
     RUNS = "runs"
@@ -183,7 +183,7 @@ def check_isolation(pod: PodRecord) -> None:
     }
     if found := next((name for name, value in settings.items() if value), None):
         raise Unproven(
-            Doubt.OUTLIVES_CONTAINER,
+            UnprovenReason.OUTLIVES_CONTAINER,
             f"processes in pod {pod.metadata.name} may outlive their container, because the pod sets {found}",
         )
 
@@ -202,20 +202,20 @@ def recorded_end(
     found = next((each for each in status.instances if is_instance(each)), None)
     if isinstance(found, Running) and (previous := status.last_state.terminated) is not None:
         raise Unproven(
-            Doubt.RUNS,
+            UnprovenReason.RUNS,
             f"{named} was restarted after it terminated with {previous}. The restarted container is still running, or "
             "the kubelet has not recorded its exit",
         )
     if not isinstance(found, Terminated):
-        raise Unproven(Doubt.RUNS, f"{named} is still running, or the kubelet has not recorded its exit")
+        raise Unproven(UnprovenReason.RUNS, f"{named} is still running, or the kubelet has not recorded its exit")
     unconfirmed = f"cannot confirm that {named} has exited. Its status shows {found}"
     if not found.container_id or found.reason not in _SEEN:
         raise Unproven(
-            Doubt.UNSEEN_END, f"{unconfirmed}, which does not show that the container runtime observed an exit"
+            UnprovenReason.UNSEEN_END, f"{unconfirmed}, which does not show that the container runtime observed an exit"
         )
     if found.exit_code == _LOST_EXIT_CODE:
         raise Unproven(
-            Doubt.UNSEEN_END,
+            UnprovenReason.UNSEEN_END,
             f"{unconfirmed}. The program may have exited with this code, as it does after klog.Fatal, but container "
             "runtimes report the same code for a container that they have lost track of and that may still be running",
         )

@@ -10,7 +10,7 @@ from raftq_k8s.node.running_node import RunningNode
 from raftq_k8s.node.status import MemberStatus
 from raftq_k8s.node.transport import ProposalUnknown
 from raftq_k8s.raft.membership import ConfigurationChange
-from raftq_k8s.renamed import keep_earlier_names
+from raftq_k8s.renamed import deprecated_aliases
 
 
 class Members:
@@ -66,4 +66,4 @@ class Members:
         running.enqueue(partial(running.driver.remove_member, running.driver.identity.member))
 
 
-keep_earlier_names(__name__, {"Members.__call__": "statuses"})
+deprecated_aliases(__name__, {"Members.__call__": "statuses"})

@@ -34,7 +34,7 @@ from raftq_k8s.raft.membership import BootstrapRecord
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.raft.persistence import Restored
 from raftq_k8s.raft.types import BootId, ClusterId, Index, Instant, MemberId, Term
-from raftq_k8s.renamed import keep_earlier_names
+from raftq_k8s.renamed import deprecated_aliases
 from raftq_k8s.state import commands
 from raftq_k8s.state.json_text import InvalidJson, encode_value, validate_document
 from raftq_k8s.state.machine import StateMachine
@@ -551,7 +551,7 @@ def _retrieve_exception(failure: "asyncio.Future[None]") -> None:
         failure.exception()
 
 
-keep_earlier_names(
+deprecated_aliases(
     __name__,
     {
         "Raftq.application": "state.application",

@@ -21,7 +21,7 @@ from raftq_k8s.raft.types import (
     Milliseconds,
     Term,
 )
-from raftq_k8s.renamed import keep_earlier_names
+from raftq_k8s.renamed import deprecated_aliases
 from raftq_k8s.storage.volume import DiskSpace
 
 
@@ -342,6 +342,6 @@ def _names(members: tuple[Member, ...]) -> str:
     return ", ".join(member.name for member in members)
 
 
-keep_earlier_names(
+deprecated_aliases(
     __name__, {"Failover.after": "to", "Failover.before": "from_", "MemberStatus.heard_ms": "last_seen_ms"}
 )

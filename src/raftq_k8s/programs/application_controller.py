@@ -57,7 +57,7 @@ class HookTimeouts(msgspec.Struct, frozen=True):
     """Interval in milliseconds at which the lease of a running application is renewed."""
 
 
-class SidecarController:
+class ApplicationController:
     def __init__(
         self,
         node: Raftq,
@@ -202,7 +202,7 @@ class SidecarController:
         self._lease.suspended = True
         if not self._running:
             return
-        self._loop.wake()
+        self._loop.enqueue()
         try:
             async with asyncio.timeout(self._timeouts.stop):
                 await self._application_stopped.wait()
@@ -232,7 +232,7 @@ class SidecarController:
             self._suspensions -= 1
             if not self._shutting_down and not self._suspensions:
                 self._lease.suspended = False
-                self._loop.wake()
+                self._loop.enqueue()
 
     def application_exited(self, term: Term) -> None:
         """Record that the application has unexpectedly exited or lost its lease. It was started in `term`."""
@@ -242,12 +242,12 @@ class SidecarController:
             term,
         )
         self._lease.start_failed(term)
-        self._loop.wake()
+        self._loop.enqueue()
 
     def report_health(self, healthy: bool) -> None:
         """Report a change in the application's health."""
         self._lease.report_health(healthy, self._clock())
-        self._loop.wake()
+        self._loop.enqueue()
 
     # ---------------------------------------------------------------------------------------------------------- actions
 
@@ -259,11 +259,11 @@ class SidecarController:
                 leadership = await self._node.next_leadership(leadership)
                 if leadership.leader is not None:
                     self._tried[leadership.leader] = leadership.term
-                self._loop.wake()
+                self._loop.enqueue()
 
     async def _act_until_cancelled(self) -> None:
         while True:
-            self._loop.start_round()
+            self._loop.dequeue()
             raft = self._raft_view()
             action = self._lease.next_action(raft)
             self._update_promotion()
@@ -311,7 +311,7 @@ class SidecarController:
                 self._announce_leader(raft)
             case _:
                 pass
-        await self._loop.rest(None if math.isinf(until) else max(0.0, until - self._clock()) / 1000)
+        await self._loop.wait(None if math.isinf(until) else max(0.0, until - self._clock()) / 1000)
 
     def _announce_wait(self, raft: rules.ApplicationView) -> None:
         if raft.may_lack_start and raft.first_term > FIRST_TERM and raft.term != self._waits_in:
@@ -388,7 +388,7 @@ class SidecarController:
         else:
             self._lease.promoted(notice.term)
             log.info("the application has started, and is serving as the leader in Raft term %d", notice.term)
-        self._loop.wake()
+        self._loop.enqueue()
 
     async def _stop(self, by: Instant) -> None:
         self._stopping = True

@@ -1,4 +1,4 @@
-"""The election coordinator (`Desk`), which decides which candidate may run a singleton, and for how long.
+"""The election coordinator, which decides which candidate may run a singleton, and for how long.
 
 Candidates are wrappers (`raftq run --election NAME -- COMMAND`), and are not Raft members. They send their requests to
 the Raft leader, whose coordinator decides according to the rules in `lease.py`. The coordinator does no I/O.
@@ -88,7 +88,7 @@ class Waiting(msgspec.Struct, frozen=True):
     since: Instant
 
 
-class Invitation(msgspec.Struct, frozen=True):
+class Grant(msgspec.Struct, frozen=True):
     """Tells a candidate that it has been chosen to run the singleton, and gives it the fencing token.
 
     The program may start only after the candidate has renewed its lease with that token.
@@ -192,7 +192,7 @@ class Election(msgspec.Struct, frozen=True):
 _NEW: Final = Election()
 
 
-class Desk:
+class ElectionCoordinator:
     """The election coordinator: decides which candidate may run each singleton, and for how long.
 
     Call `look` before each decision. The argument `table` contains the holders that the Raft log records.
@@ -225,10 +225,10 @@ class Desk:
 
     def join(
         self, raft: RaftView, table: ElectionTable, name: str, candidate: Candidate, began_at: float
-    ) -> Invitation | PreviousStart | None:
+    ) -> Grant | PreviousStart | None:
         """Handle a candidate's request to run the singleton `name`.
 
-        Return an `Invitation` if the candidate has been chosen, or a `PreviousStart` if its container was the holder
+        Return an `Grant` if the candidate has been chosen, or a `PreviousStart` if its container was the holder
         before it restarted. Otherwise add the candidate to the waiting list and return `None`. Raise `Refused` if there
         are too many candidates or elections, and `LimitReached` if the namespace has too many.
         """
@@ -282,10 +282,10 @@ class Desk:
         if name in self.elections:
             self._change(name, waiting=left)
 
-    def answers(self, raft: RaftView, table: ElectionTable, name: str) -> Mapping[bytes, Invitation | PreviousStart]:
+    def answers(self, raft: RaftView, table: ElectionTable, name: str) -> Mapping[bytes, Grant | PreviousStart]:
         """Return the responses that are ready for waiting candidates.
 
-        A chosen candidate gets an `Invitation`. A candidate gets a `PreviousStart` if its container was the holder
+        A chosen candidate gets an `Grant`. A candidate gets a `PreviousStart` if its container was the holder
         before it restarted.
 
         The keys of the result are the candidates' key digests. Those candidates are removed from the waiting list.
@@ -297,20 +297,20 @@ class Desk:
             self._note_invitation(raft, name, known)
         return found
 
-    def _note_invitation(self, raft: RaftView, name: str, known: Invitation | PreviousStart) -> None:
+    def _note_invitation(self, raft: RaftView, name: str, known: Grant | PreviousStart) -> None:
         """Record when the candidate was first told that it has been chosen to run the singleton.
 
         Repeated requests therefore do not extend the time that it has to begin renewing its lease.
         """
-        if isinstance(known, Invitation) and self._of(name).invited_at == NEVER:
+        if isinstance(known, Grant) and self._of(name).invited_at == NEVER:
             self._change(name, invited_at=raft.now)
 
-    def _find_start(self, table: ElectionTable, name: str, candidate: Candidate) -> Invitation | PreviousStart | None:
+    def _find_start(self, table: ElectionTable, name: str, candidate: Candidate) -> Grant | PreviousStart | None:
         holder = table.holders.get(name)
         if holder is None:
             return None
         if holder.key_digest == candidate.key_digest:
-            return Invitation(holder.token) if self._grants(name, holder) else None
+            return Grant(holder.token) if self._grants(name, holder) else None
         is_same_container = candidate.container != "" and holder.container == candidate.container
         return PreviousStart(holder.token) if is_same_container else None
 

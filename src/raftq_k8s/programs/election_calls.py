@@ -9,7 +9,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from raftq_k8s.programs.coordinator import Candidate, Invitation, NotLeading, PreviousStart, Renewed
+from raftq_k8s.programs.coordinator import Candidate, Grant, NotLeading, PreviousStart, Renewed
 from raftq_k8s.programs.election_controller import Elections, NotServing
 from raftq_k8s.raft.types import Milliseconds
 
@@ -55,7 +55,7 @@ async def carry_out(elections: Elections, call: Call) -> Reply:
     match call:
         case JoinCall(name, candidate, began_at, hold_ms):
             match await elections.join(name, candidate, began_at=began_at, hold_s=hold_ms / 1000):
-                case Invitation(token):
+                case Grant(token):
                     return Reply(token=token)
                 case PreviousStart(token):
                     return Reply(previous=token)

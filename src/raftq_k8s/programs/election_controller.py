@@ -24,8 +24,8 @@ from raftq_k8s.node.errors import NotStarted, OutcomeUnknown
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.programs.coordinator import (
     Candidate,
-    Desk,
-    Invitation,
+    ElectionCoordinator,
+    Grant,
     PreviousStart,
     ProofMissing,
     Proposal,
@@ -75,7 +75,7 @@ class _Requests:
     """The pending long-poll requests for one singleton's election."""
 
     def __init__(self) -> None:
-        self.candidates: dict[bytes, asyncio.Future[Invitation | PreviousStart]] = {}
+        self.candidates: dict[bytes, asyncio.Future[Grant | PreviousStart]] = {}
         """Pending answers to `join` requests, by the digest of the candidate's key."""
         self.changed = asyncio.Event()
         """Event that wakes this election's background task.
@@ -106,7 +106,7 @@ class Elections:
         """Whether the agents have the RBAC permission to watch pods, by namespace. `singletons/crashes.py` fills it."""
         self._node = node
         self._joins = RateLimit(limits.joins_per_s)
-        self._desk = Desk(vote_refusal_period, limits)
+        self._desk = ElectionCoordinator(vote_refusal_period, limits)
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._swept_at = NEVER
         self._on_started = on_started
@@ -190,10 +190,10 @@ class Elections:
 
     async def join(
         self, name: str, candidate: Candidate, *, began_at: float, hold_s: float
-    ) -> Invitation | PreviousStart | None:
+    ) -> Grant | PreviousStart | None:
         """Add a candidate to the election, and wait up to `hold_s` seconds for it to be chosen.
 
-        Return an `Invitation` if it is chosen, a `PreviousStart` if its container was the holder before it restarted,
+        Return an `Grant` if it is chosen, a `PreviousStart` if its container was the holder before it restarted,
         and `None` on timeout. `began_at` is the candidate's start time in seconds since the epoch. May raise
         `NotServing`, `Refused` or `LimitReached`.
         """
@@ -235,7 +235,7 @@ class Elections:
         async with self._turns.setdefault(namespace, asyncio.Lock()):
             await asyncio.sleep(0)
 
-    async def _admit(self, name: str, candidate: Candidate, began_at: float) -> Invitation | PreviousStart | None:
+    async def _admit(self, name: str, candidate: Candidate, began_at: float) -> Grant | PreviousStart | None:
         """Pass a candidate to the coordinator. If there is no room, first clean up, unless that was done recently."""
         raft = await self._look_as_leader()
         may_sweep = raft.now >= self._swept_at + _SWEEP_INTERVAL
@@ -248,7 +248,7 @@ class Elections:
         await self._forget()
         return self._desk.join(await self._look_as_leader(), self._table, name, candidate, began_at)
 
-    def _leave(self, name: str, key: bytes, answer: "asyncio.Future[Invitation | PreviousStart]") -> None:
+    def _leave(self, name: str, key: bytes, answer: "asyncio.Future[Grant | PreviousStart]") -> None:
         """Remove a candidate whose `join` request has finished. If it has sent a newer request, keep it waiting."""
         requests = self._requests.get(name)
         if requests is not None and requests.candidates.get(key) is answer:
@@ -472,9 +472,7 @@ def _release(held: set["asyncio.Future[None]"]) -> None:
             released.set_result(None)
 
 
-def _resolve(
-    answer: "asyncio.Future[Invitation | PreviousStart]", result: Invitation | PreviousStart | NotServing
-) -> None:
+def _resolve(answer: "asyncio.Future[Grant | PreviousStart]", result: Grant | PreviousStart | NotServing) -> None:
     if answer.done():  # the request has already timed out
         return
     if isinstance(result, NotServing):

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from raftq_k8s.programs.coordinator import Desk, Waiting, next_candidate
+from raftq_k8s.programs.coordinator import ElectionCoordinator, Waiting, next_candidate
 from raftq_k8s.programs.election_status import SILENT_MS, ElectionStatus
 from raftq_k8s.programs.lease import LONGEST_LEASE, RaftView
 from raftq_k8s.raft.types import Milliseconds
@@ -13,7 +13,7 @@ from raftq_k8s.timestamp import rfc3339
 
 
 def describe(
-    desk: Desk, raft: RaftView, table: ElectionTable, name: str, wrappers: Mapping[bytes, str]
+    desk: ElectionCoordinator, raft: RaftView, table: ElectionTable, name: str, wrappers: Mapping[bytes, str]
 ) -> ElectionStatus:
     """Return the status of an election. `name` includes the namespace. Call this only on the Raft leader.
 

@@ -17,7 +17,7 @@ from typing import Final, Protocol
 
 from raftq_k8s.boottime import boottime
 from raftq_k8s.control_loop import ControlLoop
-from raftq_k8s.programs.application_controller import SidecarController
+from raftq_k8s.programs.application_controller import ApplicationController
 from raftq_k8s.raft.types import Instant, Milliseconds
 
 _MAX_INTERVAL_S: Final = 1.0
@@ -42,7 +42,7 @@ def check_interval_s(unhealthy_after: Milliseconds) -> float:
 
 
 class StartedApplicationWatch:
-    def __init__(self, application: SidecarController, check: Check, interval_s: float) -> None:
+    def __init__(self, application: ApplicationController, check: Check, interval_s: float) -> None:
         self._application = application
         self._check = check
         self._interval_s = interval_s

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.programs.application_controller import HookTimeouts, SidecarController
+from raftq_k8s.programs.application_controller import ApplicationController, HookTimeouts
 from raftq_k8s.programs.application_lease import ApplicationLease, LeaseTimings
 from raftq_k8s.programs.exec_hook import ExecHook, parse_command
 from raftq_k8s.programs.file_hook import FileHook, is_mount_point
@@ -26,11 +26,11 @@ A leader may need one election timeout just to notice that it has been replaced.
 """
 
 
-class InvalidSidecarOptions(Exception):
+class InvalidApplicationOptions(Exception):
     """The `application_*` settings are invalid. The message says which setting is wrong and why."""
 
 
-class SidecarOptions(msgspec.Struct, frozen=True, kw_only=True):
+class ApplicationOptions(msgspec.Struct, frozen=True, kw_only=True):
     """The agent's `application_*` settings, which are documented in `agent/config.py`."""
 
     mode: Literal["auto", "off", "exclusive", "fenced"] = "auto"
@@ -51,21 +51,25 @@ class SidecarOptions(msgspec.Struct, frozen=True, kw_only=True):
     def is_enabled(self) -> bool:
         """Whether the agent manages an application.
 
-        Raises `InvalidSidecarOptions` if the agent was started by `raftq run` and `application_mode` is `off`.
+        Raises `InvalidApplicationOptions` if the agent was started by `raftq run` and `application_mode` is `off`.
         """
         if self.mode == "off" and self.watchdog is not None:
-            raise InvalidSidecarOptions(
+            raise InvalidApplicationOptions(
                 "application_mode off cannot be used with raftq run, because COMMAND would never start"
             )
         return self.mode != "off" and (self.mode != "auto" or self.has_hook)
 
 
-def create_sidecar(
-    options: SidecarOptions, node: Raftq, member: MemberId, minimum_election_timeout: Milliseconds, pod_uid: str = ""
-) -> SidecarController:
+def create_application_controller(
+    options: ApplicationOptions,
+    node: Raftq,
+    member: MemberId,
+    minimum_election_timeout: Milliseconds,
+    pod_uid: str = "",
+) -> ApplicationController:
     """Create the controller that starts and stops the application.
 
-    Raise `InvalidSidecarOptions` for invalid options.
+    Raise `InvalidApplicationOptions` for invalid options.
     """
     _check(options, minimum_election_timeout)
     timings = LeaseTimings(
@@ -75,8 +79,8 @@ def create_sidecar(
         unhealthy_after=options.unhealthy_after_ms,
     )
     holder = f"{member}@{_place(options, pod_uid)}"
-    controller: SidecarController
-    controller = SidecarController(
+    controller: ApplicationController
+    controller = ApplicationController(
         node,
         member,
         holder,
@@ -92,32 +96,32 @@ def create_sidecar(
     return controller
 
 
-def _check(options: SidecarOptions, minimum_election_timeout: Milliseconds) -> None:
+def _check(options: ApplicationOptions, minimum_election_timeout: Milliseconds) -> None:
     if not options.has_hook:
-        raise InvalidSidecarOptions(
+        raise InvalidApplicationOptions(
             f"application_mode {options.mode} needs a way to tell the application its role: set application_exec, "
             "application_webhook or application_file, or set application_status_source to put"
         )
     minimum = _MIN_ELECTION_TIMEOUTS * minimum_election_timeout
     if options.stop_timeout_ms < minimum:
-        raise InvalidSidecarOptions(
+        raise InvalidApplicationOptions(
             f"application_stop_timeout_ms is {options.stop_timeout_ms:g}, but must be at least {minimum:g} (four "
             "times minimum_election_timeout_ms). The minimum gives a replaced leader time to notice the change and "
             "stop the application"
         )
     url = urlsplit(options.webhook)
     if options.webhook and (url.scheme not in ("http", "https") or not url.hostname):
-        raise InvalidSidecarOptions(f"application_webhook {options.webhook!r} is not an http(s) URL")
+        raise InvalidApplicationOptions(f"application_webhook {options.webhook!r} is not an http(s) URL")
     if options.file and not Path(options.file).parent.is_dir():
-        raise InvalidSidecarOptions(f"cannot use application_file {options.file}: its directory does not exist")
+        raise InvalidApplicationOptions(f"cannot use application_file {options.file}: its directory does not exist")
     if options.file and is_mount_point(Path(options.file)):
-        raise InvalidSidecarOptions(
+        raise InvalidApplicationOptions(
             f"application_file {options.file} is mounted as a single file, so the agent cannot replace it: mount its "
             "directory instead"
         )
 
 
-def _create_hooks(options: SidecarOptions, on_exit: Callable[[Term], None]) -> list[Hook]:
+def _create_hooks(options: ApplicationOptions, on_exit: Callable[[Term], None]) -> list[Hook]:
     hooks: list[Hook] = []
     if options.exec:
         hooks.append(ExecHook(_split_command(options.exec)))
@@ -131,7 +135,7 @@ def _create_hooks(options: SidecarOptions, on_exit: Callable[[Term], None]) -> l
         try:
             hooks.append(WatchdogHook(options.watchdog, options.stop_timeout_ms, on_exit))
         except OSError as error:
-            raise InvalidSidecarOptions(
+            raise InvalidApplicationOptions(
                 f"cannot use file descriptor {options.watchdog} from application_watchdog ({error.strerror}): remove "
                 "this setting, which is only for internal use by raftq run"
             ) from error
@@ -142,13 +146,13 @@ def _split_command(text: str) -> list[str]:
     try:
         command = parse_command(text)
     except ValueError as error:
-        raise InvalidSidecarOptions(f"cannot parse application_exec {text!r}: {error}") from error
+        raise InvalidApplicationOptions(f"cannot parse application_exec {text!r}: {error}") from error
     if not command:
-        raise InvalidSidecarOptions("application_exec contains no command: set a command, or remove the setting")
+        raise InvalidApplicationOptions("application_exec contains no command: set a command, or remove the setting")
     return command
 
 
-def _place(options: SidecarOptions, pod_uid: str) -> str:
+def _place(options: ApplicationOptions, pod_uid: str) -> str:
     """Return an ID for the place where the application runs.
 
     It identifies the container, the pod or the current boot of the machine, or else it is random.

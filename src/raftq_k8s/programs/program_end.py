@@ -10,7 +10,7 @@ other instance is running (`run/container.py`). In any doubtful case nothing is 
 there were no record.
 """
 
-from raftq_k8s.kube.termination import Doubt, PodRecord, Running, Terminated, Unproven, recorded_end
+from raftq_k8s.kube.termination import PodRecord, Running, Terminated, Unproven, UnprovenReason, recorded_end
 from raftq_k8s.run.termination_log import named_start
 from raftq_k8s.state.commands import ElectionStarting
 
@@ -27,5 +27,5 @@ def prove_end(start: ElectionStarting, pod: PodRecord) -> Terminated:
 
     uid, _, container = start.container.partition("/")
     if uid != pod.metadata.uid:
-        raise Unproven(Doubt.RUNS, f"the pod {start.pod} has been replaced by another pod with the same name")
+        raise Unproven(UnprovenReason.RUNS, f"the pod {start.pod} has been replaced by another pod with the same name")
     return recorded_end(pod, container.partition("/")[0], is_of_start)

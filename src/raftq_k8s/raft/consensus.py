@@ -64,7 +64,7 @@ from raftq_k8s.raft.progress import Leader
 from raftq_k8s.raft.quorum import restored_configurations
 from raftq_k8s.raft.state import RaftState
 from raftq_k8s.raft.types import MAX_TERM_JUMP, NEVER, NO_INDEX, Index, Instant, MemberId, Term
-from raftq_k8s.renamed import keep_earlier_names
+from raftq_k8s.renamed import deprecated_aliases
 
 MAX_UNSYNCED_ENTRIES = 1 << 16
 """Limit on the log entries that wait to be written to the leader's disk. Above it, proposals are rejected.
@@ -530,4 +530,4 @@ class Consensus:
         return snapshots.is_receiving(self.state)
 
 
-keep_earlier_names(__name__, {"TransferRefused": "InvalidTransferTarget"})
+deprecated_aliases(__name__, {"TransferRefused": "InvalidTransferTarget"})

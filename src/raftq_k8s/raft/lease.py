@@ -73,7 +73,7 @@ def restart_refusal_remaining(state: RaftState, now: Instant) -> Milliseconds:
     return max(0.0, state.refuse_forced_votes_until - now)
 
 
-def start_round(state: RaftState, leader: Leader, now: Instant) -> None:
+def dequeue(state: RaftState, leader: Leader, now: Instant) -> None:
     leader.round += 1
     leader.rounds.append((leader.round, now))
     leader.next_round_at = now + state.config.round_interval

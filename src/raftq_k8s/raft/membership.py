@@ -15,7 +15,7 @@ import msgspec
 
 from raftq_k8s.raft import types
 from raftq_k8s.raft.types import MAX_TERM_JUMP, NO_INDEX, NO_TERM, ClusterId, Incarnation, Index, MemberId, Term
-from raftq_k8s.renamed import keep_earlier_names
+from raftq_k8s.renamed import deprecated_aliases
 
 MAX_NAME_LENGTH = 253
 """Maximum number of characters in a member's name or incarnation. This is the limit of a DNS name."""
@@ -363,7 +363,7 @@ class Rejection(msgspec.Struct, frozen=True, array_like=True, gc=False):
     reason: str
 
 
-keep_earlier_names(
+deprecated_aliases(
     __name__,
     {
         "BirthRecord": "BootstrapRecord",

@@ -130,7 +130,7 @@ def _authorization(token_file: Path | None) -> dict[str, str]:
         raise AgentUnavailable(str(error)) from error
 
 
-class RunFollower:
+class SidecarClient:
     def __init__(self, agent: ApplicationClient, watchdog: socket.socket) -> None:
         self._agent = agent
         self._watchdog = watchdog
@@ -293,7 +293,7 @@ def main() -> int:
     except ValueError as error:
         print(f"raftq run: --server: {error}", file=sys.stderr)
         return 2
-    return RunFollower(agent, socket.socket(fileno=int(descriptor))).run()
+    return SidecarClient(agent, socket.socket(fileno=int(descriptor))).run()
 
 
 if __name__ == "__main__":

@@ -14,7 +14,7 @@ from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
-from raftq_k8s.renamed import keep_earlier_names
+from raftq_k8s.renamed import deprecated_aliases
 from raftq_k8s.state import json_text
 
 Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
@@ -421,7 +421,7 @@ DocumentResult: TypeAlias = Applied | TransactionApplied | DocumentRejection
 SessionRejection: TypeAlias = SessionLimitReached | UnknownSession | ReplyExpired | SequenceConflict
 CommandResult: TypeAlias = DocumentResult | Recorded | SessionOpened | SessionClosed | SessionRejection | TimeAdvanced
 
-keep_earlier_names(
+deprecated_aliases(
     __name__,
     {
         "Agreement": "FlagCommand",

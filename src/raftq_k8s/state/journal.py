@@ -1,8 +1,8 @@
 """Deprecated aliases for the change history and its error, which are now in `document`."""
 
-from raftq_k8s.renamed import keep_earlier_names
+from raftq_k8s.renamed import deprecated_aliases
 
-keep_earlier_names(
+deprecated_aliases(
     __name__,
     {
         "Change": "raftq_k8s.state.document.KeyChange",

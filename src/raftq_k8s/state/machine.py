@@ -21,7 +21,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from raftq_k8s.raft.types import Index
-from raftq_k8s.renamed import keep_earlier_names
+from raftq_k8s.renamed import deprecated_aliases
 from raftq_k8s.state import commands
 from raftq_k8s.state.commands import DeleteKey, PatchDocument, PutKey, PutKeyIf, ReplaceDocument, Transaction
 from raftq_k8s.state.document import MAX_DOCUMENT_BYTES, ChangeHistory, Document, DocumentSnapshot, UnreadableCommand
@@ -468,4 +468,4 @@ def _encode_frame(frame: _Frame) -> bytes:
     return len(encoded).to_bytes(_LENGTH_BYTES, "big") + encoded
 
 
-keep_earlier_names(__name__, {"ApplicationHolder.within_ms": "stops_within_ms"})
+deprecated_aliases(__name__, {"ApplicationHolder.within_ms": "stops_within_ms"})

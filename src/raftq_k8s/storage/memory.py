@@ -1,5 +1,5 @@
 """Deprecated import path of `MemoryVolume`. Import the class from `raftq_k8s.storage.volume` instead."""
 
-from raftq_k8s.renamed import keep_earlier_names
+from raftq_k8s.renamed import deprecated_aliases
 
-keep_earlier_names(__name__, {"MemoryVolume": "raftq_k8s.storage.volume.MemoryVolume"})
+deprecated_aliases(__name__, {"MemoryVolume": "raftq_k8s.storage.volume.MemoryVolume"})

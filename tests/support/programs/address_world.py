@@ -1,8 +1,8 @@
 """A model of two clusters and two wrappers, in which one cluster can inherit the address of the other's agent.
 
-`AgentChoice`, `Wrapper` and `Desk` are the real code. The model replaces the I/O of `run/agents.py` and the HTTP API.
-Any agent serves a request, and proposals are committed at once. `--server` always leads to the first cluster, and fails
-while that cluster is stopped. Time passes in ticks of half a lease.
+`AgentChoice`, `Wrapper` and `ElectionCoordinator` are the real code. The model replaces the I/O of `run/agents.py` and
+the HTTP API. Any agent serves a request, and proposals are committed at once. `--server` always leads to the first
+cluster, and fails while that cluster is stopped. Time passes in ticks of half a lease.
 """
 
 from copy import copy
@@ -12,7 +12,15 @@ from typing import NamedTuple
 
 import msgspec
 
-from raftq_k8s.programs.coordinator import Candidate, Desk, Election, Invitation, Leadership, Proposal, Renewed
+from raftq_k8s.programs.coordinator import (
+    Candidate,
+    Election,
+    ElectionCoordinator,
+    Grant,
+    Leadership,
+    Proposal,
+    Renewed,
+)
 from raftq_k8s.programs.lease import RaftView
 from raftq_k8s.raft.types import Index, Term
 from raftq_k8s.run.agent_choice import AgentChoice, Failure
@@ -252,7 +260,7 @@ class World:
 
     def _serve(self, cluster, pod, now):
         """Let a cluster handle the pod's request, and return the resulting cluster and the body of the response."""
-        desk, table, body = Desk(REFUSAL), ElectionTable(cluster.log), pod.request.body
+        desk, table, body = ElectionCoordinator(REFUSAL), ElectionTable(cluster.log), pod.request.body
         desk.leadership, desk.elections = cluster.leadership, {NAME: cluster.election}
         raft = RaftView(now, cluster.leadership.term, True, now + REFUSAL, latest_start=Term(table.latest_term))
         key, answer = body["key"].encode(), {}
@@ -266,7 +274,7 @@ class World:
                 desk.settled(NAME, start)
                 known = desk.answers(raft, table, NAME)[key]
             desk.leave(NAME, key)  # the long poll ends
-            token = known.token if isinstance(known, Invitation) else None
+            token = known.token if isinstance(known, Grant) else None
             answer = {"namespace": "shop", "token": token, "previous": None}
         elif NAME in table.holders and table.holders[NAME].key_digest == key:  # a wrapper drops a refused report too
             end = desk.end(raft, table, NAME, body["token"], key_digest=key, container="")

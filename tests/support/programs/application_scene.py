@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 from raftq_k8s.node.errors import NoLeader, NotStarted, TransferFailed
 from raftq_k8s.node.status import NO_LEADERSHIP
-from raftq_k8s.programs.application_controller import HookTimeouts, SidecarController
+from raftq_k8s.programs.application_controller import ApplicationController, HookTimeouts
 from raftq_k8s.programs.application_lease import ApplicationLease, LeaseTimings
 from raftq_k8s.programs.hooks import HookFailed, HttpHook
 from raftq_k8s.programs.program_claim import Program
@@ -150,7 +150,7 @@ class Scene:
         times = LeaseTimings(1000.0, stop_timeout, unhealthy_after=50.0)
         timeouts = HookTimeouts(start=5.0, stop=waits_s, announce=1.0, renew=20.0)
         lease = ApplicationLease(ME, times)
-        self.controller = SidecarController(
+        self.controller = ApplicationController(
             self.node, "raftq-0", ME, lease, hooks, timeouts, stops_within_ms=times.stops_within_ms
         )
         self._task = None

@@ -1,11 +1,11 @@
-"""Methods of a `Desk` that lacks a part of a rule. The histories must then find two programs at once."""
+"""Methods of a `ElectionCoordinator` that lacks a part of a rule. The histories must then find two programs at once."""
 
 import msgspec
 
-from raftq_k8s.programs.coordinator import Desk
+from raftq_k8s.programs.coordinator import ElectionCoordinator
 from raftq_k8s.raft.types import NEVER
 
-_change, _end, _look = Desk._change, Desk.end, Desk.look
+_change, _end, _look = ElectionCoordinator._change, ElectionCoordinator.end, ElectionCoordinator.look
 
 
 def changed(value, **fields):

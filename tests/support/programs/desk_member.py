@@ -2,7 +2,7 @@
 
 import msgspec
 
-from raftq_k8s.programs.coordinator import Candidate, Desk, Invitation, Renewed
+from raftq_k8s.programs.coordinator import Candidate, ElectionCoordinator, Grant, Renewed
 from raftq_k8s.programs.lease import RaftView
 from raftq_k8s.raft.types import Index, Term
 from raftq_k8s.state.elections import ElectionsSnapshot, ElectionTable
@@ -20,7 +20,7 @@ class Member:
     """The desk of one member, and what it has applied."""
 
     def __init__(self, table=None):
-        self.desk = Desk(REFUSAL)
+        self.desk = ElectionCoordinator(REFUSAL)
         self.table = table or ElectionTable(ElectionsSnapshot(7, 1))
         self.raft = RaftView(now=0.0, term=Term(1), leads=False, quorum_until=0.0)
 
@@ -51,7 +51,7 @@ class Member:
         start = self.propose(election)
         self.commit(start)
         invited = self.desk.answers(self.raft, self.table, election)
-        assert invited == {candidate.key_digest: Invitation(start.command.token)}
+        assert invited == {candidate.key_digest: Grant(start.command.token)}
         return start.command.token
 
     def renew(self, token, key=b"anna"):

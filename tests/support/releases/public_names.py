@@ -29,7 +29,7 @@ from raftq_k8s.agent.config_loader import build_parser
 from raftq_k8s.cli.app import load_application, run
 from raftq_k8s.cli.demo.local_cluster import LocalCluster
 from raftq_k8s.raft.types import MemberId
-from raftq_k8s.renamed import EarlierMember
+from raftq_k8s.renamed import DeprecatedMember
 from raftq_k8s.storage.volume import MemoryVolume
 from tests.support.paths import REPOSITORY
 
@@ -82,7 +82,7 @@ def _members(of: type) -> list[str]:
     """Attributes and methods that are not inherited from other packages, by today's names."""
     ours = {name for base in of.__mro__ if base.__module__.startswith("raftq") for name in vars(base)}
     return sorted(
-        name for name in ours if name[0] != "_" and not isinstance(inspect.getattr_static(of, name), EarlierMember)
+        name for name in ours if name[0] != "_" and not isinstance(inspect.getattr_static(of, name), DeprecatedMember)
     )
 
 
@@ -102,7 +102,7 @@ def _attribute(owner: Any, name: str) -> Any:
         return getattr(owner, name)
     node = Raftq(RaftqOptions(), volume=MemoryVolume(MemberId("raftq-0")))  # some attributes exist only on instances
     found = getattr(owner, name, None)
-    return getattr(node, name) if found is None or isinstance(found, EarlierMember) else found
+    return getattr(node, name) if found is None or isinstance(found, DeprecatedMember) else found
 
 
 def _accepts(function: Any, argument: str) -> bool:

@@ -103,7 +103,9 @@ async def test_refusals_share_one_sweep_of_a_full_table(monkeypatch):
         agent, visited = cluster.leader, []
         for name in "first", "second":
             await agent.start_program(ANNA, name, stops_within_ms=KEEPS_MS)
-        monkeypatch.setattr(coordinator.Desk, "forget", lambda self, raft, table, name: visited.append(name))
+        monkeypatch.setattr(
+            coordinator.ElectionCoordinator, "forget", lambda self, raft, table, name: visited.append(name)
+        )
         for number in range(10):
             assert (await agent.ask("join", {"key": BERT}, f"late-{number}")).status == 409
         assert sorted(visited) == ["first", "second"]

@@ -11,7 +11,7 @@ from raftq_k8s.agent.config import AgentConfig
 from raftq_k8s.agent.config_loader import load_config
 from raftq_k8s.agent.legacy_settings import RENAMED
 from raftq_k8s.agent.shutdown import ENDPOINT_SETTLE_S
-from raftq_k8s.programs.options import SidecarOptions
+from raftq_k8s.programs.options import ApplicationOptions
 from tests.support.deploy.rendered_chart import CHART, Deployment, Object, Objects, Refused, copy_with_notes
 
 WEB = {"name": "web", "image": "web"}
@@ -101,7 +101,9 @@ def test_hook_is_added_unless_the_agent_starts_the_application(
 ) -> None:
     chart = deployment.template(extraContainers=[WEB], extraEnv=environment, extraArgs=arguments)
     config = agent_config(chart)
-    options = SidecarOptions(**{key: getattr(config, f"application_{key}") for key in SidecarOptions.__struct_fields__})
+    options = ApplicationOptions(
+        **{key: getattr(config, f"application_{key}") for key in ApplicationOptions.__struct_fields__}
+    )
     assert lifecycles(chart) == ({} if options.is_enabled else {"web": sleep(3)})
 
 

@@ -1,4 +1,4 @@
-"""Tests of what `EventQueue` logs if it cannot create a Kubernetes Event."""
+"""Tests of what `EventRecorder` logs if it cannot create a Kubernetes Event."""
 
 import asyncio
 import logging
@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftq_k8s.kube.client import EventSubject, KubeForbidden, KubeUnreachable, Uid
-from raftq_k8s.kube.events import EventQueue
+from raftq_k8s.kube.client import KubeForbidden, KubeUnreachable, ObjectReference, Uid
+from raftq_k8s.kube.events import EventRecorder
 from tests.support.waiting import until
 
 
@@ -27,10 +27,10 @@ async def test_only_a_missing_optional_permission_is_an_info_for_each_namespace(
         attempts.append(name)
         raise error("refused")
 
-    queue = EventQueue("a start", is_optional=is_optional)
+    queue = EventRecorder("a start", is_optional=is_optional)
     for namespace in ("shop", "bank", "shop", "bank"):
         client = SimpleNamespace(namespace=namespace, create_event=create_event)
-        queue.create(client, EventSubject("Pod", "jobs-a", Uid("a")), "ProgramStarted", "started")
+        queue.create(client, ObjectReference("Pod", "jobs-a", Uid("a")), "ProgramStarted", "started")
     running = asyncio.create_task(queue.run())
     await until(lambda: len(attempts) == 4, "an attempt for each Event")
     running.cancel()

@@ -8,7 +8,7 @@ import threading
 import pytest
 
 from raftq_k8s.kube.client import KubeClientConfig
-from raftq_k8s.kube.namespace_watch import ObjectWatch, WatchedKind
+from raftq_k8s.kube.namespace_watch import NamespaceWatch, WatchedKind
 from tests.support.kube.cluster_authority import ClusterAuthority
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.logged import logged
@@ -48,7 +48,7 @@ async def watching(config):
         name, role = pod
         shown.append((name, None if deleted else role))
 
-    watch = ObjectWatch(config, [WatchedKind("", "v1", "pods", decode, "app=raftq")], on_event, first_restart_s=0.05)
+    watch = NamespaceWatch(config, [WatchedKind("", "v1", "pods", decode, "app=raftq")], on_event, first_restart_s=0.05)
     task = asyncio.create_task(watch.run())
     yield shown
     task.cancel()

@@ -1,6 +1,6 @@
 import pytest
 
-from raftq_k8s.kube.termination import Doubt, Terminated, Unproven, recorded_end
+from raftq_k8s.kube.termination import Terminated, Unproven, UnprovenReason, recorded_end
 from tests.support.kube.recorded_pod import WAITING, ended, recorded_pod, restarted, running, stopped
 
 
@@ -23,7 +23,7 @@ def test_recorded_end_is_found(status):
 
 def test_newest_instance_counts():
     pod = recorded_pod({"manager": restarted(ended(10, 20), running(21, "c2"))})
-    assert doubt(pod) is Doubt.RUNS
+    assert doubt(pod) is UnprovenReason.RUNS
 
 
 def test_refusal_for_a_restarted_container_shows_the_previous_exit():
@@ -35,7 +35,7 @@ def test_refusal_for_a_restarted_container_shows_the_previous_exit():
 def test_instance_is_known_by_its_termination_message():
     pod = recorded_pod({"manager": restarted(ended(10, 20, message="start 5"), running(21, "c2"))})
     assert recorded_end(pod, "manager", by_message("start 5")).container_id == "containerd://c1"
-    assert doubt(pod, "manager", by_message("start 6")) is Doubt.RUNS
+    assert doubt(pod, "manager", by_message("start 6")) is UnprovenReason.RUNS
 
 
 @pytest.mark.parametrize(
@@ -49,18 +49,18 @@ def test_instance_is_known_by_its_termination_message():
     ids=["kubelet", "containerd", "CRI-O", "never started"],
 )
 def test_end_that_nobody_saw_is_no_proof(record):
-    assert doubt(recorded_pod({"manager": stopped(10, 20, **record)})) is Doubt.UNSEEN_END
+    assert doubt(recorded_pod({"manager": stopped(10, 20, **record)})) is UnprovenReason.UNSEEN_END
 
 
 @pytest.mark.parametrize("spec", [{"hostPID": True}, {"shareProcessNamespace": True}, {"runtimeClassName": "gvisor"}])
 def test_processes_that_outlive_their_container_are_not_proven_dead(spec):
     pod = recorded_pod({"manager": stopped(10, 20)}, **spec)
-    assert doubt(pod) is Doubt.OUTLIVES_CONTAINER
+    assert doubt(pod) is UnprovenReason.OUTLIVES_CONTAINER
 
 
 def test_container_without_status_is_not_proven_dead():
-    assert doubt(recorded_pod({"manager": {}})) is Doubt.RUNS
-    assert doubt(recorded_pod({"manager": stopped(10, 20)}), "proxy") is Doubt.RUNS
+    assert doubt(recorded_pod({"manager": {}})) is UnprovenReason.RUNS
+    assert doubt(recorded_pod({"manager": stopped(10, 20)}), "proxy") is UnprovenReason.RUNS
 
 
 def test_only_the_kubelet_ends_a_pod():

@@ -12,8 +12,8 @@ from raftq_k8s.programs.coordinator import (
     TOKENS_PER_TERM,
     USUAL_LEASE,
     Candidate,
-    Desk,
-    Invitation,
+    ElectionCoordinator,
+    Grant,
     Lost,
     NotLeading,
     PreviousStart,
@@ -213,13 +213,13 @@ def test_invited_candidate_whose_start_was_to_be_replaced_waits_like_others(lead
     assert leader.renew(token) == Lost()
     assert leader.join(ANNA) is None
     leader.commit(leader.propose())
-    assert leader.desk.answers(leader.raft, leader.table, ORDERS) == {b"anna": Invitation(token + 2)}
+    assert leader.desk.answers(leader.raft, leader.table, ORDERS) == {b"anna": Grant(token + 2)}
 
 
 def test_candidate_learns_what_the_log_says_of_it(leader):
     token = leader.run()
     next_instance = msgspec.structs.replace(ANNA, key_digest=b"next")
-    assert leader.join(ANNA) == Invitation(token)
+    assert leader.join(ANNA) == Grant(token)
     assert leader.join(next_instance) == PreviousStart(token)
     assert leader.join(BERT) is None
 
@@ -285,7 +285,7 @@ def test_reported_end_beside_a_proposed_start_does_not_delay_it(leader):
     start = leader.propose()
     leader.commit(leader.end(token, key=b"anna"))
     leader.commit(start)
-    assert leader.desk.answers(leader.raft, leader.table, ORDERS) == {b"bert": Invitation(token + 1)}
+    assert leader.desk.answers(leader.raft, leader.table, ORDERS) == {b"bert": Grant(token + 1)}
 
 
 def test_election_of_which_nothing_is_left_is_forgotten(leader):
@@ -381,13 +381,13 @@ def test_program_has_ended_before_the_next_one_may_start():
 
 def test_each_part_of_the_time_is_needed(monkeypatch):
     assert min(time_between_programs(seed, counts_from_answer=True) for seed in range(2000)) < 0.0
-    renew = Desk.renew
+    renew = ElectionCoordinator.renew
 
     def ignores_the_quorum(desk, raft, *arguments):
         return renew(desk, msgspec.structs.replace(raft, quorum_until=1e9), *arguments)
 
     with monkeypatch.context() as patch:
-        patch.setattr(Desk, "renew", ignores_the_quorum)
+        patch.setattr(ElectionCoordinator, "renew", ignores_the_quorum)
         assert min(time_between_programs(seed) for seed in range(2000)) < 0.0
     monkeypatch.setattr(lease, "CLOCK_RATE_MARGIN", 1.0)
     assert min(time_between_programs(seed) for seed in range(2000)) < 0.0

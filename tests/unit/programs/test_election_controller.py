@@ -9,7 +9,7 @@ import pytest
 from raftq_k8s.node.errors import OutcomeUnknown
 from raftq_k8s.node.status import NodeStatus
 from raftq_k8s.programs import coordinator, election_controller
-from raftq_k8s.programs.coordinator import USUAL_LEASE, Candidate, Invitation, Refused, Renewed
+from raftq_k8s.programs.coordinator import USUAL_LEASE, Candidate, Grant, Refused, Renewed
 from raftq_k8s.programs.election_controller import Elections, NotServing
 from raftq_k8s.raft.config import ELECTION_VERSION
 from raftq_k8s.raft.output import LeadershipState
@@ -126,7 +126,7 @@ async def test_start_is_not_replaced_while_it_may_still_be_committed(elections, 
         raise OutcomeUnknown
 
     monkeypatch.setattr(node, "submit", submit)
-    assert isinstance(await asyncio.wait_for(joining(elections, "anna"), 3), Invitation)
+    assert isinstance(await asyncio.wait_for(joining(elections, "anna"), 3), Grant)
 
 
 async def test_end_of_an_earlier_term_is_not_committed_in_the_next_one(elections, node):
@@ -146,7 +146,7 @@ async def test_wait_for_earlier_programs_begins_with_the_election(elections, nod
     node.elect(leads=True)
     await turn()
     clock.now += USUAL_LEASE  # no request has arrived in the meantime
-    assert isinstance(await joining(elections, "bert"), Invitation)
+    assert isinstance(await joining(elections, "bert"), Grant)
 
 
 async def test_invited_candidate_has_its_time(elections, node, clock):
@@ -156,7 +156,7 @@ async def test_invited_candidate_has_its_time(elections, node, clock):
     assert len(node.submitted) == 1
     clock.now += coordinator.INVITATION
     joining(elections, "carl")
-    assert isinstance(await bert, Invitation)
+    assert isinstance(await bert, Grant)
 
 
 async def test_start_of_a_candidate_that_has_gone_does_not_delay_the_next_leader(elections, node):
@@ -169,7 +169,7 @@ async def test_start_of_a_candidate_that_has_gone_does_not_delay_the_next_leader
     node.may_commit.set()
     await turn()
     node.elect(leads=True)
-    assert isinstance(await asyncio.wait_for(joining(elections, "bert"), 5), Invitation)
+    assert isinstance(await asyncio.wait_for(joining(elections, "bert"), 5), Grant)
 
 
 async def test_end_is_recorded_for_the_program_that_was_lost_alone(elections, node, clock):
@@ -219,7 +219,7 @@ async def test_programs_that_were_lost_make_room_for_others(elections, node, clo
         await joining(elections, "bert", "jobs")
     snapshot(str(raised.value))
     clock.now += USUAL_LEASE
-    assert isinstance(await joining(elections, "bert", "jobs"), Invitation)
+    assert isinstance(await joining(elections, "bert", "jobs"), Grant)
 
 
 async def test_wrapper_that_is_told_to_stop_is_not_answered_at_once_again(elections, node):
@@ -303,7 +303,7 @@ async def test_joins_of_one_namespace_do_not_delay_another(elections):
         for number in range(100)
     ]
     await asyncio.sleep(0)
-    assert isinstance(await joining(elections, "bert", "shop/orders"), Invitation)
+    assert isinstance(await joining(elections, "bert", "shop/orders"), Grant)
     assert len(elections.list("noisy")) < 20
     await asyncio.gather(*flood)
     assert not elections._turns

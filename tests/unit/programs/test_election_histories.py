@@ -13,7 +13,7 @@ empty volumes.
 import pytest
 
 from raftq_k8s.programs import coordinator as rule
-from raftq_k8s.programs.coordinator import Desk, Invitation, PreviousStart
+from raftq_k8s.programs.coordinator import ElectionCoordinator, Grant, PreviousStart
 from raftq_k8s.run.election_client import Wrapper
 from simulator.candidates import LEASE
 from tests.support.programs.broken_desks import (
@@ -54,7 +54,7 @@ def test_two_programs_never_run_at_once():
 def takes_each_for_the_next_instance(desk, table, name, candidate):
     holder = table.holders.get(name)
     if holder is None or holder.key_digest == candidate.key_digest:
-        return holder and Invitation(holder.token)
+        return holder and Grant(holder.token)
     table._holders[name] = changed(holder, container=candidate.container or "any")
     return PreviousStart(holder.token)
 
@@ -68,12 +68,12 @@ def runs_without_renewal(wrapper, request, answer, asked_at, original=Wrapper.an
 @pytest.mark.parametrize(
     ("owner", "part", "without", "seed"),
     [
-        (Desk, "_grants", lambda desk, name, holder: True, 0),
-        (Desk, "_change", forgets_its_renewals, 0),
-        (Desk, "look", forgets_its_election, 0),
-        (Desk, "look", knows_every_start, 0),
-        (Desk, "end", believes_every_report, 0),
-        (Desk, "_find_start", takes_each_for_the_next_instance, 0),
+        (ElectionCoordinator, "_grants", lambda desk, name, holder: True, 0),
+        (ElectionCoordinator, "_change", forgets_its_renewals, 0),
+        (ElectionCoordinator, "look", forgets_its_election, 0),
+        (ElectionCoordinator, "look", knows_every_start, 0),
+        (ElectionCoordinator, "end", believes_every_report, 0),
+        (ElectionCoordinator, "_find_start", takes_each_for_the_next_instance, 0),
         (World, "name_of_twin", lambda world: "uid-a/main", 0),
         (Wrapper, "answered", runs_without_renewal, 2),
     ],

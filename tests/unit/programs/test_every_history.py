@@ -16,9 +16,9 @@ from raftq_k8s.programs import coordinator as rule
 from raftq_k8s.programs.coordinator import (
     TOKENS_PER_TERM,
     Candidate,
-    Desk,
     Election,
-    Invitation,
+    ElectionCoordinator,
+    Grant,
     Leadership,
     PreviousStart,
     Proposal,
@@ -187,7 +187,7 @@ class World:
     def decide(self, state, position, decision):
         """Let an agent make a decision, and return the resulting state and the decision."""
         agent = state.agents[position]
-        desk, table = Desk(REFUSAL), ElectionTable(agent.table)
+        desk, table = ElectionCoordinator(REFUSAL), ElectionTable(agent.table)
         desk.leadership, desk.elections = agent.leadership, {NAME: agent.election}
         raft = RaftView(0.0, Term(agent.term), agent.leads, REFUSAL, latest_start=Term(table.latest_term))
         desk.look(raft)
@@ -231,7 +231,7 @@ class World:
         match known:
             case Proposal():
                 return after._replace(done=done._replace(starts=done.starts + 1))
-            case Invitation(token):
+            case Grant(token):
                 return after._replace(containers=put(state.containers, position, container._replace(token=token)))
             case PreviousStart(token):
                 return self.decide(after, agent, reported(token, None, place))[0]
@@ -329,7 +329,7 @@ def test_no_history_has_two_programs(bounds, states):
 
 # ------------------------------------------------------------------------------------------ with part of a rule removed
 
-_change, _next_start = Desk._change, Desk.next_start
+_change, _next_start = ElectionCoordinator._change, ElectionCoordinator.next_start
 
 
 def grants_what_has_ended(desk, name, **changes):
@@ -343,13 +343,13 @@ def counts_tokens_from_the_first(desk, raft, table, name, time_of_day):
 @pytest.mark.parametrize(
     ("owner", "part", "without", "bounds"),
     [
-        (Desk, "_grants", lambda desk, name, holder: True, Bounds(starts=2)),
-        (Desk, "_change", grants_what_has_ended, Bounds(starts=2)),
-        (Desk, "_change", forgets_its_renewals, Bounds(starts=2)),
-        (Desk, "look", forgets_its_election, Bounds(starts=2, elections=1)),
-        (Desk, "look", knows_every_start, Bounds(starts=2, losses=1)),
-        (Desk, "next_start", counts_tokens_from_the_first, Bounds(starts=2, losses=1)),
-        (Desk, "end", believes_every_report, Bounds(starts=3)),
+        (ElectionCoordinator, "_grants", lambda desk, name, holder: True, Bounds(starts=2)),
+        (ElectionCoordinator, "_change", grants_what_has_ended, Bounds(starts=2)),
+        (ElectionCoordinator, "_change", forgets_its_renewals, Bounds(starts=2)),
+        (ElectionCoordinator, "look", forgets_its_election, Bounds(starts=2, elections=1)),
+        (ElectionCoordinator, "look", knows_every_start, Bounds(starts=2, losses=1)),
+        (ElectionCoordinator, "next_start", counts_tokens_from_the_first, Bounds(starts=2, losses=1)),
+        (ElectionCoordinator, "end", believes_every_report, Bounds(starts=3)),
         (World, "accepts", lambda world, state, position, proposal: proposal is not None, Bounds(2, elections=1)),
         (World, "applied", lambda world, state, position: state.agents[position].table, Bounds(3, elections=1)),
         # A second instance runs alongside the first.

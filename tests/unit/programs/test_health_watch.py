@@ -5,7 +5,7 @@ from typing import Any, cast
 
 import pytest
 
-from raftq_k8s.programs.application_controller import SidecarController
+from raftq_k8s.programs.application_controller import ApplicationController
 from raftq_k8s.programs.health_watch import PermanentApplicationWatch, StartedApplicationWatch
 from raftq_k8s.raft.types import Term
 
@@ -55,7 +55,7 @@ async def test_successful_check_starts_the_tolerance_again() -> None:
 
 
 class StartedApplication:
-    """The part of `SidecarController` that the watch uses. Its application serves in term 7."""
+    """The part of `ApplicationController` that the watch uses. Its application serves in term 7."""
 
     def __init__(self) -> None:
         self.healthy = True
@@ -88,7 +88,7 @@ async def reports(application: StartedApplication, *problems: str | None) -> lis
                 raise EndOfTest from None
 
     with pytest.raises(EndOfTest):
-        await StartedApplicationWatch(cast(SidecarController, application), Check(), interval_s=0.0).run()
+        await StartedApplicationWatch(cast(ApplicationController, application), Check(), interval_s=0.0).run()
     return application.reports
 
 

@@ -2,14 +2,14 @@
 
 import pytest
 
-from raftq_k8s.programs.coordinator import Candidate, Desk
+from raftq_k8s.programs.coordinator import Candidate, ElectionCoordinator
 from raftq_k8s.programs.limits import BURST, LimitReached, NamespaceLimits, RateLimit
 from tests.support.programs.desk_member import ANNA, BERT, CARL, REFUSAL, Member
 
 
 def leader_with(**limits):
     member = Member()
-    member.desk = Desk(REFUSAL, NamespaceLimits(**limits))
+    member.desk = ElectionCoordinator(REFUSAL, NamespaceLimits(**limits))
     return member.lead(term=3)
 
 

@@ -9,16 +9,18 @@ import pytest
 
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.programs import options as factory
-from raftq_k8s.programs.application_controller import SidecarController
-from raftq_k8s.programs.options import InvalidSidecarOptions, SidecarOptions, create_sidecar
+from raftq_k8s.programs.application_controller import ApplicationController
+from raftq_k8s.programs.options import ApplicationOptions, InvalidApplicationOptions, create_application_controller
 from raftq_k8s.raft.types import MemberId
 
 ELECTION_TIMEOUT = 1000.0
 
 
-def create(options: SidecarOptions) -> SidecarController:
+def create(options: ApplicationOptions) -> ApplicationController:
     node = SimpleNamespace(state=SimpleNamespace(application=None))
-    return create_sidecar(options, cast(Raftq, node), MemberId("raftq-0"), ELECTION_TIMEOUT, pod_uid="uid")
+    return create_application_controller(
+        options, cast(Raftq, node), MemberId("raftq-0"), ELECTION_TIMEOUT, pod_uid="uid"
+    )
 
 
 @pytest.mark.parametrize(
@@ -35,12 +37,12 @@ def create(options: SidecarOptions) -> SidecarController:
     ],
 )
 def test_sidecar_is_enabled_by_a_hook_or_its_mode(options: dict[str, Any], is_enabled: bool) -> None:
-    assert SidecarOptions(**options).is_enabled is is_enabled
+    assert ApplicationOptions(**options).is_enabled is is_enabled
 
 
 def test_mode_off_contradicts_a_watchdog() -> None:
-    with pytest.raises(InvalidSidecarOptions, match=r"application_mode\W+off"):
-        assert SidecarOptions(mode="off", watchdog=3).is_enabled
+    with pytest.raises(InvalidApplicationOptions, match=r"application_mode\W+off"):
+        assert ApplicationOptions(mode="off", watchdog=3).is_enabled
 
 
 @pytest.mark.parametrize(
@@ -58,8 +60,8 @@ def test_mode_off_contradicts_a_watchdog() -> None:
     ],
 )
 async def test_invalid_options_are_rejected(options: dict[str, Any], snapshot: Callable[..., None]) -> None:
-    with pytest.raises(InvalidSidecarOptions) as raised:
-        create(SidecarOptions(**options))
+    with pytest.raises(InvalidApplicationOptions) as raised:
+        create(ApplicationOptions(**options))
     snapshot(str(raised.value), {os.strerror(errno.EBADF): "EBADF", "No closing quotation": "ERROR OF SHLEX"})
 
 
@@ -76,10 +78,10 @@ def test_place_is_kept_where_the_next_process_is_a_witness(
     monkeypatch: pytest.MonkeyPatch, options: dict[str, Any], container: str | None, is_one_place: bool
 ) -> None:
     monkeypatch.setattr(factory, "container_of_watchdog", lambda: container)
-    places = {factory._place(SidecarOptions(**options), pod_uid="uid") for _ in range(2)}
+    places = {factory._place(ApplicationOptions(**options), pod_uid="uid") for _ in range(2)}
     assert (len(places) == 1) is is_one_place
 
 
 async def test_options_create_a_controller(tmp_path: Path) -> None:
-    sidecar = create(SidecarOptions(exec="true", webhook="http://127.0.0.1/", file=str(tmp_path / "leader.json")))
+    sidecar = create(ApplicationOptions(exec="true", webhook="http://127.0.0.1/", file=str(tmp_path / "leader.json")))
     assert sidecar.state().wanted == "stopped"

@@ -4,7 +4,7 @@ from hashlib import sha256
 
 import pytest
 
-from raftq_k8s.kube.termination import Doubt, Unproven
+from raftq_k8s.kube.termination import Unproven, UnprovenReason
 from raftq_k8s.programs.program_end import prove_end
 from raftq_k8s.run.termination_log import TerminationLog
 from raftq_k8s.state.commands import ElectionStarting
@@ -65,51 +65,51 @@ def test_program_that_has_added_a_message_is_proven_dead(message):
 
 
 def test_running_container():
-    assert doubt(start(), recorded_pod({"main": running(10)})) is Doubt.RUNS
+    assert doubt(start(), recorded_pod({"main": running(10)})) is UnprovenReason.RUNS
 
 
 def test_running_container_beside_the_record_of_an_earlier_start(message):
     pod = recorded_pod({"main": restarted(ended(10, 28, message=message()), running(29, "c2"))})
-    assert doubt(start("second-0"), pod) is Doubt.RUNS
+    assert doubt(start("second-0"), pod) is UnprovenReason.RUNS
 
 
 def test_record_of_another_start_of_the_same_wrapper(message):
     """The wrapper was a standby in between, and is running its program again."""
-    assert doubt(start("first-1"), recorded_pod({"main": stopped(10, 28, message=message())})) is Doubt.RUNS
+    assert doubt(start("first-1"), recorded_pod({"main": stopped(10, 28, message=message())})) is UnprovenReason.RUNS
 
 
 def test_second_instance_beside_one_that_lives():
     """The second instance does not know the key in the log, and the kubelet has lost track of the first."""
-    assert doubt(start(), recorded_pod({"main": restarted(ended(20, 28, message=""), WAITING)})) is Doubt.RUNS
+    assert doubt(start(), recorded_pod({"main": restarted(ended(20, 28, message=""), WAITING)})) is UnprovenReason.RUNS
 
 
 def test_wrapper_below_another_process():
     """A wrapper that is not PID 1, as under `kubectl exec`, records neither its container nor its start."""
     pod = recorded_pod({"main": running(10)})
-    assert doubt(start(container=""), pod) is Doubt.RUNS
+    assert doubt(start(container=""), pod) is UnprovenReason.RUNS
 
 
 @pytest.mark.parametrize("change", [lambda text: text[:-10], lambda text: text[10:80], lambda text: "out of disk\n"])
 def test_message_that_was_cut_or_replaced(message, change):
     pod = recorded_pod({"main": stopped(10, 28, message=change(message()))})
-    assert doubt(start(), pod) is Doubt.RUNS
+    assert doubt(start(), pod) is UnprovenReason.RUNS
 
 
 def test_message_of_the_program_that_was_there_before(message):
     pod = recorded_pod({"main": stopped(10, 28, message=message(before="out of disk\n"))})
-    assert doubt(start(), pod) is Doubt.RUNS
+    assert doubt(start(), pod) is UnprovenReason.RUNS
 
 
 def test_next_pod_of_the_same_name(message):
     """A StatefulSet reuses pod names, and the previous pod may keep running after a forced deletion."""
     pod = recorded_pod({"main": stopped(10, 28, message=message())}, metadata={"uid": "another"})
-    assert doubt(start(), pod) is Doubt.RUNS
+    assert doubt(start(), pod) is UnprovenReason.RUNS
 
 
 def test_other_containers_of_the_pod(message):
     over = stopped(10, 28, message=message())
     pod = recorded_pod({"main": running(10), "proxy": over}, sidecars={"log": over}, ephemeral={"debug": over})
-    assert doubt(start(), pod) is Doubt.RUNS
+    assert doubt(start(), pod) is UnprovenReason.RUNS
 
 
 @pytest.mark.parametrize(
@@ -118,10 +118,13 @@ def test_other_containers_of_the_pod(message):
     ids=["kubelet", "containerd"],
 )
 def test_end_that_nobody_saw(message, record):
-    assert doubt(start(), recorded_pod({"main": stopped(10, 28, message=message(), **record)})) is Doubt.UNSEEN_END
+    assert (
+        doubt(start(), recorded_pod({"main": stopped(10, 28, message=message(), **record)}))
+        is UnprovenReason.UNSEEN_END
+    )
 
 
 @pytest.mark.parametrize("spec", [{"hostPID": True}, {"shareProcessNamespace": True}, {"runtimeClassName": "gvisor"}])
 def test_pod_whose_processes_outlive_their_container(message, spec):
     pod = recorded_pod({"main": stopped(10, 28, message=message())}, **spec)
-    assert doubt(start(), pod) is Doubt.OUTLIVES_CONTAINER
+    assert doubt(start(), pod) is UnprovenReason.OUTLIVES_CONTAINER

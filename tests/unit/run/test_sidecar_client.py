@@ -14,7 +14,7 @@ import pytest
 from raftq_k8s.boottime import boottime
 from raftq_k8s.release import VERSION
 from raftq_k8s.run.agent_address import authorization
-from raftq_k8s.run.sidecar_client import AgentUnavailable, ApplicationClient, RunFollower
+from raftq_k8s.run.sidecar_client import AgentUnavailable, ApplicationClient, SidecarClient
 from raftq_k8s.run.watchdog import PACKET_BYTES
 from tests.support import processes
 from tests.support.programs.fake_agent import FakeAgent
@@ -67,7 +67,7 @@ def sockets():
 def test_lease_counts_from_before_the_request(sockets):
     ours, watchdog = sockets
     agent, before = SlowAgent(), boottime()
-    RunFollower(agent, ours)._poll()
+    SidecarClient(agent, ours)._poll()
     order = json.loads(watchdog.recv(PACKET_BYTES))
     assert order["start"] == 1
     assert order["environment"]["RAFTQ_TERM"] == "7"
@@ -80,7 +80,7 @@ def test_deadline_from_an_agent_of_the_first_release_has_its_deprecated_name(soc
     agent = SlowAgent()
     agent.response["ask_left_ms"] = agent.response.pop("renew_deadline_ms")
     before = boottime()
-    RunFollower(agent, ours)._poll()
+    SidecarClient(agent, ours)._poll()
     order = json.loads(watchdog.recv(PACKET_BYTES))
     assert before + 400.0 <= order["terminate_at"] < order["kill_at"]
 
@@ -88,7 +88,7 @@ def test_deadline_from_an_agent_of_the_first_release_has_its_deprecated_name(soc
 def test_start_and_end_of_the_program_are_reported(sockets):
     ours, watchdog = sockets
     agent = SlowAgent()
-    following = RunFollower(agent, ours)
+    following = SidecarClient(agent, ours)
     following._poll()
     assert agent.reports == []
     watchdog.send(json.dumps({"start": 1, "running": True}).encode())
@@ -106,7 +106,7 @@ def test_start_and_end_of_the_program_are_reported(sockets):
 def test_new_term_restarts_the_program_after_it_has_stopped(sockets):
     ours, watchdog = sockets
     agent = SlowAgent()
-    following = RunFollower(agent, ours)
+    following = SidecarClient(agent, ours)
     following._poll()
     agent.response = agent.response | {"term": 9}
     following._poll()
@@ -122,7 +122,7 @@ def test_new_term_restarts_the_program_after_it_has_stopped(sockets):
 def test_late_answer_to_an_order_to_stop_ends_no_later_start(sockets):
     ours, watchdog = sockets
     agent = SlowAgent()
-    following = RunFollower(agent, ours)
+    following = SidecarClient(agent, ours)
     following._poll()
     agent.response = agent.response | {"term": 9}
     following._poll()  # orders the program of term 7 to stop
@@ -141,7 +141,7 @@ def test_late_answer_to_an_order_to_stop_ends_no_later_start(sockets):
 def test_each_start_has_a_key_of_its_own(sockets):
     ours, watchdog = sockets
     agent = SlowAgent()
-    following = RunFollower(agent, ours)
+    following = SidecarClient(agent, ours)
     following._poll()
     watchdog.send(json.dumps({"start": 1, "running": False, "exit": 0, "asked": True}).encode())
     following._receive_reports(REPORTED_S)
@@ -153,7 +153,7 @@ def test_each_start_has_a_key_of_its_own(sockets):
 def test_end_is_reported_until_the_agent_responds(sockets):
     ours, watchdog = sockets
     agent = SlowAgent()
-    following = RunFollower(agent, ours)
+    following = SidecarClient(agent, ours)
     following._poll()
     agent.error = AgentUnavailable("no response")
     watchdog.send(json.dumps({"start": 1, "running": False, "exit": 0, "asked": True}).encode())
@@ -171,7 +171,7 @@ def test_program_stops_when_its_agent_has_ended(sockets, monkeypatch):
     monkeypatch.setattr(signal, "signal", lambda *_: None)  # keep the test process's own handler
     ours, watchdog = sockets
     agent = SlowAgent()
-    following = RunFollower(agent, ours)
+    following = SidecarClient(agent, ours)
     following._poll()
     watchdog.recv(PACKET_BYTES)
     with socket.create_server(("127.0.0.1", 0)) as closed:
@@ -191,7 +191,7 @@ def test_program_stops_when_its_agent_has_ended(sockets, monkeypatch):
 
 def test_program_that_cannot_be_executed_is_named(sockets, capsys):
     ours, watchdog = sockets
-    following = RunFollower(SlowAgent(), ours)
+    following = SidecarClient(SlowAgent(), ours)
     following._poll()
     report = {"start": 1, "running": False, "exit": 126, "asked": False, "error": "worker: Permission denied"}
     watchdog.send(json.dumps(report).encode())
@@ -203,7 +203,7 @@ def test_program_waits_while_another_one_runs(sockets, snapshot):
     ours, watchdog = sockets
     agent = SlowAgent()
     agent.response = agent.response | {"wanted": "stopped", "state": "promoted"}
-    snapshot(RunFollower(agent, ours)._poll())
+    snapshot(SidecarClient(agent, ours)._poll())
     with pytest.raises(BlockingIOError):
         watchdog.recv(PACKET_BYTES)
 

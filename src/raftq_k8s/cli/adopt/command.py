@@ -111,7 +111,7 @@ def adopt(
     If the agents serve TLS, the singleton uses it. To switch an adopted Deployment
     to TLS or to a new CA, run the command again. That is an ordinary rollout.
     """
-    from raftq_k8s.cli.adopt.workflow import Choices, Conversation, converse  # slow to import
+    from raftq_k8s.cli.adopt.workflow import AdoptWorkflow, Choices, converse  # slow to import
     from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
 
     namespace, name = _parse_deployment(deployment)
@@ -124,7 +124,7 @@ def adopt(
         )
     options, release = ClusterOptions(**(context.obj or {})), context.find_root().params.get("release")
 
-    async def work(conversation: Conversation) -> int:
+    async def work(conversation: AdoptWorkflow) -> int:
         if remove:
             return await conversation.remove()
         answer = conversation.print_manifest if only_print else conversation.adopt

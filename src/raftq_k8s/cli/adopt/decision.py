@@ -39,7 +39,7 @@ _ONE_NODE: Final = "kubernetes.io/hostname"
 _PAUSED_REPLICAS: Final = "autoscaling.keda.sh/paused-replicas"
 
 
-class Surroundings(msgspec.Struct, frozen=True, kw_only=True):
+class WorkloadSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """A Deployment, together with the objects in its namespace that affect whether it can be adopted."""
 
     deployment: Manifest
@@ -104,7 +104,7 @@ class Advice(NamedTuple):
 
 
 def decide(
-    found: Surroundings,
+    found: WorkloadSnapshot,
     agents: Agents,
     container: str | None = None,
     command: Sequence[str] = (),
@@ -124,7 +124,7 @@ def decide(
     return decide_again(found, agents, container, command, stop_signal)
 
 
-def decide_update(found: Surroundings, agents: Agents, stop_signal: str = "") -> tuple[Update, Advice | None]:
+def decide_update(found: WorkloadSnapshot, agents: Agents, stop_signal: str = "") -> tuple[Update, Advice | None]:
     """Plan the update of a Deployment that already runs under `raftq run`. Raises `CannotAdopt`.
 
     If another tool manages the Deployment and an update is due, also returns the step that the user must take.
@@ -141,7 +141,7 @@ def decide_update(found: Surroundings, agents: Agents, stop_signal: str = "") ->
 
 
 def decide_again(
-    found: Surroundings,
+    found: WorkloadSnapshot,
     agents: Agents,
     container: str | None = None,
     command: Sequence[str] = (),
@@ -176,7 +176,7 @@ def decide_again(
     return Adoption(original, patch, add_guard(original, program, patch), notes)
 
 
-def decide_removal(found: Surroundings) -> Removal:
+def decide_removal(found: WorkloadSnapshot) -> Removal:
     """Plan how to undo the adoption of a Deployment. Raises `CannotAdopt` or `InvalidRecord`."""
     record = read_record(found.deployment)
     if record is None:
@@ -290,7 +290,7 @@ def _check_stop_signal(agents: Agents, stop_signal: str) -> None:
         )
 
 
-def _find_writer(found: Surroundings, container: str) -> str | None:
+def _find_writer(found: WorkloadSnapshot, container: str) -> str | None:
     scaler = find_scaler(_autoscalers_of(found))
     return find_writer(found.deployment, container) or (scaler and f"KEDA (ScaledObject {scaler})")
 
@@ -317,7 +317,7 @@ def _choose_program(
     return program
 
 
-def _check_pods(deployment: Manifest, found: Surroundings) -> None:
+def _check_pods(deployment: Manifest, found: WorkloadSnapshot) -> None:
     """Raise `CannotAdopt` if the Deployment cannot safely run as a singleton with a standby pod.
 
     For example, its two pods may be unable to share a volume.
@@ -353,7 +353,7 @@ def _check_not_paused(deployment: Manifest) -> None:
         )
 
 
-def _check_volumes(pod: Manifest, found: Surroundings) -> None:
+def _check_volumes(pod: Manifest, found: WorkloadSnapshot) -> None:
     modes = {each["metadata"]["name"]: each["spec"].get("accessModes") or () for each in found.claims}
     on_one_node = found.nodes == 1 or _ONE_NODE in (pod.get("nodeSelector") or {})
     for volume in pod.get("volumes") or ():
@@ -381,7 +381,7 @@ def _check_services(deployment: Manifest, services: Sequence[Manifest]) -> None:
             )
 
 
-def _autoscalers_of(found: Surroundings) -> list[Manifest]:
+def _autoscalers_of(found: WorkloadSnapshot) -> list[Manifest]:
     return [
         each
         for each in found.autoscalers

@@ -56,7 +56,7 @@ class StepFailed(Exception):
     """A step in replacing the Deployment's pod template failed. The original Deployment can still be restored."""
 
 
-class Changeover:
+class RecreateRollout:
     def __init__(
         self,
         api: KubernetesApi,

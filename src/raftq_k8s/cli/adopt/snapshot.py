@@ -5,7 +5,7 @@ from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 
 from raftq_k8s.cli.adopt.agents_ca import ConfigMapKey
-from raftq_k8s.cli.adopt.decision import CannotAdopt, Surroundings
+from raftq_k8s.cli.adopt.decision import CannotAdopt, WorkloadSnapshot
 from raftq_k8s.cli.adopt.injection import Agents
 from raftq_k8s.cli.adopt.patches import Manifest
 from raftq_k8s.kube.remote.client import KubernetesApi, RequestRefused
@@ -123,7 +123,7 @@ def _namespace(each: Mapping[str, Any]) -> str:
     return namespace
 
 
-async def read_surroundings(api: KubernetesApi, namespace: str, name: str) -> Surroundings:
+async def read_surroundings(api: KubernetesApi, namespace: str, name: str) -> WorkloadSnapshot:
     """Read a Deployment and the objects that affect whether it can be adopted. Raises `KubernetesError`."""
 
     async def items(group: str, kind: str) -> list[Manifest]:
@@ -142,7 +142,7 @@ async def read_surroundings(api: KubernetesApi, namespace: str, name: str) -> Su
         nodes = len((await api.read("/api/v1/nodes")).get("items") or [])
     except RequestRefused:
         nodes = None
-    return Surroundings(
+    return WorkloadSnapshot(
         deployment=deployment,
         services=await items("/api/v1", "services"),
         autoscalers=await items("/apis/autoscaling/v2", "horizontalpodautoscalers"),

@@ -13,7 +13,7 @@ import msgspec
 from raftq_k8s.cli.adopt.decision import Adoption
 from raftq_k8s.cli.adopt.injection import find_container, read_record, with_record
 from raftq_k8s.cli.adopt.patches import Manifest, merge
-from raftq_k8s.cli.adopt.recreate import POLL_S, Changeover, StepFailed
+from raftq_k8s.cli.adopt.recreate import POLL_S, RecreateRollout, StepFailed
 from raftq_k8s.cli.adopt.update import Update
 from raftq_k8s.cli.common.pod_shutdown import DEFAULT_GRACE_S
 from raftq_k8s.cli.common.wrapper_options import read_options
@@ -58,7 +58,7 @@ class UpdateUndone(Exception):
 
 
 async def guard_program(
-    changeover: Changeover,
+    changeover: RecreateRollout,
     adoption: Adoption,
     elections: Callable[[], Awaitable[ElectionList]],
     sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
@@ -84,7 +84,7 @@ async def guard_program(
 
 
 async def update_program(
-    changeover: Changeover,
+    changeover: RecreateRollout,
     update: Update,
     elections: Callable[[], Awaitable[ElectionList]],
     sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
@@ -108,7 +108,7 @@ async def update_program(
 
 
 async def _until_it_runs(
-    changeover: Changeover,
+    changeover: RecreateRollout,
     container: str,
     elections: Callable[[], Awaitable[ElectionList]],
     sleep: Callable[[float], Awaitable[None]],

@@ -22,7 +22,7 @@ from raftq_k8s.cli.adopt.decision import (
     Advice,
     CannotAdopt,
     CommandMissing,
-    Surroundings,
+    WorkloadSnapshot,
     decide,
     decide_again,
     decide_removal,
@@ -32,7 +32,7 @@ from raftq_k8s.cli.adopt.decision import (
 )
 from raftq_k8s.cli.adopt.injection import InvalidRecord, guard_of
 from raftq_k8s.cli.adopt.patches import Manifest, changes
-from raftq_k8s.cli.adopt.recreate import ChangedMeanwhile, Changeover, PodsRemain, StepFailed
+from raftq_k8s.cli.adopt.recreate import ChangedMeanwhile, PodsRemain, RecreateRollout, StepFailed
 from raftq_k8s.cli.adopt.snapshot import read_command, read_surroundings
 from raftq_k8s.cli.adopt.update import Update
 from raftq_k8s.cli.adopt.verify import GuardRemoved, UpdateUndone, guard_program, update_program
@@ -74,7 +74,7 @@ class Choices(NamedTuple):
     ca_config_map: ConfigMapKey | None
 
 
-class Conversation:
+class AdoptWorkflow:
     """Runs `raftq adopt`, `raftq adopt --print` or `raftq adopt --remove` for one Deployment, and prints the output."""
 
     def __init__(self, api: KubernetesApi, namespace: str, name: str, *, is_confirmed: bool, as_json: bool) -> None:
@@ -88,7 +88,7 @@ class Conversation:
     async def adopt(self, choices: Choices) -> int:
         """Adopt the Deployment, or update it if it is already adopted. Return the exit code."""
         found = await read_surroundings(self._api, self._namespace, self._name)
-        changeover = Changeover(self._api, found.deployment, self._report)
+        changeover = RecreateRollout(self._api, found.deployment, self._report)
         async with connect(self._api, choices.cluster, choices.release, choices.ca_config_map) as connection:
             async with self._hinted(changeover):
                 plan = decide(found, connection.agents, choices.container, choices.command, choices.stop_signal)
@@ -135,7 +135,7 @@ class Conversation:
         found = await read_surroundings(self._api, self._namespace, self._name)
         async with (
             connect(self._api, choices.cluster, choices.release, choices.ca_config_map) as connection,
-            self._hinted(Changeover(self._api, found.deployment)),
+            self._hinted(RecreateRollout(self._api, found.deployment)),
         ):
             plan = decide_again(found, connection.agents, choices.container, choices.command, choices.stop_signal)
         if isinstance(plan, Advice):
@@ -167,7 +167,7 @@ class Conversation:
         """
         found = await read_surroundings(self._api, self._namespace, self._name)
         plan = decide_removal(found)
-        changeover = Changeover(self._api, found.deployment, self._report)
+        changeover = RecreateRollout(self._api, found.deployment, self._report)
         await changeover.check(plan.original)
         for note in plan.notes:
             self._report(f"· {note}")
@@ -194,7 +194,7 @@ class Conversation:
         return 0
 
     @asynccontextmanager
-    async def _hinted(self, changeover: Changeover) -> AsyncIterator[None]:
+    async def _hinted(self, changeover: RecreateRollout) -> AsyncIterator[None]:
         """Add the container's current command line to a `CommandMissing` error, as a hint for the user.
 
         The message stays unchanged if that command cannot be read or may contain secrets.
@@ -219,7 +219,7 @@ class Conversation:
         return Exit.FAILURE
 
     async def _revisit(
-        self, found: Surroundings, changeover: Changeover, connection: Connection, choices: Choices
+        self, found: WorkloadSnapshot, changeover: RecreateRollout, connection: Connection, choices: Choices
     ) -> int:
         """Clean up, check and update a Deployment that is already adopted. Return the exit code.
 
@@ -251,7 +251,7 @@ class Conversation:
         return await self._update(changeover, connection, update, result, later)
 
     async def _update(
-        self, changeover: Changeover, connection: Connection, update: Update, result: object, later: Sequence[str]
+        self, changeover: RecreateRollout, connection: Connection, update: Update, result: object, later: Sequence[str]
     ) -> int:
         """Roll out an update after a confirmation, and return the exit code. `later` are notes to print at the end."""
         await connection.elections()  # without this list, even a working update would be undone
@@ -294,7 +294,7 @@ class Conversation:
         )
 
     @contextmanager
-    def _continued(self, changeover: Changeover, advice: str) -> Iterator[None]:
+    def _continued(self, changeover: RecreateRollout, advice: str) -> Iterator[None]:
         """Wrap a change of the Deployment. If the change stops partway, tell the user how to recover with `advice`."""
         try:
             yield
@@ -341,7 +341,7 @@ class Conversation:
 
 
 @contextmanager
-def _mentioning_deletions(changeover: Changeover) -> Iterator[None]:
+def _mentioning_deletions(changeover: RecreateRollout) -> Iterator[None]:
     """Turn an error into `OnlyCleanedUp` if ReplicaSets have already been deleted."""
     try:
         yield
@@ -401,7 +401,7 @@ async def converse(
     options: ClusterOptions,
     namespace: str,
     name: str,
-    work: Callable[[Conversation], Awaitable[int]],
+    work: Callable[[AdoptWorkflow], Awaitable[int]],
     *,
     is_confirmed: bool,
     as_json: bool,
@@ -412,7 +412,7 @@ async def converse(
     """
     try:
         async with KubernetesApi(msgspec.structs.replace(options, namespace=namespace)) as api:
-            return await work(Conversation(api, api.namespace, name, is_confirmed=is_confirmed, as_json=as_json))
+            return await work(AdoptWorkflow(api, api.namespace, name, is_confirmed=is_confirmed, as_json=as_json))
     except (CannotAdopt, InvalidRecord, KubernetesError, PodsRemain, ChangedMeanwhile, StepFailed) as error:
         return fail(f"adopt failed for {name}, and nothing was changed: {error}", Exit.FAILURE)
     except OnlyCleanedUp as error:

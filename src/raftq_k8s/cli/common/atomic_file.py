@@ -18,7 +18,7 @@ Abandoned files are deleted when the same path is written again.
 
 
 @contextmanager
-def complete_file(path: Path) -> Iterator[BinaryIO]:
+def atomic_file(path: Path) -> Iterator[BinaryIO]:
     """Open a temporary file for writing, and rename it to `path` if the `with` block succeeds. Raises `OSError`.
 
     Symbolic links are followed, and a replaced file keeps its permissions. If several processes write the same path,

@@ -17,7 +17,7 @@ from typing import Final
 from raftq_k8s import log_markers
 from raftq_k8s.control_loop import ControlLoop, all_completed, backoff, loop_time
 from raftq_k8s.controllers.label import protocol
-from raftq_k8s.controllers.label.endpoint_check import EndpointLooks, NewLeader
+from raftq_k8s.controllers.label.endpoint_check import EndpointCheck, EndpointCheckBackoff
 from raftq_k8s.controllers.label.protocol import LEADER, LeaderAnnotations, ObservedPod, PodSet, label_patch
 from raftq_k8s.kube.client import (
     KubeClient,
@@ -113,13 +113,13 @@ class LabelController:
         self._loop = ControlLoop(log)
         self._elected_at: float | None = None
         self._foreign_leaders: tuple[str, ...] = ()
-        self._new_leader = NewLeader(
+        self._new_leader = EndpointCheck(
             client,
             node,
             member,
             pods.statefulset,
             service,
-            EndpointLooks(timings.endpoints, timings.endpoints_cap),
+            EndpointCheckBackoff(timings.endpoints, timings.endpoints_cap),
             leads_in=self._leads_in,
             write_label_again=self._write_label_again,
         )
@@ -179,7 +179,7 @@ class LabelController:
         await self._wait_for_fence()
         self._releasing = True
         self._client.time_limits.start_again()
-        self._loop.wake()
+        self._loop.enqueue()
         try:
             async with asyncio.timeout(self._timings.release):
                 await self._remove_own_label()
@@ -194,7 +194,7 @@ class LabelController:
         self._shown[name] = pod
         if name == self._member and (pod is None or pod.role != LEADER):
             self._fenced.set()
-        self._loop.wake()
+        self._loop.enqueue()
 
     async def run(self) -> None:
         """Keep the pods' role labels up to date until cancelled."""
@@ -212,7 +212,7 @@ class LabelController:
             self.labelled_leaders = None
             self.pending = True
             self._client.time_limits.start_again()
-            self._loop.wake()
+            self._loop.enqueue()
 
     def _current_role(self) -> Leading | NotLeading:
         return NotLeading() if self._releasing else serving_role(self._node, self._application)
@@ -221,7 +221,7 @@ class LabelController:
         refresh = True
         while True:
             await self._wait_for_fence()
-            self._loop.start_round()
+            self._loop.dequeue()
             try:
                 async with self._lock:
                     done = await self._reconcile(refresh)
@@ -236,7 +236,7 @@ class LabelController:
                     self._loop.succeeded()
                 next_list_s = self._listed_at + self._timings.check - asyncio.get_running_loop().time()
                 delay_s = max(0.0, next_list_s) if done else self._timings.after_failure(self._loop)
-            woken = await self._loop.rest(delay_s)
+            woken = await self._loop.wait(delay_s)
             # After a change of role, reuse the last known state, so that a deposed leader removes its label quickly.
             refresh = refresh or not woken or self._take_news()
 
@@ -250,8 +250,8 @@ class LabelController:
         if self._may_be_labelled and isinstance(role, NotLeading):
             return
         while self._role == role and loop_time() < end:
-            self._loop.start_round()
-            await self._loop.rest(end - loop_time())
+            self._loop.dequeue()
+            await self._loop.wait(end - loop_time())
 
     async def _reconcile(self, refresh: bool) -> bool:
         """Update the pods' role labels to match this member's role. Return `True` if they need no further writes."""
@@ -401,7 +401,7 @@ class LabelController:
         self.labelled_leaders = sum(isinstance(pod, ObservedPod) and pod.role == LEADER for pod in pods)
 
     def _report_election(self, role: Leading) -> None:
-        """Record how long this pod took to get the leader label after the election. Then notify `NewLeader`.
+        """Record how long this pod took to get the leader label after the election. Then notify `EndpointCheck`.
 
         Do nothing if the pod does not have the label yet.
 
@@ -436,7 +436,7 @@ class LabelController:
                 await self._reconcile(refresh=False)
                 return is_removed
             finally:
-                self._loop.wake()
+                self._loop.enqueue()
 
     def _report(self, decision: protocol.LabelDecision) -> None:
         if decision.foreign_leaders != self._foreign_leaders:

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from raftq_k8s.control_loop import ControlLoop, backoff
 from raftq_k8s.controllers.label.protocol import pod_ordinal
-from raftq_k8s.kube.client import EventSubject, KubeClient, KubeConflict, KubeError, KubeRejected, Uid
+from raftq_k8s.kube.client import KubeClient, KubeConflict, KubeError, KubeRejected, ObjectReference, Uid
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import Failover
 from raftq_k8s.raft.types import MemberId, Term
@@ -29,14 +29,14 @@ outage.
 """
 
 
-class EndpointLooks(NamedTuple):
+class EndpointCheckBackoff(NamedTuple):
     """Seconds between checks of the Service's endpoints. The delay starts at `first` and doubles up to `longest`."""
 
     first: float
     longest: float
 
 
-class NewLeader:
+class EndpointCheck:
     def __init__(
         self,
         client: KubeClient,
@@ -44,7 +44,7 @@ class NewLeader:
         member: MemberId,
         statefulset: str,
         service: str | None,
-        looks: EndpointLooks,
+        looks: EndpointCheckBackoff,
         *,
         leads_in: Callable[[Term], bool],
         write_label_again: Callable[[], Awaitable[bool]],
@@ -86,7 +86,7 @@ class NewLeader:
         name = f"{self._member}.term-{term}.{uid[:8]}"
         message = _describe_election(self._member, term, self._node.failovers())
         try:
-            await self._client.create_event(name, EventSubject("Pod", self._member, uid), "LeaderElected", message)
+            await self._client.create_event(name, ObjectReference("Pod", self._member, uid), "LeaderElected", message)
         except KubeConflict:  # the Event exists, because this leader briefly lost its quorum in the same term
             pass
         except KubeError as error:

@@ -9,7 +9,7 @@ from raftq_k8s.controllers.leases.lease_controller import LeaseController
 from raftq_k8s.controllers.leases.proof import REASONS
 from raftq_k8s.controllers.leases.status import LeaseList
 from raftq_k8s.kube.client import KubeClient
-from raftq_k8s.kube.events import EventQueue
+from raftq_k8s.kube.events import EventRecorder
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import watch_serving_role
 
@@ -17,7 +17,7 @@ from raftq_k8s.node.serving_role import watch_serving_role
 class ReleasedLeases:
     def __init__(self, client: KubeClient, node: Raftq, leases: Iterable[ReleasedLease]) -> None:
         self._node = node
-        self._events = EventQueue("a released or expired Lease")
+        self._events = EventRecorder("a released or expired Lease")
         self._controllers = [LeaseController(each, client, self._events, node) for each in leases]
 
     async def run(self) -> None:

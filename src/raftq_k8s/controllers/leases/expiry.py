@@ -14,12 +14,12 @@ Lease is released.
 from typing import Final
 
 from raftq_k8s.controllers.leases.proof import LeaseTerms, Refusal
-from raftq_k8s.kube.termination import Doubt, Unproven
+from raftq_k8s.kube.termination import Unproven, UnprovenReason
 
-_ABOUT_AN_EXIT: Final = (Doubt.UNSEEN_END, Refusal.KEPT_IDENTITY, Refusal.DOUBTFUL_TIMES, Refusal.HELD_BRIEFLY)
+_ABOUT_AN_EXIT: Final = (UnprovenReason.UNSEEN_END, Refusal.KEPT_IDENTITY, Refusal.DOUBTFUL_TIMES, Refusal.HELD_BRIEFLY)
 _EXPIRED_FRACTION: Final = 0.75
 """The fraction of a Lease's duration after which it counts as expired. The rest allows for clock skew between nodes."""
-_UNREAD: Final = Unproven(Doubt.RUNS, "the agent had not read the holder's pod yet")
+_UNREAD: Final = Unproven(UnprovenReason.RUNS, "the agent had not read the holder's pod yet")
 
 
 class HolderHistory:

@@ -21,17 +21,17 @@ from raftq_k8s.controllers.leases.proof import OBSTACLES, HeldLease, Holder, Lea
 from raftq_k8s.controllers.leases.status import HolderEnd, LeaseStatus
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import (
-    EventSubject,
     KubeClient,
     KubeConflict,
     KubeError,
     KubeForbidden,
     KubeNotFound,
     KubeUnreachable,
+    ObjectReference,
 )
-from raftq_k8s.kube.events import EventQueue
-from raftq_k8s.kube.namespace_watch import ObjectListener, ObjectWatch, WatchedKind
-from raftq_k8s.kube.termination import Doubt, PodRecord, Unproven
+from raftq_k8s.kube.events import EventRecorder
+from raftq_k8s.kube.namespace_watch import NamespaceWatch, ObjectListener, WatchedKind
+from raftq_k8s.kube.termination import PodRecord, Unproven, UnprovenReason
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role
 from raftq_k8s.timestamp import rfc3339
@@ -51,7 +51,7 @@ log = logging.getLogger(__name__)
 
 
 class LeaseController:
-    def __init__(self, wanted: ReleasedLease, client: KubeClient, events: EventQueue, node: Raftq) -> None:
+    def __init__(self, wanted: ReleasedLease, client: KubeClient, events: EventRecorder, node: Raftq) -> None:
         self.wanted = wanted
         self.released = 0
         self.ran_out: Counter[str] = Counter()
@@ -85,22 +85,22 @@ class LeaseController:
                 kind = WatchedKind("coordination.k8s.io", "v1", "leases", _decode_terms, name=self.wanted.name)
                 tasks.create_task(self._watch(self.wanted.namespace, kind, self._terms_shown))
                 while True:
-                    self._loop.start_round()
+                    self._loop.dequeue()
                     delay_s = await self._round()
                     self._follow_pod(tasks)
-                    await self._loop.rest(delay_s)
+                    await self._loop.wait(delay_s)
         finally:
             self._pod_watch = None
 
     def look(self) -> None:
         """Trigger an immediate check of the Lease. Call this when this agent becomes the Raft leader."""
-        self._loop.wake()
+        self._loop.enqueue()
 
     # ------------------------------------------------------------------------------------------------------------ watch
 
     def _watch(self, namespace: str, kind: WatchedKind, on_event: ObjectListener) -> Coroutine[Any, Any, None]:
         config = msgspec.structs.replace(self._leases.config, namespace=namespace)
-        return ObjectWatch(config, [kind], on_event).run()
+        return NamespaceWatch(config, [kind], on_event).run()
 
     def _follow_pod(self, tasks: asyncio.TaskGroup) -> None:
         """Switch the pod watch to the current holder's pod.
@@ -118,11 +118,11 @@ class LeaseController:
     def _terms_shown(self, terms: LeaseTerms, deleted: bool) -> None:
         self._history.note_terms(terms)
         if deleted or self._holder is None or terms.holder_identity != self._holder.identity:
-            self._loop.wake()
+            self._loop.enqueue()
 
     def _pod_shown(self, pod: PodRecord, deleted: bool) -> None:
         self._shown_pod = pod
-        self._loop.wake()
+        self._loop.enqueue()
 
     # ---------------------------------------------------------------------------------------------------------- release
 
@@ -176,7 +176,9 @@ class LeaseController:
                 self._advice = advise(lease, pod, self.wanted.container)
             return RELIST_S if asked_at_s >= holder.settled_at_s else holder.settled_at_s - asked_at_s
         self._problem = None
-        self._history.note_refusal(Unproven(Doubt.RUNS, f"{proof}, but the agent could not update the Lease in time"))
+        self._history.note_refusal(
+            Unproven(UnprovenReason.RUNS, f"{proof}, but the agent could not update the Lease in time")
+        )
         if not isinstance(serving_role(self._node, None), Leading):
             return _QUORUM_S if self._node.leadership().established else RELIST_S
         version = {"uid": lease.metadata.uid, "resourceVersion": lease.metadata.resource_version}
@@ -232,7 +234,7 @@ class LeaseController:
         log.info("Lease %s %s because %s", self.wanted.full_name, outcome, why)
         if self._lease is not None:
             uid = self._lease.metadata.uid
-            subject = EventSubject("Lease", self.wanted.name, uid, "coordination.k8s.io/v1")
+            subject = ObjectReference("Lease", self.wanted.name, uid, "coordination.k8s.io/v1")
             reason = "Released" if result == "released" else "RanOut"
             self._events.create(self._leases, subject, reason, why, is_warning=result == "ran-out")
 

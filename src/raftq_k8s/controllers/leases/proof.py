@@ -38,7 +38,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from raftq_k8s.kube.client import ObjectMeta
-from raftq_k8s.kube.termination import Doubt, PodRecord, Terminated, Unproven, check_isolation, recorded_end
+from raftq_k8s.kube.termination import PodRecord, Terminated, Unproven, UnprovenReason, check_isolation, recorded_end
 
 SETTLED_S: Final = 5.0
 """Seconds within which the kubelet is assumed to report a container's exit. It usually takes less than 1 second."""
@@ -98,8 +98,8 @@ class Refusal(StrEnum):
     HELD_BRIEFLY = "held-briefly"
 
 
-OBSTACLES: Final = (Refusal.NO_POD, Refusal.UNSUPPORTED, Doubt.OUTLIVES_CONTAINER)
-REASONS: Final = (*Doubt, *Refusal)
+OBSTACLES: Final = (Refusal.NO_POD, Refusal.UNSUPPORTED, UnprovenReason.OUTLIVES_CONTAINER)
+REASONS: Final = (*UnprovenReason, *Refusal)
 
 
 class Holder:

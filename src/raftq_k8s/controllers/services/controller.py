@@ -8,16 +8,16 @@ import msgspec
 
 from raftq_k8s.control_loop import run_with_restarts
 from raftq_k8s.controllers.services.definition import SOURCE_LABEL, followed_lease
-from raftq_k8s.controllers.services.namespace_cache import NamespaceView
-from raftq_k8s.controllers.services.orphaned_slices import LeftoverRoutes
-from raftq_k8s.controllers.services.rate_limiter import Pace
+from raftq_k8s.controllers.services.namespace_cache import NamespaceCache
+from raftq_k8s.controllers.services.orphaned_slices import OrphanedSliceCollector
+from raftq_k8s.controllers.services.rate_limiter import RateLimiter
 from raftq_k8s.controllers.services.reason import Reason
 from raftq_k8s.controllers.services.service_controller import ServiceController
 from raftq_k8s.controllers.services.status import ServiceList
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import EndpointSlice, KubeClient, Lease, Service
-from raftq_k8s.kube.events import EventQueue
-from raftq_k8s.kube.namespace_watch import ObjectWatch, WatchedKind
+from raftq_k8s.kube.events import EventRecorder
+from raftq_k8s.kube.namespace_watch import NamespaceWatch, WatchedKind
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import watch_serving_role
 
@@ -38,7 +38,7 @@ class LeaderServices:
         """Manage the leader Services in `namespaces`. `release` is the name of the agents' StatefulSet."""
         self._node = node
         release = f"{client.config.namespace}/{release}"
-        pace = Pace(lambda: len(self.controllers))
+        pace = RateLimiter(lambda: len(self.controllers))
         self._namespaces = {
             each: _Namespace(client.in_namespace(each), each, node, release, pace) for each in namespaces
         }
@@ -90,19 +90,19 @@ class LeaderServices:
 
 
 class _Namespace:
-    def __init__(self, client: KubeClient, name: str, node: Raftq, release: str, pace: Pace) -> None:
-        self.view = NamespaceView(client, name, self._changed)
+    def __init__(self, client: KubeClient, name: str, node: Raftq, release: str, pace: RateLimiter) -> None:
+        self.view = NamespaceCache(client, name, self._changed)
         self.controllers: dict[str, ServiceController] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._client = client
-        self._events = EventQueue("a change of a leader Service")
-        self.leftovers = LeftoverRoutes(client, node, release, pace)
+        self._events = EventRecorder("a change of a leader Service")
+        self.leftovers = OrphanedSliceCollector(client, node, release, pace)
         self._node = node
         self._release = release
         self._pace = pace
         config = msgspec.structs.replace(client.config, namespace=name)
-        self._watch = ObjectWatch(config, _SERVICES, self._observed)
-        self._lease_watch = ObjectWatch(config, _LEASES, self._observed)
+        self._watch = NamespaceWatch(config, _SERVICES, self._observed)
+        self._lease_watch = NamespaceWatch(config, _LEASES, self._observed)
         self._follows_lease = asyncio.Event()
 
     async def run(self) -> None:

@@ -38,7 +38,7 @@ _Object = TypeVar("_Object", Service, EndpointSlice, Lease)
 log = logging.getLogger(__name__)
 
 
-class NamespaceView:
+class NamespaceCache:
     def __init__(self, client: KubeClient, namespace: str, on_change: Callable[[str], None]) -> None:
         """Create an empty cache. `on_change` is called with the name of each leader Service that a change affects."""
         self.namespace = namespace
@@ -144,7 +144,7 @@ class NamespaceView:
                 self._forget_index()
                 self._notify({name, *self._led_by(name)})
                 if needs_list:
-                    self._loop.wake()  # the cache does not have the new source's slices or the new Lease yet
+                    self._loop.enqueue()  # the cache does not have the new source's slices or the new Lease yet
             case EndpointSlice():
                 name = observed.service or ""
                 concerned = self._led_by(name)
@@ -188,7 +188,7 @@ class NamespaceView:
     async def run(self) -> None:
         """Refresh the whole cache from the Kubernetes API every `RELIST_S` seconds, until cancelled."""
         while True:
-            self._loop.start_round()
+            self._loop.dequeue()
             delay_s = RELIST_S
             try:
                 await self._relist()
@@ -202,7 +202,7 @@ class NamespaceView:
                 self.problem = None
                 self._loop.succeeded()
                 self._loop.resolved(f"the leader Services in namespace {self.namespace} can be read again")
-            await self._loop.rest(delay_s)
+            await self._loop.wait(delay_s)
 
     async def _relist(self) -> None:
         before = {each.metadata.name for each in self.leader_services}
@@ -215,7 +215,7 @@ class NamespaceView:
             for each in await self._replace(self._slices, slices, EndpointSlice):
                 self._note_route_source(each)
             if not wanted.issuperset(self._route_sources.values()):
-                self._loop.wake()  # list again to include the slices of the newly found source
+                self._loop.enqueue()  # list again to include the slices of the newly found source
             if any(followed_lease(each) is not None for each in self.leader_services):
                 await self._replace(self._leases, self._client.list_leases(), Lease)
         finally:  # notify even after an error, because a deleted Service will not be in `before` next time

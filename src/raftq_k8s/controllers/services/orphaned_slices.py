@@ -12,7 +12,7 @@ from typing import Final
 from raftq_k8s.control_loop import ControlLoop, loop_time
 from raftq_k8s.controllers.services.decision import PATIENCE_S
 from raftq_k8s.controllers.services.definition import SOURCE_LABEL
-from raftq_k8s.controllers.services.rate_limiter import Pace
+from raftq_k8s.controllers.services.rate_limiter import RateLimiter
 from raftq_k8s.controllers.services.route import RELEASE_ANNOTATION
 from raftq_k8s.kube.client import KubeClient, KubeConflict, KubeError, KubeNotFound
 from raftq_k8s.kube.slice_writes import MANAGER, WriteSlice, send
@@ -33,8 +33,8 @@ This gives Kubernetes time to add the endpoints for the new selector.
 log = logging.getLogger(__name__)
 
 
-class LeftoverRoutes:
-    def __init__(self, client: KubeClient, node: Raftq, release: str, pace: Pace) -> None:
+class OrphanedSliceCollector:
+    def __init__(self, client: KubeClient, node: Raftq, release: str, pace: RateLimiter) -> None:
         """Set up the task that empties the EndpointSlices of former leader Services in the namespace of `client`.
 
         `release` is `NAMESPACE/NAME` of the agents' StatefulSet.
@@ -57,13 +57,13 @@ class LeftoverRoutes:
         Call this when a leader Service is deleted or loses its label. Also call it when this agent's role changes,
         because a Service may have changed while there was no Raft leader.
         """
-        self._loop.wake()
+        self._loop.enqueue()
 
     async def run(self) -> None:
         """Remove the endpoints that remain from former leader Services. Run until cancelled."""
         while True:
             await self._pace.turn()
-            self._loop.start_round()
+            self._loop.dequeue()
             delay_s = CHECK_S
             is_leaderless = self._node.leadership().leader is None
             if is_leaderless:
@@ -81,7 +81,7 @@ class LeftoverRoutes:
                 else:
                     self._loop.succeeded()
                     self._loop.resolved()
-            await self._loop.rest(delay_s)
+            await self._loop.wait(delay_s)
 
     async def _empty(self) -> float:
         """Empty the EndpointSlices of former leader Services.

@@ -21,7 +21,7 @@ These take several times as long as a periodic probe.
 """
 
 
-class Pace:
+class RateLimiter:
     def __init__(self, controllers: Callable[[], int]) -> None:
         """Create the rate limiter. `controllers` returns the current number of controllers."""
         self._controllers = controllers

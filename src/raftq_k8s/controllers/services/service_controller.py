@@ -39,9 +39,9 @@ from raftq_k8s.controllers.services.followed_pod import (
     election_holder,
     holder,
 )
-from raftq_k8s.controllers.services.namespace_cache import MAX_SERVICES, RELIST_S, NamespaceView
+from raftq_k8s.controllers.services.namespace_cache import MAX_SERVICES, RELIST_S, NamespaceCache
 from raftq_k8s.controllers.services.port_probe import ask
-from raftq_k8s.controllers.services.rate_limiter import Pace
+from raftq_k8s.controllers.services.rate_limiter import RateLimiter
 from raftq_k8s.controllers.services.reason import Reason, describe
 from raftq_k8s.controllers.services.route import (
     REASON_ANNOTATION,
@@ -60,15 +60,15 @@ from raftq_k8s.controllers.services.status import ServiceStatus
 from raftq_k8s.kube.client import (
     MANAGER_LABEL,
     EndpointSlice,
-    EventSubject,
     KubeClient,
     KubeConflict,
     KubeError,
     KubeForbidden,
     KubeNotFound,
+    ObjectReference,
     Uid,
 )
-from raftq_k8s.kube.events import EventQueue
+from raftq_k8s.kube.events import EventRecorder
 from raftq_k8s.kube.slice_writes import MANAGER, SliceWrite, WriteSlice, send
 from raftq_k8s.node.errors import NoLeader, NotStarted, Overloaded
 from raftq_k8s.node.raftq import Raftq
@@ -105,12 +105,12 @@ class ServiceController:
     def __init__(
         self,
         name: str,
-        view: NamespaceView,
+        view: NamespaceCache,
         client: KubeClient,
-        events: EventQueue,
+        events: EventRecorder,
         node: Raftq,
         release: str,
-        pace: Pace,
+        pace: RateLimiter,
     ) -> None:
         """Create the controller of the leader Service `name`.
 
@@ -151,14 +151,14 @@ class ServiceController:
     def changed(self) -> None:
         """Wake the controller, because an object in the namespace or this agent's role has changed."""
         self._is_changed = True
-        self._loop.wake()
+        self._loop.enqueue()
 
     async def run(self) -> None:
         """Keep the leader Service routed to a healthy pod until cancelled."""
         while True:
             if self._is_changed:
                 await self._pace.turn()
-            self._loop.start_round()
+            self._loop.dequeue()
             try:
                 delay_s = await self._reconcile()
             except (KubeConflict, KubeNotFound, _Outdated):  # the next round decides again
@@ -180,7 +180,7 @@ class ServiceController:
             else:
                 self._loop.succeeded()
                 self._loop.resolved(f"the EndpointSlices of the leader Service {self.name} can be updated again")
-            await self._loop.rest(delay_s)
+            await self._loop.wait(delay_s)
 
     async def _reconcile(self) -> float | None:
         """Reconcile once. Return the seconds until the next reconciliation, or `None` to wait for a change.
@@ -485,7 +485,7 @@ class ServiceController:
             else "has no endpoint because its active pod is gone and no other pod can take over"
         )
         log.info("leader Service %s/%s %s", self.namespace, self.name, message)
-        subject = EventSubject("Service", self.name, definition.uid)
+        subject = ObjectReference("Service", self.name, definition.uid)
         self._events.create(self._client, subject, "LeaderChanged", message, is_warning=leader is None)
 
     def _report(self, problem: str) -> None:
@@ -501,14 +501,14 @@ class ServiceController:
         service = self._view.service(self.name)
         if service is not None and leadership.established:
             log.warning("leader Service %s/%s: %s", self.namespace, self.name, problem)
-            subject = EventSubject("Service", self.name, service.metadata.uid)
+            subject = ObjectReference("Service", self.name, service.metadata.uid)
             self._events.create(self._client, subject, "NoRoute", problem, is_warning=True)
 
     def _advise(self, definition: LeaderService) -> None:
         service = self._view.service(self.name)
         advice = advise(definition, service, self._decider.seen.listed) if service is not None else None
         if advice is not None and advice != self._advice and self._node.leadership().established:
-            subject = EventSubject("Service", self.name, definition.uid)
+            subject = ObjectReference("Service", self.name, definition.uid)
             self._events.create(self._client, subject, "Advice", advice, is_warning=True)
         self._advice = advice
 

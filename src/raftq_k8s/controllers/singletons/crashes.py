@@ -77,7 +77,7 @@ class CrashedPrograms:
 
     async def _poll(self) -> None:
         while True:
-            await self._loop.rest(await self._round())
+            await self._loop.wait(await self._round())
 
     async def _round(self) -> float:
         """Check the pods of singletons that have stopped renewing. Return the seconds until the next check."""

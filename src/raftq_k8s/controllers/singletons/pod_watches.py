@@ -80,13 +80,13 @@ class PodWatches:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._prepare_regularly())
             while True:
-                self._loop.start_round()
+                self._loop.dequeue()
                 silent = self._update_holders()
                 self._update_watches(silent, tasks)
                 for start in silent:
                     if (end := self._proofs.get(start.token)) is not None:
                         await self._record_end(start, end)
-                await self._loop.rest(self._timings.round)
+                await self._loop.wait(self._timings.round)
 
     def _keeping(self) -> list[ElectionStarting]:
         """Return the holders with `--on-outage keep` that have a namespace. The result is empty on a follower."""
@@ -176,7 +176,7 @@ class PodWatches:
         for start in self._holders.get((namespace, event.name), ()):
             with contextlib.suppress(Unproven, ValueError):  # a pod that cannot be decoded proves nothing
                 self._proofs[start.token] = prove_end(start, go_json.decode(event.encoded, PodRecord))
-                self._loop.wake()
+                self._loop.enqueue()
 
 
 def _namespace(start: ElectionStarting) -> str:

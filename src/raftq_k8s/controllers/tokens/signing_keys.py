@@ -45,15 +45,15 @@ class SigningKeys:
 
     def refresh_soon(self) -> None:
         """Fetch the keys again as soon as the last fetch is 10 seconds old."""
-        self._loop.wake()
+        self._loop.enqueue()
 
     async def run(self) -> None:
         """Fetch and save the keys periodically, until cancelled."""
         while True:
-            self._loop.start_round()
+            self._loop.dequeue()
             delay_s = await self._refresh()
             await asyncio.sleep(min(delay_s, _MIN_REFRESH_S))
-            await self._loop.rest(max(0.0, delay_s - _MIN_REFRESH_S))
+            await self._loop.wait(max(0.0, delay_s - _MIN_REFRESH_S))
 
     async def _refresh(self) -> float:
         """Fetch and save the keys once. Return the seconds until the next fetch."""

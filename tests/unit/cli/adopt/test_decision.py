@@ -10,7 +10,7 @@ from raftq_k8s.cli.adopt.decision import (
     Advice,
     CannotAdopt,
     CommandMissing,
-    Surroundings,
+    WorkloadSnapshot,
     decide,
     decide_removal,
     source_of,
@@ -34,7 +34,7 @@ HELM = {"annotations": {"meta.helm.sh/release-name": "jobs"}}
 
 
 def decided(found, container=None, command=(), **beside):
-    return decide(Surroundings(deployment=found, **beside), AGENTS, container, command)
+    return decide(WorkloadSnapshot(deployment=found, **beside), AGENTS, container, command)
 
 
 def refusal(found, container=None, command=(), **beside):
@@ -197,7 +197,7 @@ def test_record_of_a_container_that_is_gone_is_explained(snapshot):
 
 
 def test_removal_leads_back():
-    assert decide_removal(Surroundings(deployment=decided(deployment()).guarded)).original == deployment()
+    assert decide_removal(WorkloadSnapshot(deployment=decided(deployment()).guarded)).original == deployment()
 
 
 @pytest.mark.parametrize(
@@ -215,7 +215,7 @@ def test_removal_leads_back():
 )
 def test_removal_is_refused_with_the_reason(found, snapshot):
     with pytest.raises(CannotAdopt) as raised:
-        decide_removal(Surroundings(deployment=found))
+        decide_removal(WorkloadSnapshot(deployment=found))
     snapshot(str(raised.value))
 
 

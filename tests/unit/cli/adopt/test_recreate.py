@@ -5,10 +5,10 @@ import copy
 
 import pytest
 
-from raftq_k8s.cli.adopt.decision import Surroundings, decide, decide_removal
+from raftq_k8s.cli.adopt.decision import WorkloadSnapshot, decide, decide_removal
 from raftq_k8s.cli.adopt.injection import Agents, guard_of, read_record
 from raftq_k8s.cli.adopt.patches import merge
-from raftq_k8s.cli.adopt.recreate import ChangedMeanwhile, Changeover, PodsRemain, StepFailed
+from raftq_k8s.cli.adopt.recreate import ChangedMeanwhile, PodsRemain, RecreateRollout, StepFailed
 from raftq_k8s.cli.adopt.verify import GuardRemoved, guard_program
 from raftq_k8s.kube.remote.client import RequestRefused
 from raftq_k8s.kube.remote.kubeconfig import KubernetesError
@@ -31,8 +31,8 @@ def world():
 
 
 async def adopt(world):
-    plan = decide(Surroundings(deployment=world.deployment), AGENTS)
-    changeover = Changeover(world, world.deployment, sleep=world.sleep)
+    plan = decide(WorkloadSnapshot(deployment=world.deployment), AGENTS)
+    changeover = RecreateRollout(world, world.deployment, sleep=world.sleep)
     if plan is None:
         await changeover.delete_strangers()
         return None
@@ -41,8 +41,8 @@ async def adopt(world):
 
 async def remove(world):
     if read_record(world.deployment) is not None:
-        plan = decide_removal(Surroundings(deployment=world.deployment))
-        await Changeover(world, world.deployment, sleep=world.sleep).change(plan.original, plan.record)
+        plan = decide_removal(WorkloadSnapshot(deployment=world.deployment))
+        await RecreateRollout(world, world.deployment, sleep=world.sleep).change(plan.original, plan.record)
 
 
 def is_guarded(world):
@@ -72,7 +72,7 @@ async def test_program_is_guarded_and_released_again(world):
 async def test_plain_rollout_runs_the_program_several_times():
     """So the controllers of these tests do what those of Kubernetes do."""
     world = DeploymentWorld(deployment())
-    world.deployment = await world.replace("", decide(Surroundings(deployment=world.deployment), AGENTS).guarded)
+    world.deployment = await world.replace("", decide(WorkloadSnapshot(deployment=world.deployment), AGENTS).guarded)
     world.settle()
     assert world.most_programs > 1
 
@@ -216,8 +216,8 @@ async def test_write_without_an_answer_counts_as_a_change(world):
         if world.deployment["spec"]["replicas"] == 0:
             raise KubernetesError("connection lost")
 
-    plan = decide(Surroundings(deployment=world.deployment), AGENTS)
-    changeover = Changeover(world, world.deployment, sleep=world.sleep)
+    plan = decide(WorkloadSnapshot(deployment=world.deployment), AGENTS)
+    changeover = RecreateRollout(world, world.deployment, sleep=world.sleep)
     world.after_request = lose_all_since_the_stop
     with pytest.raises(KubernetesError):
         await guard_program(changeover, plan, world.elections, world.sleep)
@@ -267,8 +267,8 @@ async def test_two_people_at_once_do_not_start_two_programs(world):
 
 
 async def test_check_finds_a_refusal_before_anything_changes(world):
-    plan = decide(Surroundings(deployment=world.deployment), AGENTS)
-    changeover = Changeover(world, world.deployment)
+    plan = decide(WorkloadSnapshot(deployment=world.deployment), AGENTS)
+    changeover = RecreateRollout(world, world.deployment)
     before = copy.deepcopy((world.deployment, world.replica_sets))
     await changeover.check(plan.guarded)
     assert (world.deployment, world.replica_sets) == before

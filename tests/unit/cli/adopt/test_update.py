@@ -5,7 +5,14 @@ import pytest
 from msgspec.structs import replace
 
 from raftq_k8s.cli.adopt.agents_ca import CA_ANNOTATION, ConfigMapKey
-from raftq_k8s.cli.adopt.decision import CannotAdopt, Surroundings, decide, decide_again, decide_removal, decide_update
+from raftq_k8s.cli.adopt.decision import (
+    CannotAdopt,
+    WorkloadSnapshot,
+    decide,
+    decide_again,
+    decide_removal,
+    decide_update,
+)
 from raftq_k8s.cli.adopt.injection import RECORD, Agents, find_container, guard_of, with_record
 from raftq_k8s.cli.adopt.patches import merge
 from raftq_k8s.cli.adopt.update import plan_update
@@ -26,7 +33,7 @@ RECORD_OF_0_2_0 = (
 
 
 def adopted(agents):
-    return decide(Surroundings(deployment=deployment()), agents).guarded
+    return decide(WorkloadSnapshot(deployment=deployment()), agents).guarded
 
 
 def updated(found, agents, stop_signal=""):
@@ -34,7 +41,7 @@ def updated(found, agents, stop_signal=""):
 
 
 def removed(found):
-    return decide_removal(Surroundings(deployment=found)).original
+    return decide_removal(WorkloadSnapshot(deployment=found)).original
 
 
 def options_of(found):
@@ -86,7 +93,7 @@ def test_undoing_keeps_annotations_that_were_added_later():
 def test_update_and_printed_manifest_keep_what_the_user_has_chosen():
     found = with_option(adopted(BUNDLE), "--on-outage", "keep")
     assert plan_update(found, TLS).patch == {}
-    assert decide_again(Surroundings(deployment=found), TLS).guarded == found
+    assert decide_again(WorkloadSnapshot(deployment=found), TLS).guarded == found
     found = updated(found, TLS, "SIGQUIT")
     assert (options_of(found)["--on-outage"], options_of(found)["--stop-signal"]) == ("keep", "SIGQUIT")
 
@@ -119,10 +126,10 @@ def test_wrapper_in_the_users_image_is_named_as_not_updated():
 
 def test_managed_deployment_gets_the_ca_in_its_steps():
     helm = {"annotations": {"meta.helm.sh/release-name": "jobs"}}
-    _, guard, _ = decide(Surroundings(deployment=deployment(metadata=helm)), TLS).steps
+    _, guard, _ = decide(WorkloadSnapshot(deployment=deployment(metadata=helm)), TLS).steps
     assert merge(deployment(), guard.patch)["spec"] == adopted(TLS)["spec"]
     found = merge(with_record(adopted(PLAIN), None), {"metadata": helm})
-    (step,) = decide_update(Surroundings(deployment=found), TLS)[1].steps
+    (step,) = decide_update(WorkloadSnapshot(deployment=found), TLS)[1].steps
     assert merge(found, step.patch)["spec"] == adopted(TLS)["spec"]
 
 
@@ -132,7 +139,7 @@ def test_managed_deployment_gets_the_ca_in_its_steps():
 )
 def test_update_that_cannot_work_is_refused(changes, agents, named):
     with pytest.raises(CannotAdopt, match=named):
-        decide_update(Surroundings(deployment=merge(adopted(PLAIN), changes)), agents, "SIGQUIT")
+        decide_update(WorkloadSnapshot(deployment=merge(adopted(PLAIN), changes)), agents, "SIGQUIT")
 
 
 @pytest.mark.parametrize("agents", [PLAIN, TLS], ids=["plain", "TLS"])
@@ -167,7 +174,7 @@ def test_ca_file_that_equals_the_default_is_no_obstacle(path):
 
 def test_printed_manifest_does_not_fall_back_to_http():
     with pytest.raises(CannotAdopt, match=SERVICE):
-        decide_again(Surroundings(deployment=adopted(TLS)), PLAIN)
+        decide_again(WorkloadSnapshot(deployment=adopted(TLS)), PLAIN)
 
 
 def sources_of(found):

@@ -5,9 +5,9 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from raftq_k8s.cli.adopt.decision import Surroundings, decide
+from raftq_k8s.cli.adopt.decision import WorkloadSnapshot, decide
 from raftq_k8s.cli.adopt.injection import Agents
-from raftq_k8s.cli.adopt.recreate import Changeover
+from raftq_k8s.cli.adopt.recreate import RecreateRollout
 from raftq_k8s.cli.adopt.update import plan_update
 from raftq_k8s.cli.adopt.verify import GuardRemoved, UpdateUndone, guard_program, update_program
 from raftq_k8s.client import Unreachable
@@ -19,8 +19,8 @@ AGENTS = Agents("http://raftq.raftq:7480", "localhost/raftq:0.2.0")
 
 
 async def failure(world, elections=None):
-    plan = decide(Surroundings(deployment=world.deployment), AGENTS)
-    changeover = Changeover(world, world.deployment, sleep=world.sleep)
+    plan = decide(WorkloadSnapshot(deployment=world.deployment), AGENTS)
+    changeover = RecreateRollout(world, world.deployment, sleep=world.sleep)
     with pytest.raises(GuardRemoved) as removed:
         await guard_program(changeover, plan, elections or world.elections, world.sleep)
     world.settle()
@@ -78,8 +78,8 @@ async def test_refused_pods_are_named():
 
 async def adopted_world(**pod):
     world = DeploymentWorld(deployment(pod=pod))
-    plan = decide(Surroundings(deployment=world.deployment), AGENTS)
-    await guard_program(Changeover(world, world.deployment, sleep=world.sleep), plan, world.elections, world.sleep)
+    plan = decide(WorkloadSnapshot(deployment=world.deployment), AGENTS)
+    await guard_program(RecreateRollout(world, world.deployment, sleep=world.sleep), plan, world.elections, world.sleep)
     world.settle()
     return world
 
@@ -88,7 +88,7 @@ async def switch_to_tls(world, elections=None, read=None):
     read = read or world.deployment
     update = plan_update(read, replace(AGENTS, server="https://raftq.raftq.svc:7480", ca="PEM"))
     return await update_program(
-        Changeover(world, read, sleep=world.sleep), update, elections or world.elections, world.sleep
+        RecreateRollout(world, read, sleep=world.sleep), update, elections or world.elections, world.sleep
     )
 
 

@@ -1,4 +1,4 @@
-"""`complete_file` either writes the whole file or leaves the previous file untouched."""
+"""`atomic_file` either writes the whole file or leaves the previous file untouched."""
 
 import os
 import stat
@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from raftq_k8s.cli.common.atomic_file import complete_file
+from raftq_k8s.cli.common.atomic_file import atomic_file
 
 
 def write(path, content=b"new"):
-    with complete_file(path) as file:
+    with atomic_file(path) as file:
         file.write(content)
 
 
@@ -47,7 +47,7 @@ def test_failure_leaves_the_earlier_file_alone(tmp_path):
 
 
 def test_two_jobs_at_once_do_not_disturb_each_other(tmp_path):
-    with complete_file(tmp_path / "backup") as first:
+    with atomic_file(tmp_path / "backup") as first:
         first.write(b"first")
         write(tmp_path / "backup", b"second")
     assert [(each.name, each.read_bytes()) for each in tmp_path.iterdir()] == [("backup", b"first")]

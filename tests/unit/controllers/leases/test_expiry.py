@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from raftq_k8s.controllers.leases.expiry import HolderHistory
 from raftq_k8s.controllers.leases.proof import LeaseTerms, Refusal
-from raftq_k8s.kube.termination import Doubt, Unproven
+from raftq_k8s.kube.termination import Unproven, UnprovenReason
 from tests.support.kube.recorded_pod import NOON
 
 
@@ -23,27 +23,27 @@ def history(*reasons):
     return found
 
 
-@pytest.mark.parametrize("later", [Doubt.RUNS, Refusal.NO_POD, Refusal.DOUBTFUL_TIMES])
+@pytest.mark.parametrize("later", [UnprovenReason.RUNS, Refusal.NO_POD, Refusal.DOUBTFUL_TIMES])
 @pytest.mark.parametrize(
-    "reason", [Doubt.UNSEEN_END, Refusal.KEPT_IDENTITY, Refusal.DOUBTFUL_TIMES, Refusal.HELD_BRIEFLY]
+    "reason", [UnprovenReason.UNSEEN_END, Refusal.KEPT_IDENTITY, Refusal.DOUBTFUL_TIMES, Refusal.HELD_BRIEFLY]
 )
 def test_first_refusal_about_an_exit_remains_the_reason(reason, later):
-    assert history(Doubt.RUNS, reason, later).refusal.reason is reason
+    assert history(UnprovenReason.RUNS, reason, later).refusal.reason is reason
 
 
 def test_last_refusal_is_the_reason_if_no_exit_was_recorded():
-    assert history(Doubt.RUNS, Refusal.NO_POD).refusal.reason is Refusal.NO_POD
+    assert history(UnprovenReason.RUNS, Refusal.NO_POD).refusal.reason is Refusal.NO_POD
 
 
 def test_exit_is_not_the_reason_if_the_holder_renewed_the_lease_afterwards():
-    found = history(Refusal.KEPT_IDENTITY, Doubt.RUNS)
+    found = history(Refusal.KEPT_IDENTITY, UnprovenReason.RUNS)
     found.note_terms(terms("a", 0, 102))
-    assert found.refusal.reason is Doubt.RUNS
+    assert found.refusal.reason is UnprovenReason.RUNS
 
 
 @pytest.mark.parametrize("seen", [terms("a", 0, 98), terms("a", 0, 100), terms("b", 116)], ids=["late", "same", "next"])
 def test_terms_that_are_not_a_renewal_change_nothing(seen):
-    found = history(Refusal.HELD_BRIEFLY, Doubt.RUNS)
+    found = history(Refusal.HELD_BRIEFLY, UnprovenReason.RUNS)
     found.note_terms(seen)
     assert found.refusal.reason is Refusal.HELD_BRIEFLY
     assert not found.expired_before(terms("b", 110))

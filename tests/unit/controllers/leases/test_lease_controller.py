@@ -79,7 +79,7 @@ async def api():
 @pytest.fixture
 def watches(monkeypatch):
     found = Watches()
-    monkeypatch.setattr(lease_controller, "ObjectWatch", found)
+    monkeypatch.setattr(lease_controller, "NamespaceWatch", found)
     monkeypatch.setattr(proof, "SETTLED_S", 0.05)
     return found
 

@@ -25,7 +25,6 @@ from raftq_k8s.kube.termination import (
     Container,
     ContainerState,
     ContainerStatus,
-    Doubt,
     PodMeta,
     PodRecord,
     PodSpec,
@@ -33,6 +32,7 @@ from raftq_k8s.kube.termination import (
     Running,
     Terminated,
     Unproven,
+    UnprovenReason,
 )
 from tests.support.kube.recorded_pod import NOON
 
@@ -330,7 +330,7 @@ def last_end(pod, container):
     for each in pod.container(container).instances:
         if isinstance(each, Terminated):
             return each
-    raise Unproven(Doubt.RUNS, "it has never ended")
+    raise Unproven(UnprovenReason.RUNS, "it has never ended")
 
 
 def witness_all(self, pod, asked_at_s):

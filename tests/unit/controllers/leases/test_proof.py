@@ -6,7 +6,7 @@ import pytest
 
 from raftq_k8s.controllers.leases.proof import SETTLED_S, HeldLease, Holder, Refusal, prove_end
 from raftq_k8s.kube import go_json
-from raftq_k8s.kube.termination import Doubt, Unproven
+from raftq_k8s.kube.termination import Unproven, UnprovenReason
 from tests.support.kube.recorded_pod import NOON, POD, UID, WAITING, ended, recorded_pod, restarted, running, stopped
 
 FIRST, SECOND = "0c7e1c6e-93a0-4b6e-8a4f-3f1c2d5e6f70", "5b1f0a52-6c1d-4a3e-9f7b-2d4c6e8f0a12"
@@ -54,7 +54,7 @@ def test_end_of_the_pod_proves_the_end_of_any_identity():
 
 def test_named_container_alone_must_have_ended():
     pod = recorded_pod({"manager": stopped(10, 28.7), "proxy": running(10, "c9")})
-    assert refusal(held(), pod) is Doubt.RUNS
+    assert refusal(held(), pod) is UnprovenReason.RUNS
     assert prove_end(held(), pod, "manager", {C1}).container == "manager"
 
 
@@ -62,12 +62,12 @@ def test_named_container_alone_must_have_ended():
 
 
 def test_living_holder():
-    assert refusal(held(), recorded_pod({"manager": running(10)})) is Doubt.RUNS
+    assert refusal(held(), recorded_pod({"manager": running(10)})) is UnprovenReason.RUNS
 
 
 def test_restarted_program_leads_again():
     pod = recorded_pod({"manager": restarted(ended(10, 12), running(13, "c2"))})
-    assert refusal(held(f"{POD}_{SECOND}"), pod, witnessed={C2}) is Doubt.RUNS
+    assert refusal(held(f"{POD}_{SECOND}"), pod, witnessed={C2}) is UnprovenReason.RUNS
 
 
 def test_restarted_program_leads_again_before_the_kubelet_has_reported_its_start():
@@ -90,7 +90,7 @@ def test_restarted_program_keeps_its_identity_while_the_clock_was_set_back():
 
 def test_clock_was_set_back_before_the_restart():
     pod = recorded_pod({"manager": restarted(ended(10, 28.7), running(14, "c2"))})
-    assert refusal(held(f"{POD}_{SECOND}"), pod, witnessed={C1, C2}) is Doubt.RUNS
+    assert refusal(held(f"{POD}_{SECOND}"), pod, witnessed={C1, C2}) is UnprovenReason.RUNS
 
 
 def test_clock_was_set_back_after_the_restart():
@@ -100,7 +100,7 @@ def test_clock_was_set_back_after_the_restart():
 def test_clock_was_set_back_after_the_restart_while_the_node_was_cut_off():
     """After it the API still shows the first container, while the program has the Lease already."""
     pod = recorded_pod({"manager": restarted(ended(10, 28.7), running(29, "c2"))})
-    assert refusal(held(f"{POD}_{SECOND}"), pod, witnessed={C1, C2}) is Doubt.RUNS
+    assert refusal(held(f"{POD}_{SECOND}"), pod, witnessed={C1, C2}) is UnprovenReason.RUNS
 
 
 def test_container_counts_as_seen_with_its_holder_only_after_a_while():
@@ -114,18 +114,18 @@ def test_container_counts_as_seen_with_its_holder_only_after_a_while():
 
 def test_sidecar_crashed():
     sidecar = stopped(10, 28.7, container="c9")
-    assert refusal(held(), recorded_pod({"manager": running(10), "proxy": sidecar})) is Doubt.RUNS
-    assert refusal(held(), recorded_pod({"manager": running(10)}, sidecars={"proxy": sidecar})) is Doubt.RUNS
+    assert refusal(held(), recorded_pod({"manager": running(10), "proxy": sidecar})) is UnprovenReason.RUNS
+    assert refusal(held(), recorded_pod({"manager": running(10)}, sidecars={"proxy": sidecar})) is UnprovenReason.RUNS
 
 
 def test_sidecar_may_hold_the_lease():
     pod = recorded_pod({"manager": stopped(10, 28.7)}, sidecars={"proxy": running(10, "c9")})
-    assert refusal(held(), pod) is Doubt.RUNS
+    assert refusal(held(), pod) is UnprovenReason.RUNS
 
 
 def test_ephemeral_container_may_hold_the_lease():
     manager = {"manager": stopped(10, 28.7)}
-    assert refusal(held(), recorded_pod(manager, ephemeral={"debugger": running(11, "c9")})) is Doubt.RUNS
+    assert refusal(held(), recorded_pod(manager, ephemeral={"debugger": running(11, "c9")})) is UnprovenReason.RUNS
     debugged = recorded_pod(manager, ephemeral={"debugger": stopped(11, 12, container="c9", exitCode=0)})
     assert prove_end(held(), debugged, None, {C1}).container == "manager"
 
@@ -137,7 +137,7 @@ def test_pod_is_gone():
 def test_pod_was_deleted_by_force():
     """The last state of its object."""
     pod = recorded_pod({"manager": running(10)}, metadata={"deletionTimestamp": "2026-03-01T12:00:28Z"})
-    assert refusal(held(), pod) is Doubt.RUNS
+    assert refusal(held(), pod) is UnprovenReason.RUNS
 
 
 def test_control_plane_calls_the_pod_of_a_lost_node_failed():
@@ -147,13 +147,13 @@ def test_control_plane_calls_the_pod_of_a_lost_node_failed():
 
 def test_kubelet_has_lost_the_container():
     lost = {"reason": "ContainerStatusUnknown", "containerID": "", "startedAt": None, "finishedAt": None}
-    assert refusal(held(), recorded_pod({"manager": stopped(10, 28.7, **lost)}, over=True)) is Doubt.UNSEEN_END
-    assert refusal(held(), recorded_pod({"manager": stopped(10, 28.7, **lost)})) is Doubt.UNSEEN_END
+    assert refusal(held(), recorded_pod({"manager": stopped(10, 28.7, **lost)}, over=True)) is UnprovenReason.UNSEEN_END
+    assert refusal(held(), recorded_pod({"manager": stopped(10, 28.7, **lost)})) is UnprovenReason.UNSEEN_END
 
 
 def test_runtime_has_lost_the_container():
     lost = {"reason": "Unknown", "exitCode": 255}
-    assert refusal(held(), recorded_pod({"manager": stopped(10, 28.7, **lost)})) is Doubt.UNSEEN_END
+    assert refusal(held(), recorded_pod({"manager": stopped(10, 28.7, **lost)})) is UnprovenReason.UNSEEN_END
 
 
 def test_holder_renews_after_the_end():
@@ -205,7 +205,7 @@ def test_exit_code_255_is_refused_and_klog_fatal_is_given_as_a_cause(over):
     assert prove_end(held(), exited_with(2), None, {C1}).container == "manager"
     with pytest.raises(Unproven, match=r"255.*klog\.Fatal") as raised:
         prove_end(held(), exited_with(255), None, {C1})
-    assert raised.value.reason is Doubt.UNSEEN_END
+    assert raised.value.reason is UnprovenReason.UNSEEN_END
 
 
 @pytest.mark.parametrize("spec", [{"hostNetwork": True}, {"hostname": "orders"}, {"hostnameOverride": "orders"}])
@@ -215,7 +215,7 @@ def test_several_pods_may_have_the_host_name(spec):
 
 @pytest.mark.parametrize("spec", [{"hostPID": True}, {"shareProcessNamespace": True}, {"runtimeClassName": "kata"}])
 def test_processes_may_outlive_the_container(spec):
-    assert refusal(held(), dead(**spec)) is Doubt.OUTLIVES_CONTAINER
+    assert refusal(held(), dead(**spec)) is UnprovenReason.OUTLIVES_CONTAINER
 
 
 def test_kubernetes_chooses_the_holder():

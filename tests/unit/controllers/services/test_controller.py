@@ -8,7 +8,7 @@ from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.controllers.services import controller, orphaned_slices, port_probe
 from raftq_k8s.controllers.services.controller import LeaderServices
 from raftq_k8s.controllers.services.probe_state import CLOSED_PORT, Attempt
-from raftq_k8s.controllers.services.rate_limiter import Pace
+from raftq_k8s.controllers.services.rate_limiter import RateLimiter
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.fake_leadership import FakeNode
@@ -44,7 +44,7 @@ async def services(api, monkeypatch):
         return Attempt.REFUSED if port == CLOSED_PORT else Attempt.ANSWERED
 
     monkeypatch.setattr(port_probe, "attempt", attempt)
-    monkeypatch.setattr(controller, "ObjectWatch", SilentWatch)
+    monkeypatch.setattr(controller, "NamespaceWatch", SilentWatch)
     monkeypatch.setattr("raftq_k8s.controllers.services.namespace_cache.RELIST_S", 0.02)
     SilentWatch.started = 0
     client = KubeClient(KubeClientConfig(api.url, "infra"))
@@ -72,8 +72,8 @@ async def test_many_leader_services_ask_their_pods_less_often(api, services, mon
         rests.add(seconds)
         await asyncio.sleep(0.01)
 
-    monkeypatch.setattr(ControlLoop, "rest", rest)
-    monkeypatch.setattr(Pace, "least_rest_s", lambda self: 100.0 * self._controllers())
+    monkeypatch.setattr(ControlLoop, "wait", rest)
+    monkeypatch.setattr(RateLimiter, "least_rest_s", lambda self: 100.0 * self._controllers())
     await services._node.lead(5)
     await api.until(lambda: 100.0 * len(services.controllers) in rests)
 

@@ -4,7 +4,7 @@ import contextlib
 import msgspec
 import pytest
 
-from raftq_k8s.controllers.services.namespace_cache import NamespaceView, describe
+from raftq_k8s.controllers.services.namespace_cache import NamespaceCache, describe
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig, KubeUnauthorized
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.workload import pod, service, slice_of
@@ -17,7 +17,7 @@ class Namespace:
     def __init__(self, api, client):
         self.api = api
         self.changed = []
-        self.view = NamespaceView(client, "test", self.changed.append)
+        self.view = NamespaceCache(client, "test", self.changed.append)
 
     def create(self, *objects):
         """Without an event of the watch."""

@@ -8,20 +8,20 @@ import pytest
 
 from raftq_k8s.controllers.services import decision, port_probe, probe_state, reason, service_controller
 from raftq_k8s.controllers.services.definition import InvalidService
-from raftq_k8s.controllers.services.namespace_cache import NamespaceView
+from raftq_k8s.controllers.services.namespace_cache import NamespaceCache
 from raftq_k8s.controllers.services.probe_state import Attempt
-from raftq_k8s.controllers.services.rate_limiter import Pace
+from raftq_k8s.controllers.services.rate_limiter import RateLimiter
 from raftq_k8s.controllers.services.reason import Reason
 from raftq_k8s.controllers.services.service_controller import ServiceController
 from raftq_k8s.kube.client import EndpointPort, EndpointSlice, KubeClient, KubeClientConfig
-from raftq_k8s.kube.events import EventQueue
+from raftq_k8s.kube.events import EventRecorder
 from raftq_k8s.node.errors import NoLeader
 from tests.support.kube.closed_port import closed_port
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.fake_leadership import FakeNode
 from tests.support.kube.workload import pod, service, slice_of
 
-PACE = Pace(lambda: 1)
+PACE = RateLimiter(lambda: 1)
 
 
 class Shop:
@@ -30,8 +30,8 @@ class Shop:
     def __init__(self, api, client):
         self.api = api
         self.node = FakeNode()
-        self.view = NamespaceView(client, "test", lambda name: self.controller.changed())
-        self.events = EventQueue("a change of a leader Service")
+        self.view = NamespaceCache(client, "test", lambda name: self.controller.changed())
+        self.events = EventRecorder("a change of a leader Service")
         self.controller = ServiceController(
             "orders-leader", self.view, client, self.events, self.node, "infra/raftq", PACE
         )

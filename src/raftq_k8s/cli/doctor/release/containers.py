@@ -12,7 +12,7 @@ import msgspec
 
 from raftq_k8s import log_markers
 from raftq_k8s.cli.common.findings import Severity
-from raftq_k8s.cli.doctor.release.issue import WAITS, Trouble, quote
+from raftq_k8s.cli.doctor.release.issue import WAITS, Issue, quote
 from raftq_k8s.cli.doctor.release.objects import AGENT, ContainerStatus, Event, Terminated, Waiting
 
 _EXIT_UNUSABLE = 2
@@ -37,7 +37,7 @@ _OBSTACLES = {
 """Advice for a container that cannot start, keyed by the reason of the pod's Event."""
 
 
-def check_container(container: ContainerStatus, events: Sequence[Event], log: str) -> Trouble:
+def check_container(container: ContainerStatus, events: Sequence[Event], log: str) -> Issue:
     """Return why a container is not ready. The caller has already ruled out problems with pulling its image.
 
     `events` are the pod's Events, newest first. `log` contains the container's last log lines, or is empty if they
@@ -54,19 +54,19 @@ def check_container(container: ContainerStatus, events: Sequence[Event], log: st
     return _describe_waiting(name, state.waiting or Waiting(), events)
 
 
-def _describe_waiting(name: str, waiting: Waiting, events: Sequence[Event]) -> Trouble:
+def _describe_waiting(name: str, waiting: Waiting, events: Sequence[Event]) -> Issue:
     """Diagnose a container that has never started."""
     if waiting.reason == "CreateContainerConfigError":
-        return Trouble("container", f"the {name} container cannot start: {_without_names(waiting.message)}", _MISSING)
+        return Issue("container", f"the {name} container cannot start: {_without_names(waiting.message)}", _MISSING)
     if waiting.reason not in _STARTING:
         found = f"the {name} container cannot start: {_without_names(waiting.message) or waiting.reason}"
-        return Trouble("container", found, "check the container's image and command, and the node's container runtime")
+        return Issue("container", found, "check the container's image and command, and the node's container runtime")
     lasting = (event for event in events if "failed to sync" not in event.message)  # transient while a pod starts
     if obstacle := next((event for event in lasting if event.reason in _OBSTACLES), None):
         found = f"the {name} container cannot start: {_without_names(obstacle.message)}"
-        return Trouble("container", found, _OBSTACLES[obstacle.reason])
+        return Issue("container", found, _OBSTACLES[obstacle.reason])
     doing = "is waiting for its image to be pulled" if events and events[0].reason == "Pulling" else "is being created"
-    return Trouble(
+    return Issue(
         WAITS, f"the {name} container {doing}", "wait a moment, and run raftq doctor again", severity=Severity.WARNING
     )
 
@@ -76,39 +76,39 @@ def _without_names(message: str) -> str:
     return quote(re.sub(r'^MountVolume\.SetUp failed for volume "[^"]*" : | \(pod: .*\)$', "", message))
 
 
-def _describe_crash(name: str, crash: Terminated, said: "LogMessage | None") -> Trouble:
+def _describe_crash(name: str, crash: Terminated, said: "LogMessage | None") -> Issue:
     if crash.reason == "OOMKilled":
         found = f"the {name} container was killed because it ran out of memory (OOMKilled)"
         if name == AGENT:
-            return Trouble(
+            return Issue(
                 "container", found, "raise the Helm value resources.limits.memory", ("resources.limits.memory=1Gi",)
             )
-        return Trouble("container", found, "raise resources.limits.memory for this container")
+        return Issue("container", found, "raise resources.limits.memory for this container")
     last = quote(said.text if said else crash.message)
     found = f"the {name} container exited with code {crash.exit_code}{f': {last}' if last else ''}"
     if known := _explain(found, last):
         return known
     if name == AGENT and crash.exit_code == _EXIT_UNUSABLE:
-        return Trouble(
+        return Issue(
             "container",
             found,
             "if the error is about a setting or a port, correct your Helm values, including extraEnv and extraArgs. "
             "If it is about the volume, see docs/storage.md",
         )
-    return Trouble("container", found, f"read the full log: kubectl logs POD --previous --container {name}")
+    return Issue("container", found, f"read the full log: kubectl logs POD --previous --container {name}")
 
 
-def _describe_running(name: str, events: Sequence[Event], said: "LogMessage | None") -> Trouble:
+def _describe_running(name: str, events: Sequence[Event], said: "LogMessage | None") -> Issue:
     """Diagnose a container that is running but not ready."""
     if events and events[0].reason == "NodeNotReady":
-        return Trouble(
+        return Issue(
             "node",
             "the pod's node is not ready",
             "check the node (kubectl get nodes); the pod recovers when the node does",
         )
     if said is None or name != AGENT:
         advice = f"read the container's log: kubectl logs POD --container {name}"
-        return Trouble(
+        return Issue(
             WAITS,
             f"the {name} container is running but not ready",
             advice,
@@ -116,13 +116,13 @@ def _describe_running(name: str, events: Sequence[Event], said: "LogMessage | No
         )
     if said.text == log_markers.NO_PEERS:
         advice = "wait a minute; if the problem persists, check the cluster's DNS and the Helm value clusterDomain"
-        return Trouble(WAITS, f"the {name} is running but has not found any peers through DNS", advice)
+        return Issue(WAITS, f"the {name} is running but has not found any peers through DNS", advice)
     found = f"the {name} is running but not ready: {quote(said.text)}"
     if known := _explain(found, said.text):
         return known
     if not said.is_problem:
-        return Trouble(WAITS, found, "wait a moment, and run raftq doctor again", severity=Severity.WARNING)
-    return Trouble(WAITS, found, "see docs/troubleshooting.md#no-leader-appears")
+        return Issue(WAITS, found, "wait a moment, and run raftq doctor again", severity=Severity.WARNING)
+    return Issue(WAITS, found, "see docs/troubleshooting.md#no-leader-appears")
 
 
 _CAUSES = (
@@ -143,10 +143,10 @@ fix it.
 """
 
 
-def _explain(found: str, said: str) -> Trouble | None:
+def _explain(found: str, said: str) -> Issue | None:
     for pattern, check, advice, values in _CAUSES:
         if re.search(pattern, said):
-            return Trouble(check, found, advice, values)
+            return Issue(check, found, advice, values)
     return None
 
 

@@ -13,15 +13,7 @@ from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.doctor.release.containers import check_container
 from raftq_k8s.cli.doctor.release.helm_record import CHART, HelmRecord, check_record
 from raftq_k8s.cli.doctor.release.images import check_image
-from raftq_k8s.cli.doctor.release.issue import (
-    CHART_HINT,
-    NO_KUBECONFIG,
-    WAITS,
-    Place,
-    PodFinding,
-    Trouble,
-    with_commands,
-)
+from raftq_k8s.cli.doctor.release.issue import CHART_HINT, NO_KUBECONFIG, WAITS, Issue, Place, PodFinding, with_commands
 from raftq_k8s.cli.doctor.release.objects import Pod, ReleaseObjects, Seen
 from raftq_k8s.cli.doctor.release.placement import check_claim, check_creation, check_scheduling
 
@@ -102,7 +94,7 @@ def _describe_absence(seen: Seen, place: Place, release: str | None) -> Finding:
 
 
 def _check_release(release: ReleaseObjects, place: Place) -> Iterator[PodFinding]:
-    affected: dict[Trouble, list[str]] = {}
+    affected: dict[Issue, list[str]] = {}
     for name, trouble in _find_troubles(release):
         affected.setdefault(trouble, []).append(name)
     least = min(map(_rank, affected), default=())
@@ -122,7 +114,7 @@ def _check_release(release: ReleaseObjects, place: Place) -> Iterator[PodFinding
             yield PodFinding(finding, tuple(names), trouble.unready_container)
 
 
-def _rank(trouble: Trouble) -> tuple[bool, ...]:
+def _rank(trouble: Issue) -> tuple[bool, ...]:
     """Return a sort key that puts the most important problems first.
 
     Root causes come before problems that may only be symptoms. Within each group, errors come before warnings.
@@ -130,7 +122,7 @@ def _rank(trouble: Trouble) -> tuple[bool, ...]:
     return trouble.check == WAITS, trouble.severity is Severity.WARNING
 
 
-def _find_troubles(release: ReleaseObjects) -> Iterator[tuple[str, Trouble]]:
+def _find_troubles(release: ReleaseObjects) -> Iterator[tuple[str, Issue]]:
     """Yield each problem of a Helm release, together with the name of the affected object."""
     for claim in release.claims:
         if trouble := check_claim(claim, release.events.of(claim.metadata), release.storage_classes):
@@ -147,17 +139,17 @@ def _find_troubles(release: ReleaseObjects) -> Iterator[tuple[str, Trouble]]:
                 "scale the StatefulSet back to its previous size, for example: "
                 f"kubectl scale statefulset {name} --replicas=3"
             )
-            yield name, Trouble("pods", "the StatefulSet has no pods, because it is scaled to 0", advice)
+            yield name, Issue("pods", "the StatefulSet has no pods, because it is scaled to 0", advice)
 
 
-def _check_pod(release: ReleaseObjects, pod: Pod) -> Iterator[Trouble]:
+def _check_pod(release: ReleaseObjects, pod: Pod) -> Iterator[Issue]:
     if pod.metadata.deletion_timestamp is not None:
         advice = "wait for the pod to terminate; if its node is lost, see docs/failures.md#pod-and-node-failures"
-        yield Trouble(WAITS, "the pod is terminating", advice, severity=Severity.WARNING)
+        yield Issue(WAITS, "the pod is terminating", advice, severity=Severity.WARNING)
     elif unscheduled := check_scheduling(pod):
         yield unscheduled
     elif not pod.status.container_statuses:
-        yield Trouble(
+        yield Issue(
             WAITS,
             "the kubelet has not started the pod yet",
             "wait a moment, or check the pod's node: kubectl get nodes",

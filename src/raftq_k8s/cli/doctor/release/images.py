@@ -8,7 +8,7 @@ import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from raftq_k8s.cli.doctor.release.issue import Trouble, quote
+from raftq_k8s.cli.doctor.release.issue import Issue, quote
 from raftq_k8s.cli.doctor.release.objects import AGENT, ContainerStatus, Event
 
 _PULL_FAILED = {"ErrImagePull", "ImagePullBackOff", "RegistryUnavailable", "SignatureValidationFailed"}
@@ -66,7 +66,7 @@ _LOCAL = _Cure(
 """Advice for an image that must be loaded into the nodes: it is named `localhost/…`, or its pull policy is Never."""
 
 
-def check_image(container: ContainerStatus, events: Sequence[Event]) -> Trouble | None:
+def check_image(container: ContainerStatus, events: Sequence[Event]) -> Issue | None:
     """Return why a container's image is unavailable, or `None` if the image is not the problem.
 
     `events` are the pod's Events, newest first.
@@ -87,8 +87,8 @@ def check_image(container: ContainerStatus, events: Sequence[Event]) -> Trouble 
     else:
         return None
     if container.name == AGENT:
-        return Trouble("image", found, *cure)
-    return Trouble(
+        return Issue("image", found, *cure)
+    return Issue(
         "image", found, f"in your Helm values, correct the image of the container {container.name}, or imagePullSecrets"
     )
 

@@ -24,7 +24,7 @@ CHART_HINT = "Replace CHART with the location of the chart that you installed, s
 _MAX_QUOTE = 400
 
 
-class Trouble(NamedTuple):
+class Issue(NamedTuple):
     check: str
     found: str
     """Description of the problem. It omits the name of the affected pod or PVC, so that identical problems can be

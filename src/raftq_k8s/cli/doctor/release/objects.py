@@ -107,7 +107,7 @@ class Claim(msgspec.Struct, frozen=True):
     status: ClaimStatus = ClaimStatus()
 
 
-class EventSubject(msgspec.Struct, frozen=True):
+class ObjectReference(msgspec.Struct, frozen=True):
     uid: str = ""
 
 
@@ -117,7 +117,7 @@ class EventSeries(msgspec.Struct, frozen=True, rename="camel"):
 
 class Event(msgspec.Struct, frozen=True, rename="camel"):
     metadata: ObjectMeta
-    involved_object: EventSubject = EventSubject()
+    involved_object: ObjectReference = ObjectReference()
     type: str = ""
     """The type of the Event: Normal or Warning."""
     reason: str = ""

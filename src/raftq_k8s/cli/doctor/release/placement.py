@@ -15,7 +15,7 @@ Kubernetes reports each of these causes in a different place:
 import re
 from collections.abc import Sequence
 
-from raftq_k8s.cli.doctor.release.issue import WAITS, Trouble, quote
+from raftq_k8s.cli.doctor.release.issue import WAITS, Issue, quote
 from raftq_k8s.cli.doctor.release.objects import Claim, Event, Pod, StorageClass
 
 _REJECTED = re.compile(
@@ -23,11 +23,11 @@ _REJECTED = re.compile(
 )
 
 
-def check_creation(events: Sequence[Event]) -> Trouble:
+def check_creation(events: Sequence[Event]) -> Issue:
     """Return why a StatefulSet has not created its pods. `events` are the StatefulSet's Events, newest first."""
     message = next((each.message for each in events if each.reason == "FailedCreate"), None)
     if message is None:
-        return Trouble(
+        return Issue(
             "pods",
             "the pod has not been created yet, and no Event explains why",
             "wait a moment, or inspect the StatefulSet: kubectl describe statefulset",
@@ -41,21 +41,19 @@ def check_creation(events: Sequence[Event]) -> Trouble:
         )
         if "requests.storage" in requested:
             advice = f"raise the ResourceQuota {name}, or lower the Helm value persistence.size"
-            return Trouble("volume", found, advice, ("persistence.size=SIZE",))
-        return Trouble("pods", found, f"raise the ResourceQuota {name}, or delete unused workloads in the namespace")
+            return Issue("volume", found, advice, ("persistence.size=SIZE",))
+        return Issue("pods", found, f"raise the ResourceQuota {name}, or delete unused workloads in the namespace")
     if quota := re.search(r"failed quota: (\S+): must specify (.+)", answer):
         found = (
             f"the ResourceQuota {quota[1]} requires a resource request or limit that the pod does not set: {quota[2]}"
         )
         if "limits.cpu" in quota[2]:
             advice = "set a generous resources.limits.cpu, because a leader whose CPU is throttled can lose leadership"
-            return Trouble("pods", found, advice, ("resources.limits.cpu=1",))
-        return Trouble(
-            "pods", found, "add the missing request or limit to the container's resources in your Helm values"
-        )
+            return Issue("pods", found, advice, ("resources.limits.cpu=1",))
+        return Issue("pods", found, "add the missing request or limit to the container's resources in your Helm values")
     if violated := re.search(r'violates PodSecurity "([^"]+)": (.+)', answer):
         found = f"the pod violates the namespace's Pod Security Standard {violated[1]}: {violated[2]}"
-        return Trouble(
+        return Issue(
             "pods",
             found,
             "the chart's defaults meet this standard, so correct the security settings that your Helm values "
@@ -64,24 +62,24 @@ def check_creation(events: Sequence[Event]) -> Trouble:
     if account := re.search(r'service ?account "?(?:\S+/)?([^\s":]+).* not found', answer):
         found = f"the ServiceAccount {account[1]} does not exist"
         advice = f"create the ServiceAccount (kubectl create serviceaccount {account[1]}), or let the chart create it"
-        return Trouble("pods", found, advice, ("serviceAccount.create=true",))
+        return Issue("pods", found, advice, ("serviceAccount.create=true",))
     if webhook := re.search(r'failed calling webhook "([^"]+)"', answer):
         found = f"the call to the admission webhook {webhook[1]} failed: {answer}"
-        return Trouble("pods", found, "check that the webhook's pods are running, or contact its administrator")
+        return Issue("pods", found, "check that the webhook's pods are running, or contact its administrator")
     if "denied the request" in answer or "denied request" in answer:
-        return Trouble(
+        return Issue(
             "pods",
             f"an admission policy rejected the pod: {answer}",
             "change your Helm values so that the pod complies with the policy",
         )
-    return Trouble(
+    return Issue(
         "pods",
         f"Kubernetes refused to create the pod: {answer}",
         "fix that error; the StatefulSet controller retries automatically",
     )
 
 
-def check_claim(claim: Claim, events: Sequence[Event], classes: Sequence[StorageClass] | None) -> Trouble | None:
+def check_claim(claim: Claim, events: Sequence[Event], classes: Sequence[StorageClass] | None) -> Issue | None:
     """Return why a PVC has no volume. Return `None` if the PVC is bound, or if no problem is known.
 
     `events` are the PVC's Events, newest first. `classes` is `None` if the StorageClasses could not be read.
@@ -93,22 +91,20 @@ def check_claim(claim: Claim, events: Sequence[Event], classes: Sequence[Storage
         "correct storageClassName under extraVolumeClaimTemplates in your values file (FILE below). Then recreate "
         "the StatefulSet and the unbound PVCs with the commands below, which do not stop any running pod"
     )
-    return Trouble(trouble.check, trouble.found, advice, replaces_claim=True)
+    return Issue(trouble.check, trouble.found, advice, replaces_claim=True)
 
 
-def _check_binding(claim: Claim, events: Sequence[Event], classes: Sequence[StorageClass] | None) -> Trouble | None:
+def _check_binding(claim: Claim, events: Sequence[Event], classes: Sequence[StorageClass] | None) -> Issue | None:
     if claim.status.phase == "Bound":
         return None
     if claim.status.phase == "Lost":
-        return Trouble(
-            "volume", "the PVC's PersistentVolume no longer exists", "see docs/recovery.md#one-volume-is-lost"
-        )
+        return Issue("volume", "the PVC's PersistentVolume no longer exists", "see docs/recovery.md#one-volume-is-lost")
     wanted = claim.spec.storage_class_name
     event = next(iter(events), None)
     message = "" if event is None else event.message
     if wanted == "":
         advice = "create a PersistentVolume without storageClassName for each PVC, or specify a StorageClass"
-        return Trouble(
+        return Issue(
             "volume",
             "the PVC requests no StorageClass, and no matching PersistentVolume is available",
             advice,
@@ -117,22 +113,20 @@ def _check_binding(claim: Claim, events: Sequence[Event], classes: Sequence[Stor
     if wanted is None:
         if classes is not None and any(each.is_default for each in classes):
             return None  # Kubernetes assigns the default StorageClass to the PVC within seconds
-        return Trouble(
-            "volume", "the Kubernetes cluster has no default StorageClass", _advise(classes), _choose(classes)
-        )
+        return Issue("volume", "the Kubernetes cluster has no default StorageClass", _advise(classes), _choose(classes))
     is_unknown = classes is not None and all(each.metadata.name != wanted for each in classes)
     if is_unknown or re.search(r"storageclass\S* \S+ not found", message):
-        return Trouble("volume", f"there is no StorageClass {wanted}", _advise(classes), _choose(classes))
+        return Issue("volume", f"there is no StorageClass {wanted}", _advise(classes), _choose(classes))
     if event is None or event.reason == "WaitForFirstConsumer":
         return None  # the scheduler must choose a node first, and reports the reason if it cannot
     if provisioner := re.search(r"external provisioner ['\"]([^'\"]+)", message):
         found = f"the storage driver {provisioner[1]} has not created the volume yet"
-        return Trouble(
+        return Issue(
             "volume", found, "wait a moment; if the problem persists, check that the storage driver's pods are running"
         )
     if event.type == "Warning":
         found = f"the StorageClass {wanted} cannot provision a volume: {quote(message)}"
-        return Trouble(
+        return Issue(
             "volume", found, "fix that error in your storage system, or choose another StorageClass", _choose(classes)
         )
     return None
@@ -184,18 +178,18 @@ The first match wins. Taints come last, because most clusters have tainted contr
 """
 
 
-def check_scheduling(pod: Pod) -> Trouble | None:
+def check_scheduling(pod: Pod) -> Issue | None:
     scheduled = pod.condition("PodScheduled")
     if scheduled is None or scheduled.status == "True":
         return None
     if scheduled.reason == "SchedulingGated":
-        return Trouble(
+        return Issue(
             "node",
             "a scheduling gate prevents the pod from being scheduled",
             "find out which controller added the gate: kubectl get pod POD --output yaml",
         )
     if re.search(r"persistentvolumeclaim|binding volumes", scheduled.message, re.IGNORECASE):
-        return Trouble(
+        return Issue(
             WAITS, "the pod is waiting for its volume", "check that its PVC is bound and free: kubectl describe pvc"
         )
     reasons = _reasons(scheduled.message)
@@ -203,7 +197,7 @@ def check_scheduling(pod: Pod) -> Trouble | None:
         (cure for pattern, cure in _CURES if re.search(pattern, reasons)),
         "inspect the pod's Events: kubectl describe pod POD",
     )
-    return Trouble("node", f"the pod cannot be scheduled on any node: {reasons}", advice)
+    return Issue("node", f"the pod cannot be scheduled on any node: {reasons}", advice)
 
 
 def _reasons(message: str) -> str:
