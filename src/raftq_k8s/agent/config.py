@@ -17,7 +17,8 @@ from msgspec import Meta
 from raftq_k8s.api.http import MAX_BODY_LIMIT_BYTES
 from raftq_k8s.controllers.direct_route import OwnRoute, own_route
 from raftq_k8s.controllers.leases.definition import ReleasedLease, parse_leases
-from raftq_k8s.kube.client import SERVICE_ACCOUNT, EndpointPort, PodReference
+from raftq_k8s.kube.client import SERVICE_ACCOUNT
+from raftq_k8s.kube.objects import EndpointPort, PodReference
 from raftq_k8s.raft.bootstrap import BootstrapRule
 from raftq_k8s.raft.types import MemberId, Milliseconds
 from raftq_k8s.transport.dialer import HostPort

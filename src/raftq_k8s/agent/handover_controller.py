@@ -17,7 +17,7 @@ from typing import Final
 from raftq_k8s.api.peer_health import PeerHealth, ask_peer
 from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.controllers.pod_readiness import PodReadiness
-from raftq_k8s.kube.client import KubeError
+from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
 from raftq_k8s.node.handover import (
     HandOver,

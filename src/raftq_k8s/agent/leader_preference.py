@@ -20,7 +20,10 @@ import msgspec
 
 from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.controllers.pod_readiness import PodReadiness
-from raftq_k8s.kube.client import EndpointSlice, KubeClient, KubeError
+from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.errors import KubeError
+from raftq_k8s.kube.objects import EndpointSlice
+from raftq_k8s.kube.resources import ENDPOINT_SLICES, of_services
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role
@@ -165,7 +168,7 @@ class PreferenceController:
             return
         self._zones_read_at = now
         try:
-            self._zones = zones_of_pods(await self._kube.list_endpoint_slices(self._service))
+            self._zones = zones_of_pods(await self._kube.list(ENDPOINT_SLICES, labels=of_services(self._service)))
         except KubeError as error:
             self._loop.report(
                 "cannot read the pods' availability zones, so the leader_zone setting may not take effect", error

@@ -26,19 +26,12 @@ from raftq_k8s.controllers.pod_readiness import PodReadiness, WatchedPod
 from raftq_k8s.controllers.services.controller import LeaderServices
 from raftq_k8s.controllers.tokens.pod_tokens import PodTokens
 from raftq_k8s.kube import go_json
-from raftq_k8s.kube.client import (
-    EndpointSlice,
-    KubeClient,
-    KubeClientConfig,
-    KubeError,
-    KubeUnreachable,
-    NotInCluster,
-    ObjectReference,
-    Pod,
-    Uid,
-)
+from raftq_k8s.kube.client import KubeClient, KubeClientConfig, NotInCluster
+from raftq_k8s.kube.errors import KubeError, KubeUnreachable
 from raftq_k8s.kube.events import EventRecorder
 from raftq_k8s.kube.namespace_watch import NamespaceWatch, WatchedKind
+from raftq_k8s.kube.objects import EndpointSlice, ObjectReference, Pod, Uid
+from raftq_k8s.kube.resources import ENDPOINT_SLICES, PODS, of_services
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import MemberStatus
 from raftq_k8s.node.transfer_target import Candidate, best_successor, successor_candidates
@@ -151,9 +144,7 @@ class PodControllers:
 
     async def list_ready_leaders(self) -> tuple[str, ...]:
         """Return the names of the Ready pods with the leader label. Raise `KubeError` if they cannot be listed."""
-        labelled = await self.client.list_pods_with_status(
-            f"{self._pod_set.selector},{self._pod_set.label_key}={LEADER}"
-        )
+        labelled = await self.client.list(PODS, labels=f"{self._pod_set.selector},{self._pod_set.label_key}={LEADER}")
         return tuple(pod.metadata.name for pod in labelled if pod.is_ready)
 
     async def choose_successor(self) -> MemberId | None:
@@ -208,7 +199,7 @@ class PodControllers:
 
     async def _list_leader_endpoints(self) -> tuple[EndpointSlice, ...]:
         services = object_names.leader_service(self._release), object_names.direct_leader_service(self._release)
-        return await self.client.list_endpoint_slices(*services)
+        return await self.client.list(ENDPOINT_SLICES, labels=of_services(*services))
 
 
 async def obtain_auth_secret(resolved: ResolvedConfig) -> None:

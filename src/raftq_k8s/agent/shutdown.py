@@ -24,7 +24,7 @@ from collections.abc import Awaitable, Callable
 import msgspec
 
 from raftq_k8s.agent.pod_controllers import PodControllers
-from raftq_k8s.kube.client import KubeError
+from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import NodeStatus, TransferCause

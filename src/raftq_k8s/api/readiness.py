@@ -20,7 +20,7 @@ from collections.abc import Awaitable, Callable
 from typing import TypeAlias
 
 from raftq_k8s.control_loop import ControlLoop
-from raftq_k8s.kube.client import KubeError
+from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import NodeStatus
 from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds

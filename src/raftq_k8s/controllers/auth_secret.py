@@ -33,7 +33,9 @@ from raftq_k8s import log_markers
 from raftq_k8s.control_loop import ControlLoop, loop_time
 from raftq_k8s.controllers import object_names
 from raftq_k8s.controllers.label.protocol import CLUSTER_ANNOTATION, PodSet
-from raftq_k8s.kube.client import KubeClient, KubeConflict, KubeError, KubeForbidden, KubeNotFound
+from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeForbidden, KubeNotFound
+from raftq_k8s.kube.resources import POD_METADATA, SECRETS
 from raftq_k8s.storage.permissions import check_access
 from raftq_k8s.storage.schema import DATABASE_FILE, replace_file
 from raftq_k8s.storage.volume import VolumeUnusable
@@ -170,7 +172,7 @@ class AuthSecret:
         Raises `KubeError` or `ValuesKnownElsewhere`.
         """
         while True:
-            found = await self._client.get_secret(self._name)
+            found = await self._client.get(SECRETS, self._name)
             values = _without_empty({key: value for key, value in (found.data or {}).items() if key in self._copies})
             missing = self._copies.keys() - values.keys()
             if not missing:
@@ -183,13 +185,16 @@ class AuthSecret:
             added = {key: copied.get(key) or _draw() for key in sorted(missing)}
             state = {"uid": found.metadata.uid, "resourceVersion": found.metadata.resource_version}
             try:
-                await self._client.patch_secret(self._name, {"metadata": state, "data": added})
+                await self._client.patch(SECRETS, self._name, {"metadata": state, "data": added})
                 log.info("Secret %s: added the missing keys: %s", self._name, " and ".join(added))
             except KubeConflict:
                 log.debug("Secret %s was changed by another agent", self._name)
 
     async def _cluster_exists(self) -> bool:
-        return any(CLUSTER_ANNOTATION in pod.annotations for pod in await self._client.list_pods(self._pods.selector))
+        return any(
+            CLUSTER_ANNOTATION in pod.annotations
+            for pod in await self._client.list(POD_METADATA, labels=self._pods.selector)
+        )
 
     def _is_older(self, copied: Values) -> bool:
         """Return whether this member's volume comes from a raftq version that did not have the Secret `NAME-auth` yet.

@@ -46,20 +46,10 @@ import msgspec
 
 from raftq_k8s.control_loop import ControlLoop, all_completed
 from raftq_k8s.controllers.label.protocol import LeaderAnnotations
-from raftq_k8s.kube.client import (
-    Endpoint,
-    EndpointConditions,
-    EndpointPort,
-    EndpointSlice,
-    KubeClient,
-    KubeConflict,
-    KubeError,
-    KubeForbidden,
-    KubeNotFound,
-    KubeRejected,
-    PodReference,
-    Uid,
-)
+from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeForbidden, KubeNotFound, KubeRejected
+from raftq_k8s.kube.objects import Endpoint, EndpointConditions, EndpointPort, EndpointSlice, PodReference, Uid
+from raftq_k8s.kube.resources import ENDPOINT_SLICES, POD_METADATA, of_services
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.slice_writes import CreateSlice, SliceWrite, WriteSlice, send
 from raftq_k8s.node.raftq import Raftq
@@ -322,7 +312,7 @@ class DirectRouteController:
         for _ in range(_MAX_ROUNDS):
             slices = self._slices
             if slices is None:
-                listed = await self._client.list_endpoint_slices(self._own.service)
+                listed = await self._client.list(ENDPOINT_SLICES, labels=of_services(self._own.service))
                 slices = self._slices = {each.metadata.name: each for each in listed}
             self._may_be_routed = any(pod.uid == self._own.pod.uid for each in slices.values() for pod in each.pods)
             role = self._role(await self._absent_pods(slices.values()) if self._lacks_successor() else ())
@@ -347,7 +337,7 @@ class DirectRouteController:
 
     async def _is_absent(self, pod: PodReference) -> bool:
         try:
-            return (await self._client.get_pod(pod.name)).uid != pod.uid
+            return (await self._client.get(POD_METADATA, pod.name)).uid != pod.uid
         except KubeNotFound:
             return True
 

@@ -22,7 +22,10 @@ import msgspec
 from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.controllers.label.protocol import pod_ordinal
 from raftq_k8s.eventbus.bus import RaftEvent
-from raftq_k8s.kube.client import KubeBusy, KubeClient, KubeError, KubeNotFound, StatefulSet
+from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.errors import KubeBusy, KubeError, KubeNotFound
+from raftq_k8s.kube.objects import StatefulSet
+from raftq_k8s.kube.resources import POD_METADATA, STATEFUL_SETS
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.types import MemberId
 
@@ -169,7 +172,7 @@ class MemberController:
 
     async def _read_statefulset(self) -> StatefulSet | None:
         try:
-            return await self._client.get_stateful_set(self._statefulset)
+            return await self._client.get(STATEFUL_SETS, self._statefulset)
         except KubeNotFound:
             return None
 
@@ -179,6 +182,6 @@ class MemberController:
         As long as it is neither, a scale-down may still be undone.
         """
         try:
-            return (await self._client.get_pod(name)).deletion_timestamp is not None
+            return (await self._client.get(POD_METADATA, name)).deletion_timestamp is not None
         except KubeNotFound:
             return True

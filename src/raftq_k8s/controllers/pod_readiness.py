@@ -12,7 +12,10 @@ from typing import Final, NamedTuple
 
 from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.controllers.label.protocol import LEADER, ObservedPod, ObservedPods, PodSet
-from raftq_k8s.kube.client import KubeClient, KubeError, Pod
+from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.errors import KubeError
+from raftq_k8s.kube.objects import Pod
+from raftq_k8s.kube.resources import PODS
 from raftq_k8s.node.handover import PodHealth
 from raftq_k8s.raft.types import MemberId
 
@@ -81,7 +84,7 @@ class PodReadiness:
         """List the pods through the Kubernetes API, and update their stored state. Raises `KubeError`."""
         async with self._listing:
             self._changed.clear()
-            found = await self._client.list_pods_with_status(self._pod_set.selector)
+            found = await self._client.list(PODS, labels=self._pod_set.selector)
             listed = {MemberId(pod.metadata.name): WatchedPod.of(pod, self._pod_set) for pod in found}
             # An event that arrived meanwhile may be newer than the list. If it is older, another event will follow.
             self._pods = {name: pod for name, pod in listed.items() if name not in self._changed} | {

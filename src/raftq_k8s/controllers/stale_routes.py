@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable
 
 from raftq_k8s.api.connections import ROUTE_CHANGE_S
 from raftq_k8s.control_loop import ControlLoop
-from raftq_k8s.kube.client import KubeError, KubeRejected
+from raftq_k8s.kube.errors import KubeError, KubeRejected
 from raftq_k8s.node.errors import NotStarted
 from raftq_k8s.node.raftq import Raftq
 

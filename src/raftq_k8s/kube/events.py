@@ -6,7 +6,11 @@ import time
 from typing import Final, NamedTuple
 
 from raftq_k8s.control_loop import ControlLoop
-from raftq_k8s.kube.client import KubeClient, KubeError, KubeForbidden, ObjectReference
+from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.errors import KubeError, KubeForbidden
+from raftq_k8s.kube.objects import ObjectReference
+from raftq_k8s.kube.resources import EVENTS
+from raftq_k8s.timestamp import rfc3339
 
 _MAX_WAITING: Final = 100
 
@@ -19,6 +23,31 @@ class _Event(NamedTuple):
     reason: str
     message: str
     is_warning: bool
+
+
+async def create_event(
+    client: KubeClient, name: str, subject: ObjectReference, reason: str, message: str, *, warning: bool = False
+) -> None:
+    """Create a Kubernetes Event about `subject`. Raises `KubeConflict` if an Event with this name exists."""
+    now = rfc3339()
+    event = {
+        "metadata": {"name": name, "namespace": client.namespace},
+        "involvedObject": {
+            "apiVersion": subject.api_version,
+            "kind": subject.kind,
+            "namespace": client.namespace,
+            "name": subject.name,
+            "uid": subject.uid,
+        },
+        "type": "Warning" if warning else "Normal",
+        "reason": reason,
+        "message": message,
+        "source": {"component": "raftq"},
+        "firstTimestamp": now,
+        "lastTimestamp": now,
+        "count": 1,
+    }
+    await client.create(EVENTS.metadata, event)
 
 
 class EventRecorder:
@@ -50,8 +79,8 @@ class EventRecorder:
             event = await self._waiting.get()
             name = f"{event.subject.name}.{time.time_ns():x}"
             try:
-                await event.client.create_event(
-                    name, event.subject, event.reason, event.message, warning=event.is_warning
+                await create_event(
+                    event.client, name, event.subject, event.reason, event.message, warning=event.is_warning
                 )
             except KubeError as error:
                 self._report(event.client.namespace, error)

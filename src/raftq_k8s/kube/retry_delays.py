@@ -1,13 +1,16 @@
-"""Retry delays for the controllers of the leader label and the direct route."""
+"""The delays with which a controller retries failed requests to the Kubernetes API."""
 
 import msgspec
 
 from raftq_k8s.control_loop import ControlLoop
-from raftq_k8s.kube.client import KubeError, KubeRejected
+from raftq_k8s.kube.errors import KubeError, KubeRejected
 
 
 class RetryDelays(msgspec.Struct, frozen=True):
-    """Delays before a failed Kubernetes API request is retried, in seconds."""
+    """Delays before a failed Kubernetes API request is retried, in seconds.
+
+    The defaults are those of the leader label.
+    """
 
     retry: float = 0.1
     """Initial retry delay when the Kubernetes API is unavailable. It doubles up to `retry_cap`."""
@@ -19,6 +22,11 @@ class RetryDelays(msgspec.Struct, frozen=True):
     rejected: float = 1.0
     """Initial retry delay when the Kubernetes API rejects a request. It doubles up to `rejected_cap`."""
     rejected_cap: float = 10.0
+
+    @staticmethod
+    def between(first_s: float, longest_s: float) -> "RetryDelays":
+        """Return delays that start at `first_s` and double up to `longest_s`, whatever the error is."""
+        return RetryDelays(first_s, longest_s, first_s, longest_s)
 
     def after_failure(self, loop: ControlLoop, error: KubeError | None = None) -> float:
         """Count a failure in `loop`, and return the seconds until the next attempt. This ignores `Retry-After`."""

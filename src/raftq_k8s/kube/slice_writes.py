@@ -15,7 +15,9 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from raftq_k8s.kube.client import Endpoint, EndpointPort, EndpointSlice, KubeClient, PodReference, empty_endpoint_slice
+from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.objects import Endpoint, EndpointPort, EndpointSlice, PodReference, empty_endpoint_slice
+from raftq_k8s.kube.resources import ENDPOINT_SLICES
 
 MANAGER: Final = "raftq"
 """The value of the `managed-by` label on the EndpointSlices that the agents write."""
@@ -66,5 +68,5 @@ SliceWrite: TypeAlias = CreateSlice | WriteSlice
 async def send(client: KubeClient, write: SliceWrite) -> EndpointSlice:
     """Send a write to the Kubernetes API, and return the resulting EndpointSlice. Raises `KubeError`."""
     if isinstance(write, CreateSlice):
-        return await client.apply_endpoint_slice(write.name, write.fields())
-    return await client.patch_endpoint_slice(write.on.metadata.name, write.patch())
+        return await client.apply(ENDPOINT_SLICES, write.name, write.fields())
+    return await client.patch(ENDPOINT_SLICES, write.on.metadata.name, write.patch())

@@ -10,12 +10,13 @@ other instance is running (`run/container.py`). In any doubtful case nothing is 
 there were no record.
 """
 
-from raftq_k8s.kube.termination import PodRecord, Running, Terminated, Unproven, UnprovenReason, recorded_end
+from raftq_k8s.kube.objects import Pod, Running, Terminated
+from raftq_k8s.kube.termination import Unproven, UnprovenReason, recorded_end
 from raftq_k8s.run.termination_log import named_start
 from raftq_k8s.state.commands import ElectionStarting
 
 
-def prove_end(start: ElectionStarting, pod: PodRecord) -> Terminated:
+def prove_end(start: ElectionStarting, pod: Pod) -> Terminated:
     """Return the `terminated` state of the container in which a singleton ran, taken from the pod's status.
 
     `pod` is any state of a pod with the name `start.pod`, such as the last state before its deletion. Raise `Unproven`

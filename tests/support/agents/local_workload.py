@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from raftq_k8s.kube.client import EndpointPort
+from raftq_k8s.kube.objects import EndpointPort
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.workload import pod, service, slice_of
 

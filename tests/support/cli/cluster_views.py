@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from raftq_k8s.api.cluster_view import Answer, StatusReport, summarize
 from raftq_k8s.cli.doctor.endpoints import ServiceEndpoints
 from raftq_k8s.kube import go_json
-from raftq_k8s.kube.client import EndpointSlice
+from raftq_k8s.kube.objects import EndpointSlice
 from raftq_k8s.node.status import MemberStatus
 from raftq_k8s.raft.types import Incarnation, MemberId
 from tests.support.cli.stuck_objects import metadata

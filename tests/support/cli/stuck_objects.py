@@ -8,7 +8,7 @@ from raftq_k8s.cli.doctor.release.diagnosis import diagnose
 from raftq_k8s.cli.doctor.release.issue import Place
 from raftq_k8s.cli.doctor.release.objects import Claim, Event, Events, Pod, ReleaseObjects, Seen, StorageClass
 from raftq_k8s.kube import go_json
-from raftq_k8s.kube.client import StatefulSet
+from raftq_k8s.kube.objects import StatefulSet
 
 IMAGE = "registry.example.org/raftq:0.2.0"
 SHOP = Place("shop")

@@ -3,7 +3,7 @@
 from datetime import UTC, datetime, timedelta
 
 from raftq_k8s.kube import go_json
-from raftq_k8s.kube.termination import PodRecord
+from raftq_k8s.kube.objects import Pod
 
 POD = "orders-7d9c5b6f4-x2x7k"
 UID = "6e2a41f0-58f5-4c3b-9d0e-7a1b2c3d4e5f"
@@ -62,4 +62,4 @@ def described_pod(containers, *, over=False, sidecars=None, ephemeral=None, meta
 
 
 def recorded_pod(containers, **fields):
-    return go_json.convert(described_pod(containers, **fields), PodRecord)
+    return go_json.convert(described_pod(containers, **fields), Pod)

@@ -3,7 +3,7 @@
 import msgspec
 
 from raftq_k8s.controllers.services.candidates import Candidate
-from raftq_k8s.kube.client import (
+from raftq_k8s.kube.objects import (
     Endpoint,
     EndpointConditions,
     EndpointPort,

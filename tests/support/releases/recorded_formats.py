@@ -24,7 +24,7 @@ from raftq_k8s.controllers.label.protocol import LEADER, LabelWrite, LabelWriteP
 from raftq_k8s.controllers.services import route
 from raftq_k8s.controllers.services.candidates import Candidate
 from raftq_k8s.controllers.services.decision import Reason
-from raftq_k8s.kube.client import EndpointPort, EndpointSlice, ObjectMeta, PodReference
+from raftq_k8s.kube.objects import EndpointPort, EndpointSlice, ObjectMeta, PodReference
 from raftq_k8s.kube.slice_writes import CreateSlice, SliceWrite, WriteSlice
 from raftq_k8s.node.status import Failover, TransferCause
 from raftq_k8s.node.transport import ForwardResponse, PeerMessage, ProposalOutcome

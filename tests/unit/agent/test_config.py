@@ -2,7 +2,7 @@ import pytest
 
 from raftq_k8s.agent import config
 from raftq_k8s.agent.config import PROFILES, SECTIONS, AgentConfig, ConfigError, RaftTimings, describe_settings, resolve
-from raftq_k8s.kube.client import EndpointPort
+from raftq_k8s.kube.objects import EndpointPort
 from raftq_k8s.transport.dialer import HostPort
 
 THREE = tuple(f"raftq-{ordinal}" for ordinal in range(3))

@@ -9,7 +9,7 @@ import pytest
 
 from raftq_k8s.agent.handover_controller import HandoverController
 from raftq_k8s.api.peer_health import PeerHealth
-from raftq_k8s.kube.client import KubeUnreachable
+from raftq_k8s.kube.errors import KubeUnreachable
 from raftq_k8s.node.errors import TransferFailed
 from raftq_k8s.node.handover import PodHealth
 from raftq_k8s.node.status import UNSTARTED, Failover, MemberStatus

@@ -7,7 +7,8 @@ import msgspec
 import pytest
 
 from raftq_k8s.agent.leader_preference import Preference, PreferenceController, preferred_leader, stable_time
-from raftq_k8s.kube.client import EndpointSlice, KubeForbidden
+from raftq_k8s.kube.errors import KubeForbidden
+from raftq_k8s.kube.objects import EndpointSlice
 from raftq_k8s.node.errors import TransferFailed
 from raftq_k8s.node.status import UNSTARTED, Failover, MemberStatus
 from raftq_k8s.node.transfer_target import MAX_SUCCESSOR_LAG

@@ -8,16 +8,9 @@ from raftq_k8s.agent import pod_controllers
 from raftq_k8s.agent.config import AgentConfig, resolve
 from raftq_k8s.agent.pod_controllers import PodControllers, choose_successor, is_routed_to
 from raftq_k8s.controllers.label.protocol import AbsentPod, LeaderAnnotations, ObservedPod
-from raftq_k8s.kube.client import (
-    Endpoint,
-    EndpointConditions,
-    EndpointSlice,
-    KubeClient,
-    KubeClientConfig,
-    KubeForbidden,
-    ObjectMeta,
-    PodReference,
-)
+from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from raftq_k8s.kube.errors import KubeForbidden
+from raftq_k8s.kube.objects import Endpoint, EndpointConditions, EndpointSlice, ObjectMeta, PodReference
 from raftq_k8s.node.status import MemberStatus
 from raftq_k8s.node.transfer_target import MAX_SUCCESSOR_LAG
 from tests.support.kube.fake_kube_api import FakeKubeApi

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from raftq_k8s.agent.shutdown import Shutdown, ShutdownTimeouts, is_needed_for_quorum
-from raftq_k8s.kube.client import KubeForbidden
+from raftq_k8s.kube.errors import KubeForbidden
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
 from raftq_k8s.node.status import UNSTARTED
 from raftq_k8s.raft.consensus import InvalidTransferTarget

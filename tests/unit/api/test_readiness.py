@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from raftq_k8s.api.readiness import Readiness
-from raftq_k8s.kube.client import KubeUnreachable
+from raftq_k8s.kube.errors import KubeUnreachable
 from tests.support.api.fake_raftq import OTHER, FakeRaftq
 
 

@@ -15,7 +15,8 @@ from raftq_k8s.controllers.direct_route import (
     own_route,
 )
 from raftq_k8s.controllers.label.protocol import LeaderAnnotations
-from raftq_k8s.kube.client import EndpointPort, EndpointSlice, KubeClient, KubeClientConfig, ObjectMeta, PodReference
+from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from raftq_k8s.kube.objects import EndpointPort, EndpointSlice, ObjectMeta, PodReference
 from tests.support.kube.fake_leadership import FakeApplication, FakeNode
 from tests.support.kube.logged import logged
 

@@ -7,7 +7,8 @@ import msgspec
 import pytest
 
 from raftq_k8s.controllers.members import MemberController, MemberTimings, is_scaled_away
-from raftq_k8s.kube.client import KubeClient, KubeClientConfig, ObjectMeta, PodOrdinals, StatefulSet, StatefulSetSpec
+from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from raftq_k8s.kube.objects import ObjectMeta, PodOrdinals, StatefulSet, StatefulSetSpec
 from raftq_k8s.node.status import UNSTARTED, MemberStatus
 from tests.support.kube.logged import logged
 

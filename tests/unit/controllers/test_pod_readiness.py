@@ -8,7 +8,8 @@ from raftq_k8s.controllers import pod_readiness
 from raftq_k8s.controllers.label.protocol import PodSet
 from raftq_k8s.controllers.pod_readiness import PodReadiness, WatchedPod
 from raftq_k8s.kube import go_json
-from raftq_k8s.kube.client import KubeClient, KubeClientConfig, Pod
+from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from raftq_k8s.kube.objects import Pod
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.waiting import until
 

@@ -6,7 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from raftq_k8s.kube.client import KubeClient, KubeClientConfig, KubeUnreachable
+from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from raftq_k8s.kube.errors import KubeUnreachable
+from raftq_k8s.kube.resources import POD_METADATA
 from tests.support.kube.cluster_authority import ClusterAuthority
 from tests.support.kube.fake_kube_api import FakeKubeApi
 
@@ -50,7 +52,7 @@ async def test_certificates_without_optional_extensions_are_accepted(
 ) -> None:
     authority = ClusterAuthority(key_usage=key_usage)
     authority.issue(server_tls, tmp_path)
-    assert (await connect(authority).get_pod("raftq-0")).name == "raftq-0"
+    assert (await connect(authority).get(POD_METADATA, "raftq-0")).name == "raftq-0"
 
 
 async def test_intermediate_authority_is_trusted_without_its_root(
@@ -58,7 +60,7 @@ async def test_intermediate_authority_is_trusted_without_its_root(
 ) -> None:
     authority = ClusterAuthority(parent=ClusterAuthority())
     authority.issue(server_tls, tmp_path)
-    assert (await connect(authority).get_pod("raftq-0")).name == "raftq-0"
+    assert (await connect(authority).get(POD_METADATA, "raftq-0")).name == "raftq-0"
 
 
 @pytest.mark.parametrize(
@@ -81,7 +83,7 @@ async def test_other_certificates_are_rejected(
     authority = ClusterAuthority()
     (ClusterAuthority() if foreign else authority).issue(server_tls, tmp_path, address=address, expired=expired)
     with pytest.raises(KubeUnreachable, match=reason):
-        await connect(authority).get_pod("raftq-0")
+        await connect(authority).get(POD_METADATA, "raftq-0")
 
 
 async def test_running_client_trusts_only_the_new_authority(
@@ -90,16 +92,16 @@ async def test_running_client_trusts_only_the_new_authority(
     old, new = ClusterAuthority(), ClusterAuthority()
     client = connect(old)
     old.issue(server_tls, tmp_path)
-    await client.get_pod("raftq-0")
+    await client.get(POD_METADATA, "raftq-0")
 
     new.issue(server_tls, tmp_path)
     api.close_connections()
     with pytest.raises(KubeUnreachable, match="certificate verify failed"):
-        await client.get_pod("raftq-0")
+        await client.get(POD_METADATA, "raftq-0")
     new.replace(trusted)
-    await client.get_pod("raftq-0")
+    await client.get(POD_METADATA, "raftq-0")
 
     old.issue(server_tls, tmp_path)
     api.close_connections()
     with pytest.raises(KubeUnreachable, match="certificate verify failed"):
-        await client.get_pod("raftq-0")
+        await client.get(POD_METADATA, "raftq-0")

@@ -9,10 +9,8 @@ from types import SimpleNamespace
 import pytest
 
 from raftq_k8s.controllers.label.controller import LabelTimings
-from raftq_k8s.kube.client import (
-    KEEP_ALIVE_S,
-    KubeClient,
-    KubeClientConfig,
+from raftq_k8s.kube.client import KEEP_ALIVE_S, KubeClient, KubeClientConfig, NotInCluster, create_api_socket
+from raftq_k8s.kube.errors import (
     KubeConflict,
     KubeForbidden,
     KubeInvalid,
@@ -20,9 +18,8 @@ from raftq_k8s.kube.client import (
     KubeTimeout,
     KubeUnauthorized,
     KubeUnreachable,
-    NotInCluster,
-    create_api_socket,
 )
+from raftq_k8s.kube.resources import POD_METADATA, PODS, STATEFUL_SETS
 from raftq_k8s.kube.timeouts import TimeLimits
 from tests.support.kube.closed_port import closed_port
 from tests.support.kube.fake_kube_api import FakeKubeApi
@@ -54,20 +51,20 @@ async def test_pods_are_listed_by_selector_as_metadata(api, client):
     api.create("raftq-1")
     api.create("other", labels={"app": "other", "role": "leader"})
 
-    listed = await client.list_pods("app=raftq,role=leader")
+    listed = await client.list(POD_METADATA, labels="app=raftq,role=leader")
 
     assert [meta.name for meta in listed] == ["raftq-0"]
     assert "as=PartialObjectMetadataList" in api.accepts[-1]
 
 
 async def test_list_without_pods_is_empty(api, client):
-    assert await client.list_pods("app=raftq") == ()
-    assert await client.list_pods_with_status("app=raftq") == ()
+    assert await client.list(POD_METADATA, labels="app=raftq") == ()
+    assert await client.list(PODS, labels="app=raftq") == ()
 
 
 async def test_statefulset_is_read_with_its_range_of_pods(api, client):
     api.scale(3, start=5)
-    spec = (await client.get_stateful_set("raftq")).spec
+    spec = (await client.get(STATEFUL_SETS, "raftq")).spec
     assert (spec.replicas, spec.ordinals.start) == (3, 5)
 
 
@@ -78,7 +75,7 @@ async def test_ready_pods_are_listed_by_their_condition(api, client):
         api.pods[name]["status"] = {"phase": "Running", "conditions": conditions}
     api.create("raftq-3")
 
-    pods = await client.list_pods_with_status("app=raftq")
+    pods = await client.list(PODS, labels="app=raftq")
     assert [pod.metadata.name for pod in pods if pod.is_ready] == ["raftq-1"]
 
 
@@ -95,12 +92,12 @@ async def test_patch_returns_the_new_state_of_the_pod(api, client):
     pod = api.create("raftq-0")
     patch = {"metadata": {"uid": pod["uid"], "resourceVersion": pod["resourceVersion"], "labels": {"role": "leader"}}}
 
-    after = await client.patch_pod("raftq-0", patch)
+    after = await client.patch(POD_METADATA, "raftq-0", patch)
 
     assert after.labels["role"] == "leader"
     assert after.resource_version != pod["resourceVersion"]
     with pytest.raises(KubeConflict):
-        await client.patch_pod("raftq-0", patch)
+        await client.patch(POD_METADATA, "raftq-0", patch)
 
 
 @pytest.mark.parametrize(
@@ -119,31 +116,31 @@ async def test_error_type_by_status(api, client, status, error):
     start = client.last_success
     api.refuse = lambda request: status
     with pytest.raises(error, match=str(status)):
-        await client.get_pod("raftq-0")
+        await client.get(POD_METADATA, "raftq-0")
     assert (client.last_success > start) == (status in (404, 409))
 
 
 async def test_requests_are_counted_by_method_and_code(api, client):
     api.create("raftq-0")
-    await client.get_pod("raftq-0")
-    await client.patch_pod("raftq-0", {"metadata": {}})
+    await client.get(POD_METADATA, "raftq-0")
+    await client.patch(POD_METADATA, "raftq-0", {"metadata": {}})
     api.refuse = lambda request: 403
     with pytest.raises(KubeForbidden):
-        await client.get_pod("raftq-0")
+        await client.get(POD_METADATA, "raftq-0")
     client.time_limits = TimeLimits(0.1)
     api.freeze()
     with pytest.raises(KubeUnreachable):
-        await client.patch_pod("raftq-0", {"metadata": {}})
+        await client.patch(POD_METADATA, "raftq-0", {"metadata": {}})
     assert client.requests == {("GET", "200"): 1, ("PATCH", "200"): 1, ("GET", "403"): 1, ("PATCH", "none"): 1}
 
 
 async def test_read_that_timed_out_is_repeated_once_with_more_time(api, impatient_client):
     api.freeze()
     with pytest.raises(KubeTimeout):
-        await impatient_client.get_pod("raftq-0")
+        await impatient_client.get(POD_METADATA, "raftq-0")
     assert impatient_client.requests == {("GET", "none"): 2}
     with pytest.raises(KubeTimeout):
-        await impatient_client.get_pod("raftq-0")
+        await impatient_client.get(POD_METADATA, "raftq-0")
     assert impatient_client.requests == {("GET", "none"): 3}
 
 
@@ -151,7 +148,7 @@ async def test_slow_api_gets_the_time_that_it_needs(api, impatient_client):
     """It responds as soon as it has seen a second attempt."""
     api.create("raftq-0")
     api.freeze()
-    read = asyncio.create_task(impatient_client.get_pod("raftq-0"))
+    read = asyncio.create_task(impatient_client.get(POD_METADATA, "raftq-0"))
     await api.until(lambda: len(api.accepts) == 2)
     api.thaw()
     assert (await read).name == "raftq-0"
@@ -160,7 +157,7 @@ async def test_slow_api_gets_the_time_that_it_needs(api, impatient_client):
 async def test_write_that_timed_out_is_not_repeated(api, impatient_client):
     api.freeze()
     with pytest.raises(KubeTimeout):
-        await impatient_client.patch_pod("raftq-0", {"metadata": {}})
+        await impatient_client.patch(POD_METADATA, "raftq-0", {"metadata": {}})
     assert impatient_client.requests == {("PATCH", "none"): 1}
 
 
@@ -168,7 +165,7 @@ async def test_error_has_the_delay_that_the_api_asks_for(api, client):
     api.refuse = lambda request: 429
     api.retry_after = "3"
     with pytest.raises(KubeUnreachable) as caught:
-        await client.get_pod("raftq-0")
+        await client.get(POD_METADATA, "raftq-0")
     assert caught.value.retry_after_s == 3.0
 
 
@@ -176,7 +173,7 @@ async def test_unreachable_api(api):
     with closed_port() as port:
         closed = KubeClient(KubeClientConfig(f"http://127.0.0.1:{port}", "test"))
         with pytest.raises(KubeUnreachable):
-            await closed.get_pod("raftq-0")
+            await closed.get(POD_METADATA, "raftq-0")
     await closed.close()
 
 
@@ -184,7 +181,7 @@ async def test_response_that_is_not_a_pod_is_an_error(api, client):
     start = client.last_success
     api.pods["raftq-0"] = {"hello": "from a captive portal"}
     with pytest.raises(KubeUnreachable, match="`metadata`"):
-        await client.get_pod("raftq-0")
+        await client.get(POD_METADATA, "raftq-0")
     assert client.last_success == start
 
 
@@ -197,7 +194,7 @@ async def test_response_with_invalid_utf8_is_an_error(api, client, monkeypatch, 
 
     monkeypatch.setattr(client, "_send", respond)
     with pytest.raises(error):
-        await client.get_pod("raftq-0")
+        await client.get(POD_METADATA, "raftq-0")
 
 
 @pytest.mark.parametrize("content", [b"\xff\xfe\0tok", b"tok\nen", b"tok\x7fen", b"tok en"])
@@ -207,11 +204,11 @@ async def test_invalid_token_file_is_not_sent(api, tmp_path: Path, content):
     client = KubeClient(KubeClientConfig(api.url, "test", token))
     for _ in range(2):  # what was read once is not taken for good the next time
         with pytest.raises(KubeUnauthorized, match=re.escape(str(token))):
-            await client.get_pod("raftq-0")
+            await client.get(POD_METADATA, "raftq-0")
     assert api.tokens == []
     token.write_text("good\n")
     api.create("raftq-0")
-    await client.get_pod("raftq-0")
+    await client.get(POD_METADATA, "raftq-0")
     await client.close()
 
 
@@ -229,20 +226,20 @@ async def test_token_is_reloaded_when_replaced_or_rejected(api, tmp_path: Path):
     token.write_text("first\n")
     client = KubeClient(KubeClientConfig(api.url, "test", token))
     api.create("raftq-0")
-    await client.get_pod("raftq-0")
+    await client.get(POD_METADATA, "raftq-0")
 
     replaced = tmp_path / "replaced"
     replaced.write_text("second")
     replaced.rename(token)  # as the kubelet does
-    await client.get_pod("raftq-0")
+    await client.get(POD_METADATA, "raftq-0")
     assert api.tokens == ["Bearer first", "Bearer second"]
 
     api.refuse = lambda request: 401 if len(api.tokens) == 3 else None
-    await client.get_pod("raftq-0")
+    await client.get(POD_METADATA, "raftq-0")
     assert len(api.tokens) == 4
     token.unlink()
     with pytest.raises(KubeUnauthorized, match=re.escape(str(token))):
-        await client.get_pod("raftq-0")
+        await client.get(POD_METADATA, "raftq-0")
     await client.close()
 
 
@@ -268,7 +265,7 @@ async def test_timeout_of_the_caller_at_the_same_moment_is_not_lost(api, impatie
     async def retry():
         for _ in range(3):
             with suppress(KubeUnreachable):
-                await impatient_client.get_pod("raftq-0")
+                await impatient_client.get(POD_METADATA, "raftq-0")
 
     asyncio.get_running_loop().call_later(0.4, time.sleep, 0.3)
     with pytest.raises(TimeoutError):

@@ -6,8 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftq_k8s.kube.client import KubeForbidden, KubeUnreachable, ObjectReference, Uid
+from raftq_k8s.kube.errors import KubeForbidden, KubeUnreachable
 from raftq_k8s.kube.events import EventRecorder
+from raftq_k8s.kube.objects import ObjectReference, Uid
 from tests.support.waiting import until
 
 

@@ -4,17 +4,8 @@ import msgspec
 import pytest
 
 from raftq_k8s.kube import go_json
-from raftq_k8s.kube.client import (
-    ConfigMap,
-    Endpoint,
-    EndpointSlice,
-    EndpointSliceList,
-    PartialObjectMetadataList,
-    Pod,
-    PodList,
-    Secret,
-    StatefulSet,
-)
+from raftq_k8s.kube.client import EndpointSliceList, PartialObjectMetadataList, PodList
+from raftq_k8s.kube.objects import ConfigMap, Endpoint, EndpointSlice, Pod, Secret, StatefulSet
 
 META = {"name": "a", "uid": "u", "resourceVersion": "1"}
 

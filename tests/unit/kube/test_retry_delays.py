@@ -5,7 +5,7 @@ import logging
 import pytest
 
 from raftq_k8s.control_loop import ControlLoop
-from raftq_k8s.kube.client import KubeError, KubeForbidden, KubeUnreachable
+from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeUnreachable
 from raftq_k8s.kube.retry_delays import RetryDelays
 
 

@@ -1,15 +1,8 @@
 import pytest
 
-from raftq_k8s.kube.client import (
-    Endpoint,
-    EndpointPort,
-    EndpointSlice,
-    KubeClient,
-    KubeClientConfig,
-    KubeConflict,
-    ObjectMeta,
-    PodReference,
-)
+from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from raftq_k8s.kube.errors import KubeConflict
+from raftq_k8s.kube.objects import Endpoint, EndpointPort, EndpointSlice, ObjectMeta, PodReference
 from raftq_k8s.kube.slice_writes import CreateSlice, WriteSlice, send
 
 NEW = CreateSlice("orders-ipv4", "orders", "IPv4")

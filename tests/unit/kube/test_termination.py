@@ -1,6 +1,7 @@
 import pytest
 
-from raftq_k8s.kube.termination import Terminated, Unproven, UnprovenReason, recorded_end
+from raftq_k8s.kube.objects import Terminated
+from raftq_k8s.kube.termination import Unproven, UnprovenReason, recorded_end
 from tests.support.kube.recorded_pod import WAITING, ended, recorded_pod, restarted, running, stopped
 
 

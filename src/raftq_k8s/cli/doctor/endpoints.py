@@ -13,7 +13,10 @@ from raftq_k8s.cli.doctor.release.issue import NO_KUBECONFIG, Place, with_comman
 from raftq_k8s.controllers.label.protocol import FOLLOWER, LEADER
 from raftq_k8s.controllers.services.definition import SOURCE_LABEL
 from raftq_k8s.kube import go_json
-from raftq_k8s.kube.client import EndpointSlice, KubeClient, KubeClientConfig, KubeError, NotInCluster, Service
+from raftq_k8s.kube.client import KubeClient, KubeClientConfig, NotInCluster
+from raftq_k8s.kube.errors import KubeError
+from raftq_k8s.kube.objects import EndpointSlice, Service
+from raftq_k8s.kube.resources import ENDPOINT_SLICES, of_services
 from raftq_k8s.raft.types import MemberId
 
 if TYPE_CHECKING:
@@ -71,7 +74,7 @@ async def read_in_pod(service: str) -> list[ServiceEndpoints]:
     try:
         api = KubeClient(KubeClientConfig.in_cluster())
         try:
-            slices = await api.list_endpoint_slices(service)
+            slices = await api.list(ENDPOINT_SLICES, labels=of_services(service))
         finally:
             await api.close()
     except (NotInCluster, KubeError) as error:

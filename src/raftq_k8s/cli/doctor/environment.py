@@ -12,6 +12,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 from statistics import median
+from typing import Any
 
 from raftq_k8s.agent.config import ConfigError, ResolvedConfig, resolve
 from raftq_k8s.agent.config_loader import load_config
@@ -21,7 +22,9 @@ from raftq_k8s.controllers import object_names
 from raftq_k8s.controllers.bootstrap.record import parse_config_map
 from raftq_k8s.controllers.direct_route import OwnRoute
 from raftq_k8s.discovery.source import DiscoveryFailed, DnsSource, local_cluster_domain
-from raftq_k8s.kube.client import KubeClient, KubeClientConfig, KubeError, KubeNotFound, NotInCluster
+from raftq_k8s.kube.client import KubeClient, KubeClientConfig, NotInCluster
+from raftq_k8s.kube.errors import KubeError, KubeNotFound
+from raftq_k8s.kube.resources import CONFIG_MAPS, ENDPOINT_SLICES, PODS, SECRETS, STATEFUL_SETS, Resource
 from raftq_k8s.reloading_file import UnusableFile
 from raftq_k8s.transport.authentication import PeerTls, ServiceZone, TlsFiles
 
@@ -265,14 +268,14 @@ async def check_rights(api: KubeClient, planned: ResolvedConfig) -> Finding:
     The permissions for the direct route, leader Services and Kubernetes Leases are not checked here. The check uses
     SelfSubjectAccessReview, so it does not matter which Role grants a permission.
     """
-    needed = [
-        *((verb, "pods", "") for verb in ("list", "watch")),
-        *((verb, "pods", name) for name in planned.bootstrap_rule.expected for verb in ("get", "patch")),
-        ("get", "statefulsets.apps", planned.name_prefix),
-        *((verb, "configmaps", object_names.bootstrap_record(planned.name_prefix)) for verb in ("get", "patch")),
+    needed: list[tuple[str, Resource[Any], str]] = [
+        *((verb, PODS, "") for verb in ("list", "watch")),
+        *((verb, PODS, name) for name in planned.bootstrap_rule.expected for verb in ("get", "patch")),
+        ("get", STATEFUL_SETS, planned.name_prefix),
+        *((verb, CONFIG_MAPS, object_names.bootstrap_record(planned.name_prefix)) for verb in ("get", "patch")),
     ]
     if planned.config.auth_secret:
-        needed += [(verb, "secrets", object_names.auth_secret(planned.name_prefix)) for verb in ("get", "patch")]
+        needed += [(verb, SECRETS, object_names.auth_secret(planned.name_prefix)) for verb in ("get", "patch")]
     try:
         granted = [await api.is_allowed(*right) for right in needed]
     except KubeError as error:
@@ -281,7 +284,8 @@ async def check_rights(api: KubeClient, planned: ResolvedConfig) -> Finding:
             "continue, but the leader label does not move"
         )
         return Finding.error("kubernetes", f"cannot check the RBAC permissions: {error}", advice)
-    if missing := [" ".join(right).strip() for right, may in zip(needed, granted, strict=True) if not may]:
+    denied = [right for right, may in zip(needed, granted, strict=True) if not may]
+    if missing := [f"{verb} {resource.full_name} {name}".strip() for verb, resource, name in denied]:
         advice = (
             "bind the chart's Role to the service account (Helm value rbac.create); without these permissions, the "
             "agents may be unable to move the leader label or to bootstrap a new cluster"
@@ -302,7 +306,7 @@ async def check_direct_route(api: KubeClient, route: OwnRoute) -> Finding:
     try:
         for name in names:
             for verb in ("create", "patch"):
-                if not await api.is_allowed(verb, "endpointslices.discovery.k8s.io", name):
+                if not await api.is_allowed(verb, ENDPOINT_SLICES, name):
                     return Finding.warning(
                         "direct route",
                         f"the service account lacks this RBAC permission: {verb} endpointslices {name}",
@@ -321,7 +325,7 @@ async def check_bootstrap_record(api: KubeClient, planned: ResolvedConfig) -> Fi
     """Check that the bootstrap ConfigMap exists and is valid. This ConfigMap records the ID of the cluster."""
     name = object_names.bootstrap_record(planned.name_prefix)
     try:
-        found = parse_config_map(await api.get_config_map(name))
+        found = parse_config_map(await api.get(CONFIG_MAPS, name))
     except KubeNotFound:
         advice = (
             "create the ConfigMap, for example by upgrading the Helm release; a new cluster cannot be bootstrapped "

@@ -20,7 +20,8 @@ from raftq_k8s.cli.common.pod_shutdown import DEFAULT_GRACE_S, find_early_proxy,
 from raftq_k8s.cli.common.wrapper_options import find_wrapped, read_options
 from raftq_k8s.cli.doctor.release.issue import Place, with_commands
 from raftq_k8s.cli.doctor.workloads import check_feature
-from raftq_k8s.kube.termination import PodRecord, Unproven, check_isolation
+from raftq_k8s.kube.objects import Pod
+from raftq_k8s.kube.termination import Unproven, check_isolation
 from raftq_k8s.programs.election_status import ElectionList, ElectionStatus, full_name
 
 SINGLETONS: Final = "singletons"
@@ -30,8 +31,8 @@ _UNKNOWN_ACCOUNT: Final = "AGENTS_NAMESPACE:AGENTS_SERVICE_ACCOUNT"
 _READ_TIMEOUT_S: Final = 5.0
 _STUCK: Final = "no standby starts until you run raftq elections release"
 
-Pod: TypeAlias = Mapping[str, Any]
-ReadPod: TypeAlias = Callable[[str, str], Awaitable[Pod | None]]
+Manifest: TypeAlias = Mapping[str, Any]
+ReadPod: TypeAlias = Callable[[str, str], Awaitable[Manifest | None]]
 """Type of a function that reads a pod by namespace and name. It returns `None` if the pod cannot be read."""
 
 
@@ -39,7 +40,7 @@ async def check_singletons(
     fetch: Callable[[], Awaitable[ElectionList]], view: ClusterView, place: Place, read_pod: ReadPod | None
 ) -> list[Finding]:
     """Check the singletons that `fetch` lists. Without a kubeconfig, `read_pod` is `None`, and no pod is checked."""
-    pods: dict[tuple[str, str], Pod] = {}
+    pods: dict[tuple[str, str], Manifest] = {}
 
     async def read(namespace: str, name: str) -> None:
         with suppress(TimeoutError):
@@ -84,7 +85,7 @@ def check_wrappers(elections: Sequence[ElectionStatus], leader_version: str | No
 
 
 def check_keep(
-    elections: Sequence[ElectionStatus], pods: Mapping[tuple[str, str], Pod], account: str | None, place: Place
+    elections: Sequence[ElectionStatus], pods: Mapping[tuple[str, str], Manifest], account: str | None, place: Place
 ) -> Iterator[Finding]:
     """Check that the singletons with `--on-outage keep` survive the deletion of their pods.
 
@@ -133,10 +134,10 @@ def _keeps(election: ElectionStatus) -> bool:
     return bool(election.namespace) and election.holder is not None and election.stops_within_ms is None
 
 
-def _check_pod(election: ElectionStatus, pod: Pod) -> Iterator[Finding]:
+def _check_pod(election: ElectionStatus, pod: Manifest) -> Iterator[Finding]:
     """Report what keeps the wrapper from reporting the program's exit, unless the pod's status can prove the exit."""
     try:
-        check_isolation(msgspec.convert(pod, PodRecord))
+        check_isolation(msgspec.convert(pod, Pod))
     except Unproven as error:
         for obstacle, remedy in _obstacles(pod["spec"]):
             yield Finding.warning(
@@ -148,7 +149,7 @@ def _check_pod(election: ElectionStatus, pod: Pod) -> Iterator[Finding]:
             )
 
 
-def _obstacles(pod: Pod) -> Iterator[tuple[str, str]]:
+def _obstacles(pod: Manifest) -> Iterator[tuple[str, str]]:
     """Yield each reason why the wrapper may be unable to report an exit, with its remedy. `pod` is the pod's `spec`."""
     if (proxy := find_early_proxy(pod)) is not None:
         yield f"the proxy {proxy} stops at the same time", "configure the service mesh to use native sidecars"

@@ -30,15 +30,10 @@ from raftq_k8s.controllers.bootstrap.record import (
     parse_config_map,
 )
 from raftq_k8s.controllers.label.protocol import PodSet
-from raftq_k8s.kube.client import (
-    ConfigMap,
-    KubeClient,
-    KubeConflict,
-    KubeError,
-    KubeForbidden,
-    KubeNotFound,
-    KubeRejected,
-)
+from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeForbidden, KubeNotFound, KubeRejected
+from raftq_k8s.kube.objects import ConfigMap
+from raftq_k8s.kube.resources import CONFIG_MAPS, POD_METADATA
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import leads_for_sure
 from raftq_k8s.raft.bootstrap import RecordLookup, RecordUnavailable
@@ -163,17 +158,17 @@ class BootstrapController:
 
         If it has no data, first copy the record from the legacy ConfigMap `NAME-birth`, if that exists.
         """
-        found = await self._client.get_config_map(self._name)
+        found = await self._client.get(CONFIG_MAPS, self._name)
         earlier = None if found.data else await self._read_earlier()
         while earlier is not None and (patch := earlier_record_patch(found, earlier)):
             with contextlib.suppress(KubeConflict):
-                await self._client.patch_config_map(self._name, patch)
+                await self._client.patch(CONFIG_MAPS, self._name, patch)
                 log.info(
                     "ConfigMap %s: copied the bootstrap record from the legacy ConfigMap %s",
                     self._name,
                     self._earlier_name,
                 )
-            found = await self._client.get_config_map(self._name)
+            found = await self._client.get(CONFIG_MAPS, self._name)
         return parse_config_map(found)
 
     async def _read_earlier(self) -> ConfigMap | None:
@@ -184,7 +179,7 @@ class BootstrapController:
         An installation that never ran that version has neither the ConfigMap nor the RBAC permission to read it.
         """
         try:
-            return await self._client.get_config_map(self._earlier_name)
+            return await self._client.get(CONFIG_MAPS, self._earlier_name)
         except (KubeNotFound, KubeForbidden):
             return None
 
@@ -194,7 +189,7 @@ class BootstrapController:
         Return `NO_TERM` if no pod has a term, or if the Kubernetes API rejects the list request.
         """
         try:
-            pods = await self._client.list_pods(self._pods.selector)
+            pods = await self._client.list(POD_METADATA, labels=self._pods.selector)
         except KubeRejected:
             return NO_TERM
         return max((pod.annotations.term for pod in map(self._pods.pod, pods) if pod.ours), default=NO_TERM)
@@ -268,7 +263,7 @@ class BootstrapController:
 
     async def _write(self, write: RecordWrite) -> None:
         with contextlib.suppress(KubeConflict):
-            await self._client.patch_config_map(self._name, bootstrap_record.record_patch(write))
+            await self._client.patch(CONFIG_MAPS, self._name, bootstrap_record.record_patch(write))
             log.info(
                 "ConfigMap %s: recorded the cluster ID %s and the Raft term %d",
                 self._name,

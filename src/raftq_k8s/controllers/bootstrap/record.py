@@ -32,7 +32,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftq_k8s.kube.client import ConfigMap, ResourceVersion, Uid
+from raftq_k8s.kube.objects import ConfigMap, ResourceVersion, Uid
 from raftq_k8s.raft.bootstrap import NoRecord, RecordFound, RecordLookup, RecordUnavailable
 from raftq_k8s.raft.membership import BootstrapRecord, Member
 from raftq_k8s.raft.types import MAX_TERM_JUMP, NO_TERM, ClusterId, Incarnation, MemberId, Term

@@ -19,16 +19,10 @@ from raftq_k8s.control_loop import ControlLoop, all_completed, backoff, loop_tim
 from raftq_k8s.controllers.label import protocol
 from raftq_k8s.controllers.label.endpoint_check import EndpointCheck, EndpointCheckBackoff
 from raftq_k8s.controllers.label.protocol import LEADER, LeaderAnnotations, ObservedPod, PodSet, label_patch
-from raftq_k8s.kube.client import (
-    KubeClient,
-    KubeConflict,
-    KubeError,
-    KubeForbidden,
-    KubeNotFound,
-    KubeRejected,
-    KubeUnreachable,
-    Uid,
-)
+from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeForbidden, KubeNotFound, KubeRejected, KubeUnreachable
+from raftq_k8s.kube.objects import Uid
+from raftq_k8s.kube.resources import POD_METADATA
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.node.histograms import Histogram
 from raftq_k8s.node.raftq import Raftq
@@ -333,7 +327,9 @@ class LabelController:
     async def _list_pods(self, role: Leading | NotLeading) -> None:
         self._listed_at = asyncio.get_running_loop().time()
         leadership = self._node.leadership()
-        listed = [self._pod_set.pod(meta) for meta in await self._client.list_pods(self._pod_set.selector)]
+        listed = [
+            self._pod_set.pod(meta) for meta in await self._client.list(POD_METADATA, labels=self._pod_set.selector)
+        ]
         self.state.listed(listed, role, leadership.term if leadership.leader is not None else None)
         self.on_pods_listed([pod.name for pod in listed if pod.ours])
         self._check_own_pod()
@@ -344,7 +340,7 @@ class LabelController:
 
     async def _read_pod(self, name: MemberId) -> None:
         try:
-            self.state.read(name, self._pod_set.pod(await self._client.get_pod(name)))
+            self.state.read(name, self._pod_set.pod(await self._client.get(POD_METADATA, name)))
             self._check_own_pod()
         except KubeNotFound:
             self.state.read(name, None)
@@ -359,7 +355,7 @@ class LabelController:
             return
         self._may_be_labelled |= write.name == self._member and write.role == LEADER
         try:
-            written = await self._client.patch_pod(write.name, label_patch(write, self._pod_set.label_key))
+            written = await self._client.patch(POD_METADATA, write.name, label_patch(write, self._pod_set.label_key))
         except KubeNotFound:
             self.writes["gone"] += 1
             self.state.not_found(write)

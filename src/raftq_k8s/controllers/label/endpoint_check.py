@@ -14,7 +14,11 @@ from typing import Final, NamedTuple
 
 from raftq_k8s.control_loop import ControlLoop, backoff
 from raftq_k8s.controllers.label.protocol import pod_ordinal
-from raftq_k8s.kube.client import KubeClient, KubeConflict, KubeError, KubeRejected, ObjectReference, Uid
+from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeRejected
+from raftq_k8s.kube.events import create_event
+from raftq_k8s.kube.objects import ObjectReference, Uid
+from raftq_k8s.kube.resources import ENDPOINT_SLICES, of_services
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import Failover
 from raftq_k8s.raft.types import MemberId, Term
@@ -86,7 +90,7 @@ class EndpointCheck:
         name = f"{self._member}.term-{term}.{uid[:8]}"
         message = _describe_election(self._member, term, self._node.failovers())
         try:
-            await self._client.create_event(name, ObjectReference("Pod", self._member, uid), "LeaderElected", message)
+            await create_event(self._client, name, ObjectReference("Pod", self._member, uid), "LeaderElected", message)
         except KubeConflict:  # the Event exists, because this leader briefly lost its quorum in the same term
             pass
         except KubeError as error:
@@ -108,7 +112,7 @@ class EndpointCheck:
             if self._service is None or not self._leads_in(term):
                 return
             try:
-                slices = await self._client.list_endpoint_slices(self._service)
+                slices = await self._client.list(ENDPOINT_SLICES, labels=of_services(self._service))
                 pods = {pod for each in slices for pod in each.pods}
                 routed = {pod.uid for pod in pods if pod_ordinal(pod.name, self._statefulset) is not None}
                 if not slices or routed == {uid}:

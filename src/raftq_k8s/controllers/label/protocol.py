@@ -83,7 +83,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from raftq_k8s.kube.client import ObjectMeta, ResourceVersion, Uid
+from raftq_k8s.kube.objects import ObjectMeta, ResourceVersion, Uid
 from raftq_k8s.node.serving_role import Leading, NotLeading
 from raftq_k8s.raft.types import MAX_TERM_JUMP, NO_TERM, ClusterId, MemberId, Term
 

@@ -13,7 +13,8 @@ Lease is released.
 
 from typing import Final
 
-from raftq_k8s.controllers.leases.proof import LeaseTerms, Refusal
+from raftq_k8s.controllers.leases.proof import Refusal
+from raftq_k8s.kube.objects import LeaseSpec
 from raftq_k8s.kube.termination import Unproven, UnprovenReason
 
 _ABOUT_AN_EXIT: Final = (UnprovenReason.UNSEEN_END, Refusal.KEPT_IDENTITY, Refusal.DOUBTFUL_TIMES, Refusal.HELD_BRIEFLY)
@@ -25,7 +26,7 @@ _UNREAD: Final = Unproven(UnprovenReason.RUNS, "the agent had not read the holde
 class HolderHistory:
     """The last renewal of one holder of a Kubernetes Lease, and why the agent has not released the Lease."""
 
-    def __init__(self, terms: LeaseTerms) -> None:
+    def __init__(self, terms: LeaseSpec) -> None:
         self._terms = terms
         self._last_refusal = _UNREAD
         self._refusal_of_exit: Unproven | None = None
@@ -35,7 +36,7 @@ class HolderHistory:
         """The reason to report if the Lease expires now."""
         return self._refusal_of_exit or self._last_refusal
 
-    def note_terms(self, terms: LeaseTerms) -> None:
+    def note_terms(self, terms: LeaseSpec) -> None:
         """Record a renewal. Ignore the `terms` of other holders, and outdated ones from a late watch event."""
         if terms.holder_identity != self._terms.holder_identity or terms.renew_time is None:
             return
@@ -47,7 +48,7 @@ class HolderHistory:
         if self._refusal_of_exit is None and refusal.reason in _ABOUT_AN_EXIT:
             self._refusal_of_exit = refusal
 
-    def expired_before(self, successor: LeaseTerms) -> bool:
+    def expired_before(self, successor: LeaseSpec) -> bool:
         """Return whether the Lease had expired when it changed to the terms `successor`.
 
         If a client does not record when it acquires or renews the Lease, every new holder counts as an expiry.

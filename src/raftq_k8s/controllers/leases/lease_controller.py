@@ -17,21 +17,16 @@ import msgspec
 from raftq_k8s.control_loop import ControlLoop, loop_time
 from raftq_k8s.controllers.leases.definition import ReleasedLease
 from raftq_k8s.controllers.leases.expiry import HolderHistory
-from raftq_k8s.controllers.leases.proof import OBSTACLES, HeldLease, Holder, LeaseTerms, Proof, advise, prove_end
+from raftq_k8s.controllers.leases.proof import OBSTACLES, Holder, Proof, advise, holder_pod, prove_end
 from raftq_k8s.controllers.leases.status import HolderEnd, LeaseStatus
 from raftq_k8s.kube import go_json
-from raftq_k8s.kube.client import (
-    KubeClient,
-    KubeConflict,
-    KubeError,
-    KubeForbidden,
-    KubeNotFound,
-    KubeUnreachable,
-    ObjectReference,
-)
+from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeForbidden, KubeNotFound, KubeUnreachable
 from raftq_k8s.kube.events import EventRecorder
 from raftq_k8s.kube.namespace_watch import NamespaceWatch, ObjectListener, WatchedKind
-from raftq_k8s.kube.termination import PodRecord, Unproven, UnprovenReason
+from raftq_k8s.kube.objects import Lease, LeaseSpec, ObjectReference, Pod
+from raftq_k8s.kube.resources import LEASES, PODS
+from raftq_k8s.kube.termination import Unproven, UnprovenReason
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role
 from raftq_k8s.timestamp import rfc3339
@@ -61,16 +56,16 @@ class LeaseController:
         self._leases = client.in_namespace(wanted.namespace)
         self._pods = client.in_namespace(wanted.pods)
         self._loop = ControlLoop(log)
-        self._lease: HeldLease | None = None
+        self._lease: Lease | None = None
         """The Lease as it was last read."""
         self._holder: Holder | None = None
-        self._history = HolderHistory(LeaseTerms())
+        self._history = HolderHistory(LeaseSpec())
         self._release: Proof | None = None
         """The proof of the holder's exit that made this agent release the Lease. `None` if no release is pending.
 
         It is also set if the write got no response, because the write may still have taken effect.
         """
-        self._shown_pod: PodRecord | None = None
+        self._shown_pod: Pod | None = None
         """The holder's pod, as the latest watch event showed it. This copy is used after the pod has been deleted."""
         self._pod_watch: tuple[str, asyncio.Task[None]] | None = None
         """The name of the watched pod, and the task that watches it."""
@@ -107,7 +102,7 @@ class LeaseController:
 
         Only that pod is watched, because the namespace may have thousands.
         """
-        name = self._lease.pod if self._lease is not None else None
+        name = holder_pod(self._lease) if self._lease is not None else None
         if name is None or (self._pod_watch is not None and self._pod_watch[0] == name):
             return
         if self._pod_watch is not None:
@@ -115,12 +110,12 @@ class LeaseController:
         kind = WatchedKind("", "v1", "pods", _decode_pod, name=name)
         self._pod_watch = name, tasks.create_task(self._watch(self.wanted.pods, kind, self._pod_shown))
 
-    def _terms_shown(self, terms: LeaseTerms, deleted: bool) -> None:
+    def _terms_shown(self, terms: LeaseSpec, deleted: bool) -> None:
         self._history.note_terms(terms)
         if deleted or self._holder is None or terms.holder_identity != self._holder.identity:
             self._loop.enqueue()
 
-    def _pod_shown(self, pod: PodRecord, deleted: bool) -> None:
+    def _pod_shown(self, pod: Pod, deleted: bool) -> None:
         self._shown_pod = pod
         self._loop.enqueue()
 
@@ -152,10 +147,10 @@ class LeaseController:
         """
         self._advice = None
         try:
-            lease = await self._leases.read_lease(self.wanted.name, HeldLease)
+            lease = await self._leases.get(LEASES, self.wanted.name)
         except KubeNotFound:
             self._lease = None
-            self._note_holder(LeaseTerms())
+            self._note_holder(LeaseSpec())
             self._problem = "the Lease does not exist: correct its name, or start the program that creates it"
             return RELIST_S
         self._lease = lease
@@ -164,7 +159,7 @@ class LeaseController:
             self._problem = None
             return RELIST_S
         asked_at_s = loop_time()
-        pod = await self._read_pod(lease.pod)
+        pod = await self._read_pod(holder_pod(lease))
         if pod is not None and pod is not self._shown_pod:
             holder.look(pod, asked_at_s)
         try:
@@ -183,15 +178,15 @@ class LeaseController:
             return _QUORUM_S if self._node.leadership().established else RELIST_S
         version = {"uid": lease.metadata.uid, "resourceVersion": lease.metadata.resource_version}
         try:
-            await self._leases.patch_lease(self.wanted.name, {"metadata": version, "spec": _FREE})
+            await self._leases.patch(LEASES, self.wanted.name, {"metadata": version, "spec": _FREE})
         except KubeUnreachable:
             self._release = proof
             raise
         self._release = proof
-        self._note_holder(LeaseTerms())
+        self._note_holder(LeaseSpec())
         return RELIST_S
 
-    async def _read_pod(self, name: str | None) -> PodRecord | None:
+    async def _read_pod(self, name: str | None) -> Pod | None:
         """Read a pod from the Kubernetes API.
 
         If the pod is gone, return its last state from the watch, if there is one.
@@ -199,12 +194,12 @@ class LeaseController:
         if name is None:
             return None
         try:
-            return await self._pods.read_pod(name, PodRecord)
+            return await self._pods.get(PODS, name)
         except KubeNotFound:
             shown = self._shown_pod
             return shown if shown is not None and shown.metadata.name == name else None
 
-    def _note_holder(self, terms: LeaseTerms) -> Holder | None:
+    def _note_holder(self, terms: LeaseSpec) -> Holder | None:
         """Record the Lease's current holder.
 
         If the holder has changed, count and report whether this agent released the Lease or the Lease expired. A
@@ -240,7 +235,7 @@ class LeaseController:
 
     def status(self) -> LeaseStatus:
         """Return the status of the Lease as this agent sees it. This works on any agent, not only on the leader."""
-        terms = self._lease.spec if self._lease is not None else LeaseTerms()
+        terms = self._lease.spec if self._lease is not None else LeaseSpec()
         is_held = bool(terms.holder_identity) and not terms.has_run_out
         taken = terms.acquire_time if is_held else None
         return LeaseStatus(
@@ -256,9 +251,9 @@ class LeaseController:
         )
 
 
-def _decode_terms(lease: Any) -> LeaseTerms:
-    return go_json.convert(lease.get("spec") or {}, LeaseTerms)
+def _decode_terms(lease: Any) -> LeaseSpec:
+    return go_json.convert(lease.get("spec") or {}, LeaseSpec)
 
 
-def _decode_pod(found: Any) -> PodRecord:
-    return go_json.convert(found, PodRecord)
+def _decode_pod(found: Any) -> Pod:
+    return go_json.convert(found, Pod)

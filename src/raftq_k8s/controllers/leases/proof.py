@@ -30,15 +30,13 @@ the kubelet loses track of an instance that starts too late.
 """
 
 import re
-from collections.abc import Collection, Mapping
-from datetime import UTC, datetime, timedelta
+from collections.abc import Collection
+from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-import msgspec
-
-from raftq_k8s.kube.client import ObjectMeta
-from raftq_k8s.kube.termination import PodRecord, Terminated, Unproven, UnprovenReason, check_isolation, recorded_end
+from raftq_k8s.kube.objects import FieldManager, Lease, Pod, Terminated
+from raftq_k8s.kube.termination import Unproven, UnprovenReason, check_isolation, recorded_end
 
 SETTLED_S: Final = 5.0
 """Seconds within which the kubelet is assumed to report a container's exit. It usually takes less than 1 second."""
@@ -48,44 +46,10 @@ _WHOLE_SECOND: Final = timedelta(seconds=1)
 _JAVA_CLIENT: Final = "Kubernetes Java Client"
 
 
-class FieldManager(msgspec.Struct, frozen=True, rename="camel"):
-    manager: str = ""
-    """The name of the client that wrote the fields. By default, Kubernetes derives it from the `User-Agent` header."""
-    fields: Mapping[str, Any] = msgspec.field(default={}, name="fieldsV1")
-
-
-class LeaseMeta(ObjectMeta, frozen=True, rename="camel"):
-    managed_fields: tuple[FieldManager, ...] = ()
-
-
-class LeaseTerms(msgspec.Struct, frozen=True, rename="camel"):
-    holder_identity: str = ""
-    acquire_time: datetime | None = None
-    renew_time: datetime | None = None
-    lease_duration_seconds: int = 0
-    strategy: str | None = None
-
-    @property
-    def has_run_out(self) -> bool:
-        """Whether the Lease has expired. This relies on the local clock, so use it only for display."""
-        age = timedelta.max if self.renew_time is None else datetime.now(UTC) - self.renew_time
-        return age > timedelta(seconds=self.lease_duration_seconds)
-
-
-class HeldLease(msgspec.Struct, frozen=True):
-    """A Kubernetes Lease, with the fields that are needed to decide whether its holder is still running."""
-
-    metadata: LeaseMeta
-    spec: LeaseTerms = LeaseTerms()
-
-    @property
-    def pod(self) -> str | None:
-        """The name of the holder's pod: `holderIdentity` up to the first `_`.
-
-        `None` if that is not a valid pod name.
-        """
-        name = self.spec.holder_identity.partition("_")[0]
-        return name if _POD_NAME.fullmatch(name) else None
+def holder_pod(lease: Lease) -> str | None:
+    """Return the name of the holder's pod: `holderIdentity` up to the first `_`, or `None` if that is no pod name."""
+    name = lease.spec.holder_identity.partition("_")[0]
+    return name if _POD_NAME.fullmatch(name) else None
 
 
 class Refusal(StrEnum):
@@ -115,7 +79,7 @@ class Holder:
         Observations in the first `SETTLED_S` seconds do not count, because the pod's status may be out of date.
         """
 
-    def look(self, pod: PodRecord, asked_at_s: float) -> None:
+    def look(self, pod: Pod, asked_at_s: float) -> None:
         """Add the IDs of the pod's running containers to `witnessed`.
 
         `asked_at_s` is when `pod` was requested from the Kubernetes API. Do nothing if that was before `settled_at_s`,
@@ -136,7 +100,7 @@ class Proof(NamedTuple):
         return f"container {self.container} of pod {self.pod} terminated with {self.end}"
 
 
-def prove_end(lease: HeldLease, pod: PodRecord | None, container: str | None, witnessed: Collection[str]) -> Proof:
+def prove_end(lease: Lease, pod: Pod | None, container: str | None, witnessed: Collection[str]) -> Proof:
     """Return the proof that the holder of a Lease has exited.
 
     `pod` is the pod in the holder's identity, or `None` if it does not exist. `container` is the only container that
@@ -167,7 +131,7 @@ def prove_end(lease: HeldLease, pod: PodRecord | None, container: str | None, wi
     return last
 
 
-def advise(lease: HeldLease, pod: PodRecord, container: str | None) -> str | None:
+def advise(lease: Lease, pod: Pod, container: str | None) -> str | None:
     """Return a warning if the agents could not release the Lease after some kinds of crash. Otherwise return `None`."""
     if container is None and len(pod.programs) > 1:
         return (
@@ -182,7 +146,7 @@ def advise(lease: HeldLease, pod: PodRecord, container: str | None) -> str | Non
     return None
 
 
-def _pod_of_holder(lease: HeldLease, pod: PodRecord | None, container: str | None) -> PodRecord:
+def _pod_of_holder(lease: Lease, pod: Pod | None, container: str | None) -> Pod:
     if lease.spec.strategy:
         raise Unproven(
             Refusal.UNSUPPORTED,
@@ -238,7 +202,7 @@ def _finished(end: Terminated) -> datetime:
     return end.finished_at
 
 
-def _is_drawn_anew(lease: HeldLease, pod: PodRecord) -> bool:
+def _is_drawn_anew(lease: Lease, pod: Pod) -> bool:
     """Return whether the holder's identity ends in a UUID other than the pod's UID.
 
     Such a UUID is assumed to be random, so that each process has a different identity.

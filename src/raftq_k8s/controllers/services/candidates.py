@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from raftq_k8s.kube.client import MANAGER_LABEL, EndpointPort, EndpointSlice, PodReference, Uid
+from raftq_k8s.kube.objects import MANAGER_LABEL, EndpointPort, EndpointSlice, PodReference, Uid
 
 SLICE_CONTROLLER: Final = "endpointslice-controller.k8s.io"
 _LONGEST_NAME: Final = 63

@@ -15,9 +15,10 @@ from raftq_k8s.controllers.services.reason import Reason
 from raftq_k8s.controllers.services.service_controller import ServiceController
 from raftq_k8s.controllers.services.status import ServiceList
 from raftq_k8s.kube import go_json
-from raftq_k8s.kube.client import EndpointSlice, KubeClient, Lease, Service
+from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.events import EventRecorder
 from raftq_k8s.kube.namespace_watch import NamespaceWatch, WatchedKind
+from raftq_k8s.kube.objects import EndpointSlice, Lease, Service
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import watch_serving_role
 

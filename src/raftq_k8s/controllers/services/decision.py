@@ -70,7 +70,7 @@ import msgspec
 from raftq_k8s.controllers.services.candidates import Candidate
 from raftq_k8s.controllers.services.probe_state import PortEvidence, PortState
 from raftq_k8s.controllers.services.reason import Reason
-from raftq_k8s.kube.client import Uid
+from raftq_k8s.kube.objects import Uid
 
 CALM_S: Final = 10.0
 PATIENCE_S: Final = 5.0

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import msgspec
 
 from raftq_k8s.controllers.services.candidates import Candidate
-from raftq_k8s.kube.client import EndpointPort, Service, ServicePort, Uid
+from raftq_k8s.kube.objects import EndpointPort, Service, ServicePort, Uid
 
 SOURCE_LABEL: Final = "raftq.io/leader-of"
 FOLLOW_ANNOTATION: Final = "raftq.io/follow"

@@ -11,7 +11,7 @@ import aiohttp
 from raftq_k8s.control_loop import all_completed
 from raftq_k8s.controllers.services.candidates import Candidate
 from raftq_k8s.controllers.services.definition import FOLLOW_ANNOTATION, FollowHttp
-from raftq_k8s.kube.client import Lease, Uid
+from raftq_k8s.kube.objects import Lease, Uid
 from raftq_k8s.state.commands import ElectionStarting
 from raftq_k8s.uvloop_workaround import create_client_socket
 

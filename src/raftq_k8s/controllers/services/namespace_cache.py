@@ -13,16 +13,10 @@ from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.controllers.services.decision import LatestRoute
 from raftq_k8s.controllers.services.definition import FOLLOW_ANNOTATION, SOURCE_LABEL, followed_lease
 from raftq_k8s.controllers.services.route import SOURCE_ANNOTATION, is_written_by, routed_pod, write_order
-from raftq_k8s.kube.client import (
-    MANAGER_LABEL,
-    EndpointSlice,
-    KubeClient,
-    KubeError,
-    KubeForbidden,
-    KubeRejected,
-    Lease,
-    Service,
-)
+from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeRejected
+from raftq_k8s.kube.objects import MANAGER_LABEL, EndpointSlice, Lease, Service
+from raftq_k8s.kube.resources import ENDPOINT_SLICES, LEASES, SERVICES, of_services
 from raftq_k8s.kube.slice_writes import MANAGER
 
 RELIST_S: Final = 30.0
@@ -207,17 +201,17 @@ class NamespaceCache:
     async def _relist(self) -> None:
         before = {each.metadata.name for each in self.leader_services}
         try:
-            await self._replace(self._services, self._client.list_services(), Service)
+            await self._replace(self._services, self._client.list(SERVICES), Service)
             names = {each.metadata.name for each in self.leader_services}
             self._route_sources = {name: each for name, each in self._route_sources.items() if name in names}
             wanted = names | {_source(each) or "" for each in self.leader_services} | {*self._route_sources.values()}
-            slices = self._client.list_endpoint_slices(*sorted(wanted)) if wanted else _nothing()
+            slices = self._client.list(ENDPOINT_SLICES, labels=of_services(*sorted(wanted))) if wanted else _nothing()
             for each in await self._replace(self._slices, slices, EndpointSlice):
                 self._note_route_source(each)
             if not wanted.issuperset(self._route_sources.values()):
                 self._loop.enqueue()  # list again to include the slices of the newly found source
             if any(followed_lease(each) is not None for each in self.leader_services):
-                await self._replace(self._leases, self._client.list_leases(), Lease)
+                await self._replace(self._leases, self._client.list(LEASES), Lease)
         finally:  # notify even after an error, because a deleted Service will not be in `before` next time
             self._notify(before | {each.metadata.name for each in self.leader_services})
 
@@ -226,7 +220,7 @@ class NamespaceCache:
 
         Without the update, a change that the watch missed would lead to the same outdated decision again.
         """
-        request = self._client.list_endpoint_slices(*services)
+        request = self._client.list(ENDPOINT_SLICES, labels=of_services(*services))
         return await self._replace(self._slices, request, EndpointSlice, lambda each: each.service in services)
 
     async def _replace(

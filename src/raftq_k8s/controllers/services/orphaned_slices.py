@@ -14,7 +14,9 @@ from raftq_k8s.controllers.services.decision import PATIENCE_S
 from raftq_k8s.controllers.services.definition import SOURCE_LABEL
 from raftq_k8s.controllers.services.rate_limiter import RateLimiter
 from raftq_k8s.controllers.services.route import RELEASE_ANNOTATION
-from raftq_k8s.kube.client import KubeClient, KubeConflict, KubeError, KubeNotFound
+from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeNotFound
+from raftq_k8s.kube.resources import ENDPOINT_SLICES, SERVICES, managed_by
 from raftq_k8s.kube.slice_writes import MANAGER, WriteSlice, send
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role
@@ -91,14 +93,14 @@ class OrphanedSliceCollector:
         The slices are read before the Services. If a Service is recreated in the meantime and its controller changes
         the slices, the write from here fails with a conflict.
         """
-        routes = await self._client.list_written_endpoint_slices(MANAGER)
+        routes = await self._client.list(ENDPOINT_SLICES, labels=managed_by(MANAGER))
         ours = [each for each in routes if each.metadata.annotations.get(RELEASE_ANNOTATION) == self._release]
         ours = [each for each in ours if each.endpoints]
         if not ours:
             self._unlabelled.clear()
             return math.inf
         services = {
-            each.metadata.name: SOURCE_LABEL in each.metadata.labels for each in await self._client.list_services()
+            each.metadata.name: SOURCE_LABEL in each.metadata.labels for each in await self._client.list(SERVICES)
         }
         now, left = loop_time(), []
         known, self._unlabelled = self._unlabelled, {}

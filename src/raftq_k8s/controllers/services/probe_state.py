@@ -32,7 +32,7 @@ from typing import Final
 
 import msgspec
 
-from raftq_k8s.kube.client import Uid
+from raftq_k8s.kube.objects import Uid
 
 CLOSED_PORT: Final = 9
 """A TCP port on which no container is expected to listen (the `discard` port).

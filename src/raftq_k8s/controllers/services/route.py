@@ -30,7 +30,7 @@ from raftq_k8s.controllers.label.protocol import LeaderAnnotations
 from raftq_k8s.controllers.services.candidates import Candidate
 from raftq_k8s.controllers.services.definition import InvalidService
 from raftq_k8s.controllers.services.reason import Reason
-from raftq_k8s.kube.client import MANAGER_LABEL, Endpoint, EndpointConditions, EndpointPort, EndpointSlice, Uid
+from raftq_k8s.kube.objects import MANAGER_LABEL, Endpoint, EndpointConditions, EndpointPort, EndpointSlice, Uid
 from raftq_k8s.kube.slice_writes import MANAGER, CreateSlice, SliceWrite, WriteSlice
 
 RELEASE_ANNOTATION: Final = "raftq.io/release"

@@ -57,18 +57,11 @@ from raftq_k8s.controllers.services.route import (
     write_order,
 )
 from raftq_k8s.controllers.services.status import ServiceStatus
-from raftq_k8s.kube.client import (
-    MANAGER_LABEL,
-    EndpointSlice,
-    KubeClient,
-    KubeConflict,
-    KubeError,
-    KubeForbidden,
-    KubeNotFound,
-    ObjectReference,
-    Uid,
-)
+from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeForbidden, KubeNotFound
 from raftq_k8s.kube.events import EventRecorder
+from raftq_k8s.kube.objects import MANAGER_LABEL, EndpointSlice, ObjectReference, Uid
+from raftq_k8s.kube.resources import ENDPOINT_SLICES, managed_by
 from raftq_k8s.kube.slice_writes import MANAGER, SliceWrite, WriteSlice, send
 from raftq_k8s.node.errors import NoLeader, NotStarted, Overloaded
 from raftq_k8s.node.raftq import Raftq
@@ -442,7 +435,9 @@ class ServiceController:
         is_leaderless = self._node.status().leaderless_ms >= PATIENCE_S * 1000
         if left_s > 0.0 or not (self._node.leadership().established or is_leaderless):
             return max(left_s, 1.0)
-        if pod in present(candidates(await self._client.list_written_endpoint_slices(SLICE_CONTROLLER)), evidence):
+        if pod in present(
+            candidates(await self._client.list(ENDPOINT_SLICES, labels=managed_by(SLICE_CONTROLLER))), evidence
+        ):
             return RELIST_S  # the pod still exists, because another Service selects it
         for each in routes:
             if each.endpoints:

@@ -23,8 +23,11 @@ import msgspec
 
 from raftq_k8s.control_loop import ControlLoop, loop_time
 from raftq_k8s.controllers.singletons.pod_watches import PodWatches
-from raftq_k8s.kube.client import KubeClient, KubeError, KubeForbidden, KubeNotFound
-from raftq_k8s.kube.termination import PodRecord, Terminated, Unproven
+from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound
+from raftq_k8s.kube.objects import Terminated
+from raftq_k8s.kube.resources import PODS
+from raftq_k8s.kube.termination import Unproven
 from raftq_k8s.programs.coordinator import namespace_of
 from raftq_k8s.programs.election_controller import Elections, NotServing
 from raftq_k8s.programs.program_end import prove_end
@@ -104,7 +107,7 @@ class CrashedPrograms:
         if loop_time() < self._forbidden.get(namespace, 0.0):
             return
         try:
-            end = prove_end(start, await self._client.in_namespace(namespace).read_pod(start.pod, PodRecord))
+            end = prove_end(start, await self._client.in_namespace(namespace).get(PODS, start.pod))
         except (KubeNotFound, Unproven):
             return
         except KubeForbidden:

@@ -25,8 +25,11 @@ import msgspec
 from raftq_k8s.control_loop import ControlLoop, loop_time
 from raftq_k8s.controllers.singletons.watch_permissions import WatchPermissions
 from raftq_k8s.kube import go_json
-from raftq_k8s.kube.client import KubeClient, KubeError, KubeExpired, KubeForbidden, ResourceVersion
-from raftq_k8s.kube.termination import PodRecord, Terminated, Unproven
+from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.errors import KubeError, KubeExpired, KubeForbidden
+from raftq_k8s.kube.objects import Pod, ResourceVersion, Terminated
+from raftq_k8s.kube.resources import PODS
+from raftq_k8s.kube.termination import Unproven
 from raftq_k8s.kube.watch_events import WatchEvent
 from raftq_k8s.programs.coordinator import namespace_of
 from raftq_k8s.programs.election_controller import Elections
@@ -117,7 +120,7 @@ class PodWatches:
             self._checkpoints.clear()
         elif not self._checkpoints or loop_time() >= self._checkpoint_at:
             try:
-                self._checkpoints.append(await self._client.in_namespace(namespace).get_pods_version(pod))
+                self._checkpoints.append(await self._client.in_namespace(namespace).get_version(PODS, pod))
                 self._checkpoint_at = loop_time() + self._timings.checkpoint
             except KubeForbidden:
                 self._permissions.record(namespace, is_allowed=False)
@@ -158,8 +161,8 @@ class PodWatches:
         while True:
             delay_s = timings.round
             try:
-                since = since or await client.get_pods_version(any_pod)
-                await client.watch_pods(since, on_event)
+                since = since or await client.get_version(PODS, any_pod)
+                await client.watch(PODS, since, on_event)
                 retries.succeeded()
             except KubeForbidden:
                 self._permissions.record(namespace, is_allowed=False)
@@ -175,7 +178,7 @@ class PodWatches:
         """Keep the proof of each exit that this state of a pod shows, even if the holder is not yet found silent."""
         for start in self._holders.get((namespace, event.name), ()):
             with contextlib.suppress(Unproven, ValueError):  # a pod that cannot be decoded proves nothing
-                self._proofs[start.token] = prove_end(start, go_json.decode(event.encoded, PodRecord))
+                self._proofs[start.token] = prove_end(start, go_json.decode(event.encoded, Pod))
                 self._loop.enqueue()
 
 

@@ -9,6 +9,7 @@ from typing import Final
 
 from raftq_k8s.control_loop import ControlLoop, loop_time
 from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.resources import PODS
 
 _VERBS: Final = ("watch", "list", "get")
 _DENIED_S: Final = 60.0
@@ -54,6 +55,6 @@ class WatchPermissions:
     async def _is_allowed(self, namespace: str) -> bool:
         client = self._client.in_namespace(namespace)
         for verb in _VERBS:
-            if not await client.is_allowed(verb, "pods"):
+            if not await client.is_allowed(verb, PODS):
                 return False
         return True

@@ -14,7 +14,9 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from raftq_k8s.control_loop import ControlLoop
-from raftq_k8s.kube.client import KubeClient, KubeError, TokenKeys
+from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.errors import KubeError
+from raftq_k8s.kube.objects import TokenKeys
 from raftq_k8s.storage.schema import replace_file
 
 KEYS_FILE: Final = "raftq.jwks"

@@ -26,7 +26,8 @@ from typing import Final, NamedTuple
 import msgspec
 
 from raftq_k8s.control_loop import ControlLoop, loop_time
-from raftq_k8s.kube.client import KubeClient, KubeError, KubeForbidden
+from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.errors import KubeError, KubeForbidden
 
 _WORKERS: Final = 4
 _MAX_TOKENS: Final = 10_000

@@ -20,7 +20,8 @@ from raftq_k8s.cli.doctor.environment import (
     check_volume,
 )
 from raftq_k8s.controllers.direct_route import own_route
-from raftq_k8s.kube.client import ConfigMap, KubeNotFound, KubeUnreachable, ObjectMeta, PodReference
+from raftq_k8s.kube.errors import KubeNotFound, KubeUnreachable
+from raftq_k8s.kube.objects import ConfigMap, ObjectMeta, PodReference
 
 DAY_S = 86_400
 

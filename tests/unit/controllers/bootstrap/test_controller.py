@@ -14,6 +14,7 @@ from raftq_k8s.controllers.bootstrap.controller import BootstrapController, Boot
 from raftq_k8s.controllers.bootstrap.record import ClusterNode, RecoveryRecord
 from raftq_k8s.controllers.label.protocol import PodSet
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from raftq_k8s.kube.resources import CONFIG_MAPS
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import UNSTARTED, NodeStatus
 from raftq_k8s.raft.bootstrap import Bootstrap, BootstrapRule, RecordFound, RecordLookup, RecordUnavailable
@@ -320,7 +321,7 @@ async def test_late_write_changes_nothing_after_another_has_won(api: FakeKubeApi
     await api.until(lambda: winner.node.bootstrap_record)
     won = dict(data(api))
     with contextlib.suppress(Exception):
-        await winner.client.patch_config_map(CONFIG_MAP, {**held[0], "data": {"cluster": "late"}})
+        await winner.client.patch(CONFIG_MAPS, CONFIG_MAP, {**held[0], "data": {"cluster": "late"}})
     assert api.statuses("PATCH") == [200, 409]
     assert data(api) == won
 
@@ -423,7 +424,9 @@ async def test_after_the_loss_of_all_volumes_a_person_decides(api: FakeKubeApi, 
     assert "lost" in member.node.bootstrap.waiting_for
     await api.until(further_reads(api))
     assert member.node.bootstrap_record is None
-    await member.client.patch_config_map(CONFIG_MAP, {"metadata": {}, "data": {"cluster": None}})  # as the message says
+    await member.client.patch(
+        CONFIG_MAPS, CONFIG_MAP, {"metadata": {}, "data": {"cluster": None}}
+    )  # as the message says
     if name == "raftq-0":
         await api.until(lambda: member.node.bootstrap_record)
         assert member.node.bootstrap_record == record("by-raftq-0", 31)
@@ -439,7 +442,7 @@ async def test_invalid_data_in_the_config_map_blocks_the_bootstrap(api: FakeKube
     await api.until(lowest.reports(RecordUnavailable, """--patch '{"data":null}'"""))
     await api.until(further_reads(api))
     assert lowest.node.bootstrap_record is None
-    await lowest.client.patch_config_map(CONFIG_MAP, {"metadata": {}, "data": None})
+    await lowest.client.patch(CONFIG_MAPS, CONFIG_MAP, {"metadata": {}, "data": None})
     await api.until(lambda: lowest.node.bootstrap_record)
 
 

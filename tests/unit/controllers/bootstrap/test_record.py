@@ -20,7 +20,7 @@ from raftq_k8s.controllers.bootstrap.record import (
     parse_config_map,
     record_patch,
 )
-from raftq_k8s.kube.client import ConfigMap, ObjectMeta
+from raftq_k8s.kube.objects import ConfigMap, ObjectMeta
 from raftq_k8s.raft.bootstrap import NoRecord, RecordFound, RecordUnavailable
 from raftq_k8s.raft.membership import BootstrapRecord, Member
 from raftq_k8s.raft.types import MAX_TERM_JUMP, ClusterId, Incarnation, MemberId, Term

@@ -10,7 +10,9 @@ import pytest
 
 from raftq_k8s.controllers.label.controller import LabelController, LabelTimings
 from raftq_k8s.controllers.label.protocol import PodSet
-from raftq_k8s.kube.client import SERVICE_LABEL, KubeClient, KubeClientConfig, ObjectMeta
+from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from raftq_k8s.kube.objects import SERVICE_LABEL, ObjectMeta
+from raftq_k8s.kube.resources import POD_METADATA
 from tests.support.kube.fake_leadership import VOTERS, FakeApplication, FakeNode
 from tests.support.kube.logged import logged
 
@@ -315,7 +317,7 @@ async def follow_leader_of_term_4(api, member, leader):
         role = "leader" if name == "raftq-1" else "follower"
         api.touch(name, labels={"role": role}, annotations={"raftq.io/term": "4", "raftq.io/cluster": "c"})
     lists = len(member.listed)
-    member.controller.pod_changed("raftq-0", PodSet("raftq", "").pod(await member.client.get_pod("raftq-0")))
+    member.controller.pod_changed("raftq-0", PodSet("raftq", "").pod(await member.client.get(POD_METADATA, "raftq-0")))
     await api.until(lambda: len(member.listed) > lists and not member.controller.pending)
 
 

@@ -17,7 +17,7 @@ from raftq_k8s.controllers.label.protocol import (
     label_patch,
     list_counts,
 )
-from raftq_k8s.kube.client import ObjectMeta, OwnerReference
+from raftq_k8s.kube.objects import ObjectMeta, OwnerReference
 from raftq_k8s.node.serving_role import Leading, NotLeading
 
 OURS = LeaderAnnotations(7, "c")

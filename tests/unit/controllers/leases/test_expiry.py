@@ -4,7 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from raftq_k8s.controllers.leases.expiry import HolderHistory
-from raftq_k8s.controllers.leases.proof import LeaseTerms, Refusal
+from raftq_k8s.controllers.leases.proof import Refusal
+from raftq_k8s.kube.objects import LeaseSpec
 from raftq_k8s.kube.termination import Unproven, UnprovenReason
 from tests.support.kube.recorded_pod import NOON
 
@@ -12,7 +13,7 @@ from tests.support.kube.recorded_pod import NOON
 def terms(holder, acquired, renewed=None):
     """Return the terms of a Lease of 15 s. Times are seconds after noon."""
     times = (NOON + timedelta(seconds=each) for each in (acquired, renewed or acquired))
-    return LeaseTerms(holder, *times, lease_duration_seconds=15)
+    return LeaseSpec(holder, *times, lease_duration_seconds=15)
 
 
 def history(*reasons):

@@ -18,22 +18,24 @@ from itertools import count
 import pytest
 
 from raftq_k8s.controllers.leases import proof
-from raftq_k8s.controllers.leases.proof import HeldLease, Holder, LeaseMeta, LeaseTerms, prove_end
+from raftq_k8s.controllers.leases.proof import Holder, prove_end
 from raftq_k8s.kube import termination
-from raftq_k8s.kube.termination import (
-    Condition,
+from raftq_k8s.kube.objects import (
     Container,
     ContainerState,
     ContainerStatus,
-    PodMeta,
-    PodRecord,
+    Lease,
+    LeaseMeta,
+    LeaseSpec,
+    ObjectMeta,
+    Pod,
+    PodCondition,
     PodSpec,
     PodStatus,
     Running,
     Terminated,
-    Unproven,
-    UnprovenReason,
 )
+from raftq_k8s.kube.termination import Unproven, UnprovenReason
 from tests.support.kube.recorded_pod import NOON
 
 STEP_S = 0.25
@@ -66,7 +68,7 @@ class Program:
         return self.finished is None
 
 
-class Pod:
+class ModelPod:
     def __init__(self, name, node, now, *, is_numbered, identity, sidecar):
         self.name, self.node, self.is_numbered, self.identity = name, node, is_numbered, identity
         self.containers = ["manager", "proxy"] if sidecar else ["manager"]
@@ -106,7 +108,7 @@ class World:
         name = f"web-{number}" if self.is_numbered else f"web-{next(self.numbers):05d}"
         node = self.random.choice([each for each in self.nodes if each.cut_off_until <= self.now] or self.nodes)
         options = {"is_numbered": self.is_numbered, "identity": self.identity, "sidecar": self.sidecar}
-        self.pods.append(Pod(name, node, self.now, **options))
+        self.pods.append(ModelPod(name, node, self.now, **options))
         self.note("pod", name, "on", node.name)
 
     def remove(self, pod):
@@ -124,9 +126,9 @@ class World:
                 state, last = ContainerState(), newest  # in back-off
             earlier = ContainerState() if last is None else recorded(last)
             statuses.append(ContainerStatus(name, newest.id if newest is not None else "", state, earlier))
-        conditions = (Condition("Ready", "PodFailed"),) if pod.is_over else ()
-        return PodRecord(
-            PodMeta(pod.name, pod.name, "1", generate_name=generated_name(pod)),
+        conditions = (PodCondition("Ready", "False", "PodFailed"),) if pod.is_over else ()
+        return Pod(
+            ObjectMeta(pod.name, pod.name, "1", generate_name=generated_name(pod)),
             PodSpec(tuple(map(Container, pod.containers))),
             PodStatus("Failed" if pod.is_over else "Running", conditions, tuple(statuses)),
         )
@@ -198,7 +200,7 @@ class World:
         """The next step of the agent: read the Lease, read the pod, write."""
         if self.lease is None:
             meta = LeaseMeta("operator", "1", str(self.version))
-            self.lease = HeldLease(meta, LeaseTerms(self.holder, at(self.taken), at(self.renewed)))
+            self.lease = Lease(meta, LeaseSpec(self.holder, at(self.taken), at(self.renewed)))
             if not self.holder or self.known is None or self.known.identity != self.holder:
                 self.known = Holder(self.holder, self.now) if self.holder else None
             self.asked_at = self.now
@@ -251,7 +253,7 @@ class World:
                 self.note("control plane calls it failed", pod.name)
                 status = pod.shown.status
                 failed = PodStatus("Failed", status.conditions, status.container_statuses)
-                pod.shown = PodRecord(pod.shown.metadata, pod.shown.spec, failed)
+                pod.shown = Pod(pod.shown.metadata, pod.shown.spec, failed)
             case "freeze":
                 node.frozen_until = self.now + self.random.choice([3.0, 30.0])
                 self.note("kubelet stands still on", node.name)
@@ -348,7 +350,7 @@ def witness_all(self, pod, asked_at_s):
         ("names of pods are unique", (sys.modules[__name__], "generated_name", lambda pod: "web-"), range(50, 60)),
         (
             "the kubelet itself has ended the pod",
-            (PodRecord, "is_over", property(lambda self: self.status.phase == "Failed")),
+            (Pod, "is_over", property(lambda self: self.status.phase == "Failed")),
             range(560, 570),
         ),
         ("writes are conditional", (World, "is_current", lambda self, lease: True), range(390, 400)),

@@ -4,8 +4,9 @@ from datetime import timedelta
 
 import pytest
 
-from raftq_k8s.controllers.leases.proof import SETTLED_S, HeldLease, Holder, Refusal, prove_end
+from raftq_k8s.controllers.leases.proof import SETTLED_S, Holder, Refusal, prove_end
 from raftq_k8s.kube import go_json
+from raftq_k8s.kube.objects import Lease
 from raftq_k8s.kube.termination import Unproven, UnprovenReason
 from tests.support.kube.recorded_pod import NOON, POD, UID, WAITING, ended, recorded_pod, restarted, running, stopped
 
@@ -22,7 +23,7 @@ def held(holder=f"{POD}_{FIRST}", taken=15.4, renewed=27.9, writer="operator", *
     }
     manager = {"manager": writer, "fieldsV1": {"f:spec": {"f:holderIdentity": {}}}}
     metadata = {"name": "orders-operator", "uid": "1", "resourceVersion": "1", "managedFields": [manager]}
-    return go_json.convert({"metadata": metadata, "spec": terms | spec}, HeldLease)
+    return go_json.convert({"metadata": metadata, "spec": terms | spec}, Lease)
 
 
 def refusal(lease, pod, container=None, witnessed=(C1,)):

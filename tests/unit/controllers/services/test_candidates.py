@@ -2,7 +2,7 @@ import msgspec
 import pytest
 
 from raftq_k8s.controllers.services.candidates import candidates
-from raftq_k8s.kube.client import EndpointConditions, EndpointPort, PodReference
+from raftq_k8s.kube.objects import EndpointConditions, EndpointPort, PodReference
 from tests.support.kube.workload import pod, slice_of
 
 A, B = pod("orders-7d-a"), pod("orders-7d-b")

@@ -13,7 +13,7 @@ from raftq_k8s.controllers.services.definition import (
     routable,
     route_ports,
 )
-from raftq_k8s.kube.client import EndpointPort, Service, ServicePort
+from raftq_k8s.kube.objects import EndpointPort, Service, ServicePort
 from tests.support.kube.workload import pod, service
 
 

@@ -29,7 +29,7 @@ from raftq_k8s.controllers.services.route import (
     next_writes,
     routed_pod,
 )
-from raftq_k8s.kube.client import EndpointSlice, ObjectMeta
+from raftq_k8s.kube.objects import EndpointSlice, ObjectMeta
 from raftq_k8s.kube.slice_writes import CreateSlice
 from tests.support.kube.workload import HTTP, pod
 

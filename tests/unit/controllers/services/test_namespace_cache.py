@@ -5,7 +5,8 @@ import msgspec
 import pytest
 
 from raftq_k8s.controllers.services.namespace_cache import NamespaceCache, describe
-from raftq_k8s.kube.client import KubeClient, KubeClientConfig, KubeUnauthorized
+from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from raftq_k8s.kube.errors import KubeUnauthorized
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.workload import pod, service, slice_of
 

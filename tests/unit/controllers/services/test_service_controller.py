@@ -13,8 +13,9 @@ from raftq_k8s.controllers.services.probe_state import Attempt
 from raftq_k8s.controllers.services.rate_limiter import RateLimiter
 from raftq_k8s.controllers.services.reason import Reason
 from raftq_k8s.controllers.services.service_controller import ServiceController
-from raftq_k8s.kube.client import EndpointPort, EndpointSlice, KubeClient, KubeClientConfig
+from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.events import EventRecorder
+from raftq_k8s.kube.objects import EndpointPort, EndpointSlice
 from raftq_k8s.node.errors import NoLeader
 from tests.support.kube.closed_port import closed_port
 from tests.support.kube.fake_kube_api import FakeKubeApi

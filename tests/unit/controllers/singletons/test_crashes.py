@@ -7,7 +7,7 @@ import pytest
 
 from raftq_k8s.controllers.singletons import crashes
 from raftq_k8s.controllers.singletons.crashes import CrashedPrograms
-from raftq_k8s.kube.client import KubeForbidden, KubeNotFound, KubeUnreachable
+from raftq_k8s.kube.errors import KubeForbidden, KubeNotFound, KubeUnreachable
 from raftq_k8s.programs.election_controller import NotServing
 from raftq_k8s.state.commands import ElectionStarting
 from tests.support.kube.logged import logged

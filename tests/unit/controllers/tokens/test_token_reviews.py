@@ -7,7 +7,7 @@ import pytest
 
 from raftq_k8s.controllers.tokens import token_reviews
 from raftq_k8s.controllers.tokens.token_reviews import ReviewTimings, TokenReviews
-from raftq_k8s.kube.client import KubeBusy, KubeForbidden, KubeUnreachable
+from raftq_k8s.kube.errors import KubeBusy, KubeForbidden, KubeUnreachable
 from tests.support import timeouts
 from tests.support.kube.logged import logged
 from tests.support.waiting import until

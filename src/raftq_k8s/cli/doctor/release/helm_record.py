@@ -14,7 +14,7 @@ import msgspec
 from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.doctor.release.issue import CHART_HINT, Place, quote, with_commands
 from raftq_k8s.kube import go_json
-from raftq_k8s.kube.client import ObjectMeta
+from raftq_k8s.kube.objects import ObjectMeta
 
 CHART = "raftq"
 _UNFINISHED = {"failed", "pending-install", "pending-upgrade", "pending-rollback"}

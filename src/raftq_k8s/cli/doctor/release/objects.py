@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 import msgspec
 
 from raftq_k8s.cli.doctor.release.helm_record import HelmRecord
-from raftq_k8s.kube.client import ObjectMeta, StatefulSet
+from raftq_k8s.kube.objects import ObjectMeta, StatefulSet
 
 AGENT = "agent"
 """Name of the agent's container in the chart's pods. All other containers belong to the user."""

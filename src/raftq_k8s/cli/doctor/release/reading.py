@@ -13,7 +13,7 @@ import msgspec
 from raftq_k8s.cli.doctor.release.helm_record import HelmRecord, decode_record, unfinished_secrets
 from raftq_k8s.cli.doctor.release.objects import Claim, Event, Events, Pod, ReleaseObjects, Seen, StorageClass
 from raftq_k8s.kube import go_json
-from raftq_k8s.kube.client import ObjectMeta, PartialObjectMetadata, StatefulSet
+from raftq_k8s.kube.objects import ObjectMeta, PartialObjectMetadata, StatefulSet
 from raftq_k8s.kube.remote.client import AccessDenied, KubernetesApi
 from raftq_k8s.kube.remote.kubeconfig import KubernetesError
 

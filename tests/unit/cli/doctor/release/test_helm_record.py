@@ -1,7 +1,7 @@
 import pytest
 
 from raftq_k8s.cli.doctor.release.helm_record import check_record, decode_record, unfinished_secrets
-from raftq_k8s.kube.client import ObjectMeta
+from raftq_k8s.kube.objects import ObjectMeta
 from tests.support.cli.stuck_objects import SHOP, encode_record, helm_record
 
 

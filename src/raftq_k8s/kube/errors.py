@@ -1,0 +1,74 @@
+"""The errors of requests to the Kubernetes API. The type of an error says whether a write may have taken effect."""
+
+
+class KubeError(Exception):
+    """A request to the Kubernetes API failed."""
+
+    status: int | None = None
+    """The HTTP status of the response, or `None` if there was no response."""
+    retry_after_s = 0.0
+    """Seconds to wait before the next attempt, according to the `Retry-After` header.
+
+    The value is at most 10. It is 0 if the response has no such header.
+    """
+
+
+class KubeUnreachable(KubeError):
+    """The Kubernetes API did not respond in time or failed temporarily. A write may still have taken effect."""
+
+
+class KubeBusy(KubeUnreachable):
+    """The Kubernetes API is overloaded, and asks the client to retry later (status 429)."""
+
+
+class KubeTimeout(KubeUnreachable):
+    """A request timed out while waiting for the response. The API server may be busy, frozen or down."""
+
+
+class KubeNotFound(KubeError):
+    """The Kubernetes API responded that the object does not exist (status 404)."""
+
+
+class KubeConflict(KubeError):
+    """The write had no effect (status 409). Either the object has changed since it was read, or it already exists."""
+
+
+class KubeRejected(KubeError):
+    """The Kubernetes API will keep rejecting this request until RBAC permissions or the configuration change."""
+
+
+class KubeUnauthorized(KubeRejected):
+    """The service account token cannot be loaded, or the Kubernetes API rejected it (status 401)."""
+
+
+class KubeForbidden(KubeRejected):
+    """The ServiceAccount lacks an RBAC permission, or an admission policy rejected the request."""
+
+
+class KubeInvalid(KubeRejected):
+    """The Kubernetes API rejected the request as invalid, for example with status 400 or 422."""
+
+
+class KubeExpired(KubeInvalid):
+    """The Kubernetes API no longer has the changes since the requested resourceVersion (status 410)."""
+
+
+_ERRORS_BY_STATUS: dict[int, type[KubeError]] = {
+    401: KubeUnauthorized,
+    403: KubeForbidden,
+    404: KubeNotFound,
+    408: KubeUnreachable,
+    409: KubeConflict,
+    410: KubeExpired,
+    429: KubeBusy,
+}
+"""Exception types by HTTP status. An unlisted 4xx status raises `KubeInvalid`, and any other unlisted error status
+raises `KubeUnreachable`.
+"""
+
+
+def error_for_status(status: int, message: str) -> KubeError:
+    """Return the error for a response with the HTTP status `status`."""
+    error = _ERRORS_BY_STATUS.get(status, KubeInvalid if 400 <= status < 500 else KubeUnreachable)(message)
+    error.status = status
+    return error

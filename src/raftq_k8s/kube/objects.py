@@ -1,0 +1,349 @@
+"""The models of Kubernetes objects that the agent and the CLI share.
+
+Each model has only the fields that raftq reads, so never write a decoded object back to the API: use a patch, or the
+raw manifest. `tests/unit/kube/test_objects.py` checks the field names against the models of the `kubernetes` package.
+"""
+
+from collections.abc import Mapping
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
+
+import msgspec
+
+SERVICE_LABEL: Final = "kubernetes.io/service-name"
+"""The label that specifies which Service an EndpointSlice belongs to."""
+MANAGER_LABEL: Final = "endpointslice.kubernetes.io/managed-by"
+"""The label that specifies which controller manages an EndpointSlice."""
+
+_OVER: Final = ("PodCompleted", "PodFailed")
+"""The values of `reason` in a pod's `Ready` condition that show that the kubelet has terminated the pod.
+
+Only the kubelet writes them, and it records the containers' final states in the same update.
+"""
+
+_Item = TypeVar("_Item")
+
+Uid: TypeAlias = str
+"""The unique ID of a Kubernetes object. An object that is recreated with the same name gets a new uid."""
+
+ResourceVersion: TypeAlias = str
+"""The version of a Kubernetes object, which changes with every write that modifies the object."""
+
+
+class OwnerReference(msgspec.Struct, frozen=True, rename="camel"):
+    kind: str
+    name: str
+    controller: bool = False
+
+
+class ObjectMeta(msgspec.Struct, frozen=True, rename="camel"):
+    name: str
+    uid: Uid
+    resource_version: ResourceVersion
+    labels: dict[str, str] = {}
+    annotations: dict[str, str] = {}
+    owner_references: tuple[OwnerReference, ...] = ()
+    creation_timestamp: str | None = None
+    deletion_timestamp: str | None = None
+    """The deletion timestamp, which is set as soon as the deletion of the object has been requested."""
+    generate_name: str = ""
+    """The prefix to which Kubernetes has added a suffix to form the name. It is empty if the name was given."""
+
+
+class PartialObjectMetadata(msgspec.Struct, frozen=True, rename="camel"):
+    metadata: ObjectMeta
+
+
+class ListMeta(msgspec.Struct, frozen=True, rename="camel"):
+    resource_version: ResourceVersion = ""
+
+
+class ObjectList(msgspec.Struct, Generic[_Item], frozen=True):
+    items: tuple[_Item, ...] = ()
+    metadata: ListMeta = ListMeta()
+
+
+class Running(msgspec.Struct, frozen=True, rename="camel"):
+    started_at: datetime | None = None
+
+
+class Terminated(msgspec.Struct, frozen=True, rename="camel"):
+    """The state of a container that has exited. Times come from the node's clock, rounded down to whole seconds."""
+
+    container_id: str = msgspec.field(default="", name="containerID")
+    exit_code: int = 0
+    reason: str = ""
+    message: str = ""
+    """The text that the program wrote to its termination log."""
+    started_at: datetime | None = None
+    finished_at: datetime | None = None
+
+    def __str__(self) -> str:
+        at = f"{self.finished_at:%Y-%m-%dT%H:%M:%SZ}" if self.finished_at is not None else "an unknown time"
+        return f"exit code {self.exit_code} ({self.reason}) at {at}"
+
+
+class ContainerState(msgspec.Struct, frozen=True):
+    """The state of a container. If neither field is set, the container is waiting."""
+
+    running: Running | None = None
+    terminated: Terminated | None = None
+
+
+class ContainerStatus(msgspec.Struct, frozen=True, rename="camel"):
+    name: str
+    container_id: str = msgspec.field(default="", name="containerID")
+    state: ContainerState = ContainerState()
+    last_state: ContainerState = ContainerState()
+
+    @property
+    def instances(self) -> tuple[Running | Terminated, ...]:
+        """The current and previous runs of this container, as the kubelet has recorded them. The newest comes first."""
+        found = (self.state.running, self.state.terminated, self.last_state.terminated)
+        return tuple(each for each in found if each is not None)
+
+
+class Container(msgspec.Struct, frozen=True, rename="camel"):
+    name: str
+    restart_policy: str | None = None
+    """The container's restart policy. `Always` makes an init container a sidecar."""
+
+
+class PodSpec(msgspec.Struct, frozen=True, rename="camel"):
+    containers: tuple[Container, ...] = ()
+    init_containers: tuple[Container, ...] = ()
+    ephemeral_containers: tuple[Container, ...] = ()
+    host_network: bool = False
+    host_pid: bool = msgspec.field(default=False, name="hostPID")
+    share_process_namespace: bool = False
+    runtime_class_name: str | None = None
+    hostname: str | None = None
+    hostname_override: str | None = None
+
+
+class PodCondition(msgspec.Struct, frozen=True):
+    type: str
+    status: str = ""
+    """The status of the condition: `True`, `False` or `Unknown`."""
+    reason: str = ""
+
+
+class PodStatus(msgspec.Struct, frozen=True, rename="camel"):
+    phase: str = ""
+    conditions: tuple[PodCondition, ...] = ()
+    container_statuses: tuple[ContainerStatus, ...] = ()
+    init_container_statuses: tuple[ContainerStatus, ...] = ()
+    ephemeral_container_statuses: tuple[ContainerStatus, ...] = ()
+
+
+class Pod(msgspec.Struct, frozen=True):
+    """A pod, including the container statuses that the kubelet has recorded."""
+
+    metadata: ObjectMeta
+    spec: PodSpec = PodSpec()
+    status: PodStatus = PodStatus()
+
+    @property
+    def is_ready(self) -> bool:
+        return any(each.type == "Ready" and each.status == "True" for each in self.status.conditions)
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the kubelet has terminated the pod permanently, so that none of its containers will start again.
+
+        This happens after a deletion, an eviction or the exit of the last container. The phase alone is not enough,
+        because the control plane also marks the pods of a lost node as failed.
+        """
+        is_final = self.status.phase in ("Succeeded", "Failed")
+        return is_final and any(each.type == "Ready" and each.reason in _OVER for each in self.status.conditions)
+
+    @property
+    def programs(self) -> tuple[str, ...]:
+        """The names of the pod's regular, sidecar and ephemeral containers. Ordinary init containers are excluded."""
+        sidecars = [each for each in self.spec.init_containers if each.restart_policy == "Always"]
+        return tuple(each.name for each in (*self.spec.containers, *sidecars, *self.spec.ephemeral_containers))
+
+    @property
+    def running(self) -> frozenset[str]:
+        """The IDs of the running containers."""
+        return frozenset(each.container_id for each in self._statuses if each.state.running is not None)
+
+    def container(self, name: str) -> ContainerStatus:
+        """Return the status of the container `name`, or an empty status if the kubelet has not reported on it."""
+        return next((each for each in self._statuses if each.name == name), ContainerStatus(name))
+
+    @property
+    def _statuses(self) -> tuple[ContainerStatus, ...]:
+        status = self.status
+        return *status.container_statuses, *status.init_container_statuses, *status.ephemeral_container_statuses
+
+
+class ConfigMap(msgspec.Struct, frozen=True, rename="camel"):
+    metadata: ObjectMeta
+    data: dict[str, str] | None = None
+
+
+class Secret(msgspec.Struct, frozen=True, rename="camel"):
+    metadata: ObjectMeta
+    data: dict[str, bytes] | None = None
+    """The Secret's values, decoded from Base64."""
+
+
+class PodOrdinals(msgspec.Struct, frozen=True):
+    start: int = 0
+
+
+class StatefulSetSpec(msgspec.Struct, frozen=True):
+    replicas: int | None = None
+    """The desired number of pods."""
+    ordinals: PodOrdinals = PodOrdinals()
+
+
+class StatefulSet(msgspec.Struct, frozen=True):
+    metadata: ObjectMeta
+    spec: StatefulSetSpec
+
+
+class PodReference(msgspec.Struct, frozen=True):
+    """The `targetRef` of an endpoint. The agents always refer to a Pod, but other writers may use another `kind`."""
+
+    name: str = ""
+    uid: Uid = ""
+    namespace: str = ""
+    kind: str = "Pod"
+
+    def as_owner(self) -> dict[str, str]:
+        """Return an owner reference to this pod, so that Kubernetes deletes the owned object along with the pod."""
+        return {"apiVersion": "v1", "kind": self.kind, "name": self.name, "uid": self.uid}
+
+
+class EndpointConditions(msgspec.Struct, frozen=True, omit_defaults=True):
+    ready: bool | None = None
+    """Whether the endpoint is ready. `None` counts as ready."""
+    serving: bool | None = None
+    """Whether the pod is ready. Unlike `ready`, this ignores termination and `publishNotReadyAddresses`."""
+    terminating: bool | None = None
+
+
+class Endpoint(msgspec.Struct, frozen=True, rename="camel"):
+    addresses: tuple[str, ...] = ()
+    conditions: EndpointConditions = EndpointConditions()
+    node_name: str | None = None
+    target_ref: PodReference | None = None
+    zone: str | None = None
+    """The zone of the endpoint's node."""
+
+
+class EndpointPort(msgspec.Struct, frozen=True):
+    name: str = ""
+    port: int | None = None
+    protocol: str = "TCP"
+
+
+class EndpointSlice(msgspec.Struct, frozen=True, rename="camel"):
+    """Addresses of a Service, all of the same IP family. A Service can have several EndpointSlices."""
+
+    metadata: ObjectMeta
+    address_type: str = "IPv4"
+    endpoints: tuple[Endpoint, ...] | None = None
+    ports: tuple[EndpointPort, ...] | None = None
+
+    @property
+    def service(self) -> str | None:
+        return self.metadata.labels.get(SERVICE_LABEL)
+
+    @property
+    def pods(self) -> frozenset[PodReference]:
+        """The objects that the endpoints refer to. Endpoints without a `targetRef` are skipped."""
+        return frozenset(each.target_ref for each in self.endpoints or () if each.target_ref is not None)
+
+
+def empty_endpoint_slice(name: str, service: str, address_type: str, manager: str) -> dict[str, Any]:
+    """Return the manifest of an EndpointSlice without endpoints, for a server-side apply."""
+    return {
+        "apiVersion": "discovery.k8s.io/v1",
+        "kind": "EndpointSlice",
+        "metadata": {"name": name, "labels": {SERVICE_LABEL: service, MANAGER_LABEL: manager}},
+        "addressType": address_type,
+    }
+
+
+class ServicePort(msgspec.Struct, frozen=True, rename="camel"):
+    name: str = ""
+    protocol: str = "TCP"
+    port: int = 0
+    target_port: int | str = 0
+    """The number or name of the port on the pods. The Kubernetes API defaults it to `port`."""
+
+
+class ServiceSpec(msgspec.Struct, frozen=True, rename="camel"):
+    type: str = "ClusterIP"
+    selector: dict[str, str] | None = None
+    ports: tuple[ServicePort, ...] | None = None
+    ip_families: tuple[str, ...] | None = None
+    internal_traffic_policy: str | None = None
+
+
+class Service(msgspec.Struct, frozen=True):
+    metadata: ObjectMeta
+    spec: ServiceSpec
+
+
+class FieldManager(msgspec.Struct, frozen=True, rename="camel"):
+    manager: str = ""
+    """The name of the client that wrote the fields. By default, Kubernetes derives it from the `User-Agent` header."""
+    fields: Mapping[str, Any] = msgspec.field(default={}, name="fieldsV1")
+
+
+class LeaseMeta(ObjectMeta, frozen=True, rename="camel"):
+    managed_fields: tuple[FieldManager, ...] = ()
+
+
+class LeaseSpec(msgspec.Struct, frozen=True, rename="camel"):
+    holder_identity: str = ""
+    acquire_time: datetime | None = None
+    renew_time: datetime | None = None
+    lease_duration_seconds: int = 0
+    strategy: str | None = None
+
+    @property
+    def has_run_out(self) -> bool:
+        """Whether the Lease has expired. This relies on the local clock, so use it only for display."""
+        age = timedelta.max if self.renew_time is None else datetime.now(UTC) - self.renew_time
+        return age > timedelta(seconds=self.lease_duration_seconds)
+
+
+class Lease(msgspec.Struct, frozen=True):
+    metadata: LeaseMeta
+    spec: LeaseSpec = LeaseSpec()
+
+
+class AccessDecision(msgspec.Struct, frozen=True):
+    allowed: bool = False
+
+
+class AccessReview(msgspec.Struct, frozen=True):
+    """Response to a SelfSubjectAccessReview."""
+
+    status: AccessDecision
+
+
+class TokenStatus(msgspec.Struct, frozen=True):
+    authenticated: bool = False
+
+
+class TokenReview(msgspec.Struct, frozen=True):
+    status: TokenStatus
+
+
+class TokenKeys(msgspec.Struct, frozen=True):
+    keys: tuple[dict[str, Any], ...] = ()
+
+
+class ObjectReference(NamedTuple):
+    """The Pod, Service or Lease that a Kubernetes Event is about."""
+
+    kind: str
+    name: str
+    uid: Uid
+    api_version: str = "v1"
