@@ -1,0 +1,88 @@
+"""What the `setup` function of each controller receives: the agent's settings, and the parts that controllers share."""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from raftq_k8s.controllers.bootstrap.record import RecoveryRecord
+from raftq_k8s.controllers.label.protocol import PodSet
+from raftq_k8s.controllers.leases.definition import ReleasedLease
+from raftq_k8s.discovery.poller import DiscoveryPoller
+from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.objects import Uid
+from raftq_k8s.kube.runtime import Manager
+from raftq_k8s.node.raftq import Raftq
+from raftq_k8s.node.serving_role import PromotedApplication, watch_serving_role
+from raftq_k8s.programs.election_controller import Elections
+from raftq_k8s.raft.types import ClusterId, MemberId, Milliseconds
+
+if TYPE_CHECKING:
+    from raftq_k8s.controllers.direct_route import OwnRoute
+
+
+@dataclass(frozen=True, kw_only=True)
+class OperatorSettings:
+    """The settings of the agent that concern the controllers."""
+
+    member: MemberId
+    """The name of this member, which is also the name of its pod."""
+    pod_uid: Uid | None
+    """The uid of this pod, if the downward API provides it."""
+    pods: PodSet
+    """The name of the agents' StatefulSet, the selector of its pods, and the key of the role label."""
+    data: Path
+    """The data directory."""
+    may_lead: bool
+    follows_readiness: bool
+    """Whether the choice of the leader takes the readiness of pods into account."""
+    leaderless_ms: Milliseconds
+    """How long a member must have had no leader before it may join a recovered cluster."""
+    recovered: RecoveryRecord | None
+    direct_route: "OwnRoute | None"
+    service_namespaces: tuple[str, ...]
+    """The namespaces in which the agents manage leader Services."""
+    released_leases: tuple[ReleasedLease, ...]
+    auth_secret: Path | None
+    """The directory in which the Secret `NAME-auth` is mounted, or `None` if the agents do not generate credentials."""
+    token_files: tuple[Path, ...]
+    """The files from which the agent reads the admin token and the metrics token."""
+    reviews_pod_tokens: bool
+
+
+@dataclass(frozen=True, kw_only=True)
+class Context:
+    """Everything that a controller can use."""
+
+    settings: OperatorSettings
+    client: KubeClient
+    """The client for the agents' own namespace. `in_namespace` returns a client for another one."""
+    manager: Manager
+    node: Raftq
+    discovery: DiscoveryPoller
+    elections: Elections
+    application: PromotedApplication | None
+    """The application that this agent starts and stops, if there is one."""
+    begin_shutdown: Callable[[str], object]
+    """Starts the agent's graceful shutdown. The argument is the reason, for the log."""
+    reconnect_clients: Callable[[float], None]
+    """Asks the current HTTP clients to reconnect, and also those that connect within that many seconds."""
+    join_recovered: Callable[[ClusterId], None]
+    """Makes this member join the given recovered cluster."""
+
+    def on_role_change(self, callback: Callable[[], None]) -> None:
+        """Call `callback` when the controllers start, and whenever the Raft leader or this member's role changes."""
+        self.manager.add("role-watch", RoleWatch(self.node, callback))
+
+
+class RoleWatch:
+    """Calls a function when it starts, and whenever the Raft leader or this member's role may have changed."""
+
+    def __init__(self, node: Raftq, callback: Callable[[], None]) -> None:
+        self._node = node
+        self._callback = callback
+
+    async def run(self) -> None:
+        await watch_serving_role(self._node, None, self._callback)
+        await asyncio.Event().wait()  # the node has stopped, so there is nothing to restart

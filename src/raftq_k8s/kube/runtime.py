@@ -1,0 +1,193 @@
+"""The controller runtime: one loop that runs any reconciler, and one manager that starts and stops all controllers.
+
+A reconciler reads the current state, acts, and returns a `Result` that says when it wants to run again. The loop
+follows these rules:
+
+ 1. *Events are hints.* `enqueue` only makes the loop run the reconciler again, and several calls cause one run. The
+    runtime has no cache, so a reconciler reads from the Kubernetes API whatever its decision depends on. A lost event
+    only causes a delay.
+ 2. *Failures back off.* If the reconciler raises a `KubeError`, the loop logs the problem once and retries with the
+    reconciler's `RetryDelays`. `enqueue` ends such a delay early.
+ 3. *A conflict is no failure.* A `KubeConflict` means that the reconciler decided on outdated state. It runs again
+    after 10 ms, and the delay doubles up to 1 s if conflicts continue.
+ 4. *`Retry-After` is obeyed,* even if `enqueue` is called in the meantime.
+ 5. *A bug stops only one controller.* The manager logs any other exception and restarts that controller after 1 s.
+"""
+
+import asyncio
+import contextlib
+import logging
+import time
+from abc import ABC, abstractmethod
+from collections import defaultdict
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Final, NamedTuple, Protocol, TypeVar
+
+from raftq_k8s.control_loop import ControlLoop, run_with_restarts
+from raftq_k8s.kube.errors import KubeConflict, KubeError
+from raftq_k8s.kube.retry_delays import RetryDelays
+
+_FIRST_REQUEUE_S: Final = 0.01
+_LONGEST_REQUEUE_S: Final = 1.0
+_DEFAULT_DELAYS: Final = RetryDelays.between(0.5, 30.0)
+
+
+class Result(NamedTuple):
+    """When a reconciler wants to run again. `Result()` means only after the next call of `enqueue`."""
+
+    requeue_after: float | None = None
+    """Seconds until the next reconciliation, unless `enqueue` is called earlier."""
+    requeue: bool = False
+    """Whether the reconciler decided on outdated state, and must run again as after a conflict (rule 3)."""
+
+
+@dataclass
+class ReconcileMetrics:
+    """The number, failures and total duration of the reconciliations of all controllers with the same name."""
+
+    count: int = 0
+    errors: int = 0
+    seconds: float = 0.0
+
+    @contextlib.contextmanager
+    def measure(self) -> Iterator[None]:
+        """Count the `with` block as one reconciliation, which has failed if it raises anything but a conflict."""
+        started = time.perf_counter()
+        try:
+            yield
+        except Exception as error:
+            self.errors += not isinstance(error, KubeConflict)
+            raise
+        finally:
+            self.count += 1
+            self.seconds += time.perf_counter() - started
+
+
+class Reconciler(ABC):
+    """The base class of controllers. A subclass implements `reconcile`, which first runs when the controller starts."""
+
+    def __init__(self, log: logging.Logger, retry_delays: RetryDelays = _DEFAULT_DELAYS) -> None:
+        self.metrics = ReconcileMetrics()
+        self._retry_delays = retry_delays
+        self._loop = ControlLoop(log)
+
+    @abstractmethod
+    async def reconcile(self) -> Result:
+        """Move the current state towards the desired state once. Let a `KubeError` propagate to have it retried."""
+
+    def enqueue(self) -> None:
+        """Request a reconciliation. If one is running, another follows it."""
+        self._loop.enqueue()
+
+    async def throttle(self) -> None:  # noqa: B027 (most controllers need no rate limit)
+        """Wait until the next reconciliation may start. Override this method to limit the rate."""
+
+    def describe_failure(self, error: KubeError) -> str | None:
+        """Return the warning to log for a failed reconciliation, or `None` to log nothing.
+
+        The loop appends the error, and does not repeat a warning until a reconciliation has succeeded.
+        """
+        return f"{type(self).__name__} failed (will retry)"
+
+    def describe_recovery(self) -> str | None:
+        """Return the message to log when a reconciliation succeeds after a warning, or `None` to log nothing."""
+        return None
+
+    async def run(self) -> None:
+        """Reconcile until cancelled."""
+        while True:
+            await self.throttle()
+            self._loop.dequeue()
+            await self._loop.wait(await self._reconcile_once())
+
+    async def _reconcile_once(self) -> float | None:
+        """Reconcile and handle the outcome. Return the seconds until the next reconciliation, or `None` for never."""
+        try:
+            with self.metrics.measure():
+                result = await self.reconcile()
+        except KubeConflict:
+            result = Result(requeue=True)
+        except KubeError as error:
+            if (problem := self.describe_failure(error)) is not None:
+                self._loop.report(problem, error)
+            if error.retry_after_s:
+                await asyncio.sleep(error.retry_after_s)
+            return max(0.0, self._retry_delays.after_failure(self._loop, error) - error.retry_after_s)
+        if result.requeue:
+            return self._loop.retry_delay(_FIRST_REQUEUE_S, _LONGEST_REQUEUE_S)
+        self._loop.succeeded()
+        self._loop.resolved(self.describe_recovery())
+        return result.requeue_after
+
+
+class Runnable(Protocol):
+    """Anything that a `Manager` can run: a `Reconciler`, a watch, or a controller with a loop of its own."""
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+
+
+_Runnable = TypeVar("_Runnable", bound=Runnable)
+
+
+class Manager:
+    """Starts controllers, restarts those that fail, and stops them all."""
+
+    def __init__(self) -> None:
+        self.metrics: defaultdict[str, ReconcileMetrics] = defaultdict(ReconcileMetrics)
+        """The metrics of the reconcilers, by name."""
+        self._names: dict[Runnable, str] = {}
+        self._tasks: dict[Runnable, asyncio.Task[None]] = {}
+        self._stopping: set[asyncio.Task[None]] = set()
+        self._is_running = False
+
+    def add(self, name: str, runnable: _Runnable) -> _Runnable:
+        """Register and return `runnable`. It starts when the manager does, or immediately if the manager is running.
+
+        `name` is the value of the label `controller` in the metrics, so all instances of a class should share one name.
+        """
+        if isinstance(runnable, Reconciler):
+            runnable.metrics = self.metrics[name]
+        self._names[runnable] = name
+        if self._is_running:
+            self._start(runnable)
+        return runnable
+
+    def remove(self, runnable: Runnable) -> None:
+        """Cancel `runnable` and forget it."""
+        del self._names[runnable]
+        self._stop(runnable)
+
+    def find(self, kind: type[_Runnable]) -> _Runnable | None:
+        """Return the first registered instance of `kind`, or `None` if there is none."""
+        return next((each for each in self._names if isinstance(each, kind)), None)
+
+    def get(self, kind: type[_Runnable]) -> _Runnable:
+        """Return the first registered instance of `kind`. Raises `LookupError` if there is none."""
+        if (found := self.find(kind)) is None:
+            raise LookupError(f"no {kind.__name__} has been added to the manager yet")
+        return found
+
+    async def run(self) -> None:
+        """Run all registered controllers until cancelled. Then cancel them, and wait until they have stopped."""
+        self._is_running = True
+        try:
+            for runnable in self._names:
+                self._start(runnable)
+            await asyncio.Event().wait()
+        finally:
+            self._is_running = False
+            for runnable in list(self._tasks):
+                self._stop(runnable)
+            await asyncio.gather(*self._stopping, return_exceptions=True)
+
+    def _start(self, runnable: Runnable) -> None:
+        name = self._names[runnable]
+        self._tasks[runnable] = asyncio.create_task(run_with_restarts(name, runnable.run), name=name)
+
+    def _stop(self, runnable: Runnable) -> None:
+        if (task := self._tasks.pop(runnable, None)) is not None:
+            task.cancel()
+            self._stopping.add(task)
+            task.add_done_callback(self._stopping.discard)
