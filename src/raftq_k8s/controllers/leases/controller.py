@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Iterable
 
 from raftq_k8s.control_loop import run_with_restarts
+from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.leases.definition import ReleasedLease
 from raftq_k8s.controllers.leases.lease_controller import LeaseController
 from raftq_k8s.controllers.leases.proof import REASONS
@@ -12,6 +13,12 @@ from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.events import EventRecorder
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import watch_serving_role
+
+
+def setup(context: Context) -> None:
+    """Add the controllers of the released Leases to the manager, if there are any such Leases."""
+    if leases := context.settings.released_leases:
+        context.manager.add("leases", ReleasedLeases(context.client, context.node, leases))
 
 
 class ReleasedLeases:
