@@ -7,6 +7,7 @@ from typing import Any, Final
 import msgspec
 
 from raftq_k8s.control_loop import run_with_restarts
+from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.services.definition import SOURCE_LABEL, followed_lease
 from raftq_k8s.controllers.services.namespace_cache import NamespaceCache
 from raftq_k8s.controllers.services.orphaned_slices import OrphanedSliceCollector
@@ -32,6 +33,14 @@ _LEASES: Final = (WatchedKind("coordination.k8s.io", "v1", "leases", lambda foun
 This watch starts only when a leader Service follows a Lease, because in some namespaces hundreds of Leases change every
 few seconds.
 """
+
+
+def setup(context: Context) -> None:
+    """Add the controllers of leader Services to the manager, if the agents manage them in any namespace."""
+    settings = context.settings
+    if settings.service_namespaces:
+        services = LeaderServices(context.client, context.node, settings.service_namespaces, settings.pods.statefulset)
+        context.manager.add("leader-services", services)
 
 
 class LeaderServices:
