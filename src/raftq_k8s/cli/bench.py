@@ -30,7 +30,8 @@ from raftq_k8s.cli.common.output import Exit, Panel, fail, print_result
 from raftq_k8s.cli.repository_tools import run_tool
 from raftq_k8s.client import TokenUnreadable
 from raftq_k8s.client.http import BearerToken
-from raftq_k8s.client.tls import HANDSHAKE_FAILED, ServerTrust, describe_certificate_error
+from raftq_k8s.client.tls import ServerTrust, describe_certificate_error
+from raftq_k8s.connection_errors import HANDSHAKE_FAILED
 
 Workload = Literal["puts", "gets"]
 

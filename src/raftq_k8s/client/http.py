@@ -6,8 +6,6 @@ therefore turns broken connections into exceptions that aiohttp does not recogni
 """
 
 import asyncio
-import errno
-import os
 import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
@@ -20,7 +18,8 @@ from aiohttp.abc import AbstractResolver
 from yarl import URL
 
 from raftq_k8s.client.errors import TokenUnreadable, Unreachable
-from raftq_k8s.client.tls import HANDSHAKE_FAILED, ServerTrust, describe_certificate_error
+from raftq_k8s.client.tls import ServerTrust, describe_certificate_error
+from raftq_k8s.connection_errors import describe_error
 from raftq_k8s.reloading_file import ReloadingFile, UnusableFile
 from raftq_k8s.text_input import read_text, trim
 from raftq_k8s.uvloop_workaround import create_client_socket
@@ -216,26 +215,6 @@ async def _send_at_most_once(
 
 def _lower_case_names(headers: Mapping[str, str]) -> dict[str, str]:
     return {name.lower(): value for name, value in headers.items()}
-
-
-def describe_error(server: str, error: BaseException) -> str:
-    match error:
-        case aiohttp.ClientConnectorDNSError():
-            return f"{server}: cannot resolve the host name"
-        case aiohttp.ConnectionTimeoutError():
-            return f"{server}: connection timed out"
-        case TimeoutError():
-            return f"{server}: no response in time"
-        case aiohttp.ClientConnectorCertificateError():
-            return f"{server}: untrusted certificate: {error.certificate_error}"
-        case aiohttp.ClientConnectorSSLError():  # its errno is an error number of the TLS library
-            return f"{server}: {HANDSHAKE_FAILED}"
-        case OSError(errno=int() as number) if number in errno.errorcode:
-            return f"{server}: {os.strerror(number).lower()}"
-        case aiohttp.ServerDisconnectedError() | aiohttp.ClientConnectorError(errno=None):  # the latter during TLS
-            return f"{server} closed the connection without a response"
-        case _:
-            return f"{server}: {str(error) or type(error).__name__}"
 
 
 class ServerSentEvent(NamedTuple):

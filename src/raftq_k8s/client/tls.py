@@ -15,8 +15,6 @@ from urllib.parse import urlsplit
 from raftq_k8s.reloading_file import ReloadingFile, UnusableFile
 from raftq_k8s.text_input import read_text, trim
 
-HANDSHAKE_FAILED = "the TLS handshake failed; if the server does not use TLS, connect with http://"
-
 _CHECK_INTERVAL_S = 1.0
 # The verification error codes of OpenSSL (`X509_V_ERR_*` in x509_vfy.h).
 _NOT_YET_VALID, _EXPIRED = 9, 10

@@ -4,7 +4,7 @@ import re
 import pytest
 
 from raftq_k8s.client import Client, Unreachable
-from raftq_k8s.client.http import BearerToken, EventStreamDecoder, ServerSentEvent, describe_error, normalize_endpoint
+from raftq_k8s.client.http import BearerToken, EventStreamDecoder, ServerSentEvent, normalize_endpoint
 from tests.support.api.scripted_server import Reply, ScriptedServer, json_reply
 
 DONE = json_reply(200, {"revision": 7}, ETag='"7"')
@@ -82,10 +82,6 @@ def test_invalid_address_is_rejected(address):
 )
 def test_address_is_completed(address, normalized):
     assert normalize_endpoint(address) == normalized
-
-
-def test_error_without_a_text_is_described_by_its_type():
-    assert describe_error("http://a:7480", EOFError()) == "http://a:7480: EOFError"
 
 
 def test_event_stream_is_decoded_from_chunks_of_any_size():

@@ -12,7 +12,7 @@ import aiohttp
 import msgspec
 from yarl import URL
 
-from raftq_k8s.client.http import describe_error
+from raftq_k8s.connection_errors import describe_error
 from raftq_k8s.kube.client import KEEP_IDLE, create_api_socket
 from raftq_k8s.kube.remote.credentials import Credentials
 from raftq_k8s.kube.remote.kubeconfig import Cluster, ClusterOptions, KubernetesError, User, read_kubeconfig
