@@ -117,13 +117,13 @@ def create(
     uses your kubeconfig, and does not contact the agents.
     """
     from raftq_k8s.controllers.services.definition import InvalidService, leader_service_for
-    from raftq_k8s.kube.remote.client import KubernetesApi
+    from raftq_k8s.kube.remote.client import RemoteClient
     from raftq_k8s.kube.remote.kubeconfig import ClusterOptions, KubernetesError
 
     own = {name: value for name, value in (("namespace", namespace), ("context", context)) if value}
 
     async def define() -> dict[str, Any]:
-        async with KubernetesApi(ClusterOptions(**{**(chosen.obj or {}), **own})) as api:
+        async with RemoteClient(ClusterOptions(**{**(chosen.obj or {}), **own})) as api:
             path = f"/api/v1/namespaces/{api.namespace}/services"
             defined = leader_service_for(await api.read(f"{path}/{source}"))
             return await api.create(path, defined) if apply else defined

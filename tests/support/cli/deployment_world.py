@@ -1,4 +1,4 @@
-"""One Deployment with its controllers, kubelets and programs in memory, behind the methods of `KubernetesApi`.
+"""One Deployment with its controllers, kubelets and programs in memory, behind the methods of `RemoteClient`.
 
 The controllers do what a rollout does by default: they first scale the pods that there are, then start new ones beside
 them. A pod that is deleted runs for its whole grace period. Time passes only in `sleep`. After each of its steps the

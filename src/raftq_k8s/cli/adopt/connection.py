@@ -14,7 +14,7 @@ from raftq_k8s.cli.adopt.decision import CannotAdopt
 from raftq_k8s.cli.adopt.injection import Agents
 from raftq_k8s.cli.adopt.snapshot import check_config_map, find_release
 from raftq_k8s.cli.common import client_options
-from raftq_k8s.kube.remote.client import KubernetesApi
+from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
 from raftq_k8s.programs.election_status import ElectionList
 
@@ -27,7 +27,7 @@ class Connection(NamedTuple):
 
 @asynccontextmanager
 async def connect(
-    api: KubernetesApi, options: ClusterOptions, release_name: str | None, config_map: ConfigMapKey | None
+    api: RemoteClient, options: ClusterOptions, release_name: str | None, config_map: ConfigMapKey | None
 ) -> AsyncIterator[Connection]:
     """Connect to the agents of the Helm release that `options` and `release_name` select.
 

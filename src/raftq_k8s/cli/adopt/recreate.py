@@ -26,7 +26,7 @@ import msgspec
 from raftq_k8s.cli.adopt.field_managers import find_last_writer
 from raftq_k8s.cli.adopt.injection import RECORD, Record, guard_of, read_record, with_record
 from raftq_k8s.cli.adopt.patches import Manifest
-from raftq_k8s.kube.remote.client import KubernetesApi, RequestRefused
+from raftq_k8s.kube.remote.client import RemoteClient, RequestRefused
 from raftq_k8s.kube.remote.kubeconfig import KubernetesError
 
 POLL_S: Final = 0.5
@@ -59,7 +59,7 @@ class StepFailed(Exception):
 class RecreateRollout:
     def __init__(
         self,
-        api: KubernetesApi,
+        api: RemoteClient,
         deployment: Manifest,
         report: Callable[[str], None] = lambda text: None,
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,

@@ -8,7 +8,7 @@ from raftq_k8s.cli.adopt.agents_ca import ConfigMapKey
 from raftq_k8s.cli.adopt.decision import CannotAdopt, WorkloadSnapshot
 from raftq_k8s.cli.adopt.injection import Agents
 from raftq_k8s.cli.adopt.patches import Manifest
-from raftq_k8s.kube.remote.client import KubernetesApi, RequestRefused
+from raftq_k8s.kube.remote.client import RemoteClient, RequestRefused
 from raftq_k8s.kube.remote.kubeconfig import KubernetesError
 
 _RELEASE: Final = "app.kubernetes.io/instance"
@@ -25,7 +25,7 @@ class Release(NamedTuple):
     agents: Agents
 
 
-async def find_release(api: KubernetesApi, namespace: str | None, name: str | None) -> Release:
+async def find_release(api: RemoteClient, namespace: str | None, name: str | None) -> Release:
     """Find the Helm release of the agents. If `namespace` or `name` is given, the Helm release must match it.
 
     Raises `KubernetesError` unless exactly one Helm release matches.
@@ -58,7 +58,7 @@ async def find_release(api: KubernetesApi, namespace: str | None, name: str | No
     return Release(_namespace(service), release, await _describe_agents(api, service, release))
 
 
-async def _describe_agents(api: KubernetesApi, service: Manifest, release: str) -> Agents:
+async def _describe_agents(api: RemoteClient, service: Manifest, release: str) -> Agents:
     namespace = _namespace(service)
     selector = {"labelSelector": f"app.kubernetes.io/name=raftq,{_RELEASE}={release}"}
     try:
@@ -95,7 +95,7 @@ def _lacks_role(kind: str, namespace: str, role: str) -> KubernetesError:
     )
 
 
-async def check_config_map(api: KubernetesApi, wanted: ConfigMapKey) -> None:
+async def check_config_map(api: RemoteClient, wanted: ConfigMapKey) -> None:
     """Check that a ConfigMap in the namespace of `api` holds a certificate, if the user may read the ConfigMap.
 
     Raises `CannotAdopt` or `KubernetesError`.
@@ -123,7 +123,7 @@ def _namespace(each: Mapping[str, Any]) -> str:
     return namespace
 
 
-async def read_surroundings(api: KubernetesApi, namespace: str, name: str) -> WorkloadSnapshot:
+async def read_surroundings(api: RemoteClient, namespace: str, name: str) -> WorkloadSnapshot:
     """Read a Deployment and the objects that affect whether it can be adopted. Raises `KubernetesError`."""
 
     async def items(group: str, kind: str) -> list[Manifest]:
@@ -152,7 +152,7 @@ async def read_surroundings(api: KubernetesApi, namespace: str, name: str) -> Wo
     )
 
 
-async def read_command(api: KubernetesApi, pods: list[Manifest], container: str) -> tuple[str, ...]:
+async def read_command(api: RemoteClient, pods: list[Manifest], container: str) -> tuple[str, ...]:
     """Return the command line of a container's PID 1. The `pods` are tried in order until a read succeeds.
 
     Returns `()` if it cannot be read, for example because the user may not run commands in pods.

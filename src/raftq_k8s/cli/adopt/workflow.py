@@ -39,7 +39,7 @@ from raftq_k8s.cli.adopt.verify import GuardRemoved, UpdateUndone, guard_program
 from raftq_k8s.cli.common.output import Exit, confirm, fail, print_result, show
 from raftq_k8s.cli.doctor.singletons import describe_permission
 from raftq_k8s.client import ClientError
-from raftq_k8s.kube.remote.client import KubernetesApi
+from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.remote.kubeconfig import ClusterOptions, KubernetesError
 
 _SHORT = 80
@@ -77,7 +77,7 @@ class Choices(NamedTuple):
 class AdoptWorkflow:
     """Runs `raftq adopt`, `raftq adopt --print` or `raftq adopt --remove` for one Deployment, and prints the output."""
 
-    def __init__(self, api: KubernetesApi, namespace: str, name: str, *, is_confirmed: bool, as_json: bool) -> None:
+    def __init__(self, api: RemoteClient, namespace: str, name: str, *, is_confirmed: bool, as_json: bool) -> None:
         self._api = api
         self._namespace = namespace
         self._name = name
@@ -411,7 +411,7 @@ async def converse(
     Errors are printed. An empty `namespace` means the namespace of the kubeconfig context.
     """
     try:
-        async with KubernetesApi(msgspec.structs.replace(options, namespace=namespace)) as api:
+        async with RemoteClient(msgspec.structs.replace(options, namespace=namespace)) as api:
             return await work(AdoptWorkflow(api, api.namespace, name, is_confirmed=is_confirmed, as_json=as_json))
     except (CannotAdopt, InvalidRecord, KubernetesError, PodsRemain, ChangedMeanwhile, StepFailed) as error:
         return fail(f"adopt failed for {name}, and nothing was changed: {error}", Exit.FAILURE)

@@ -20,7 +20,7 @@ from raftq_k8s.kube.resources import ENDPOINT_SLICES, of_services
 from raftq_k8s.raft.types import MemberId
 
 if TYPE_CHECKING:
-    from raftq_k8s.kube.remote.client import KubernetesApi
+    from raftq_k8s.kube.remote.client import RemoteClient
 
 CHECK = "endpoints"
 _NAME = "app.kubernetes.io/name"
@@ -83,7 +83,7 @@ async def read_in_pod(service: str) -> list[ServiceEndpoints]:
 
 
 async def read_selecting_services(
-    api: "KubernetesApi", label_key: str, pod_labels: Sequence[Mapping[str, str]]
+    api: "RemoteClient", label_key: str, pod_labels: Sequence[Mapping[str, str]]
 ) -> list[ServiceEndpoints]:
     """Read the Services that are meant to route to the leader, together with their EndpointSlices.
 

@@ -30,7 +30,7 @@ from raftq_k8s.cli.remote.release_tls import ReleaseTls, may_serve_tls, read_rel
 from raftq_k8s.cli.remote.release_tokens import ServiceAccountTokens, read_agent_token
 from raftq_k8s.client.http import DEFAULT_ENDPOINT, normalize_endpoint, path_segment
 from raftq_k8s.controllers.label.protocol import CLUSTER_ANNOTATION, TERM_ANNOTATION
-from raftq_k8s.kube.remote.client import AccessDenied, KubernetesApi
+from raftq_k8s.kube.remote.client import AccessDenied, RemoteClient
 from raftq_k8s.kube.remote.kubeconfig import ClusterOptions, KubernetesError, read_kubeconfig
 from raftq_k8s.raft.quorum import tolerable_failures
 from raftq_k8s.run.agent_address import SET_TOKEN
@@ -70,7 +70,7 @@ class _ApiThread:
 
     def __init__(self, options: ClusterOptions) -> None:
         """Read the kubeconfig and start the thread. Raises `KubernetesError`."""
-        self.api = KubernetesApi(options)
+        self.api = RemoteClient(options)
         self._loop = asyncio.new_event_loop()
         self._is_open = threading.Event()
         self._end = asyncio.Event()

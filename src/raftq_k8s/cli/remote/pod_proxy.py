@@ -12,7 +12,7 @@ from aiohttp import web
 
 from raftq_k8s.cli.remote.port_forward import describe_problem
 from raftq_k8s.client.http import SERVICE_ACCOUNT_HEADER
-from raftq_k8s.kube.remote.client import KubernetesApi
+from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.remote.kubeconfig import KubernetesError
 
 _COPIED_HEADERS = (
@@ -28,7 +28,7 @@ FOR_ADMINISTRATORS = (
 _NOT_READABLE = "to read from the agents, your Kubernetes account needs permission to get pods/proxy"
 
 
-async def read(api: KubernetesApi, namespace: str, pod: str, port: int, *, uses_tls: bool = False) -> int:
+async def read(api: RemoteClient, namespace: str, pod: str, port: int, *, uses_tls: bool = False) -> int:
     """Start a loopback HTTP server, and return its port. The server relays GET requests to a pod via `pods/proxy`.
 
     If `uses_tls` is true, the API server connects to the pod with TLS. It does not verify the pod's certificate.

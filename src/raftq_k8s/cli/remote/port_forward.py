@@ -10,7 +10,7 @@ from contextlib import suppress
 import aiohttp
 
 from raftq_k8s.client.errors import PROBLEM_TYPE_PREFIX
-from raftq_k8s.kube.remote.client import KubernetesApi
+from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.remote.kubeconfig import KubernetesError
 
 _CHUNK_BYTES = 1 << 16
@@ -20,7 +20,7 @@ _TLS_HANDSHAKE = b"\x16"
 """The first byte that a TLS client sends."""
 
 
-async def forward(api: KubernetesApi, namespace: str, pod: str, port: int) -> int:
+async def forward(api: RemoteClient, namespace: str, pod: str, port: int) -> int:
     """Start forwarding a free loopback port to `port` of the pod, and return the local port number.
 
     Forwarding continues until the event loop stops.

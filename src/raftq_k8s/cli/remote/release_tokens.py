@@ -6,7 +6,7 @@ from pathlib import PurePosixPath
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
-from raftq_k8s.kube.remote.client import KubernetesApi
+from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.remote.kubeconfig import KubernetesError
 from raftq_k8s.run.agent_address import current_token
 from raftq_k8s.text_input import to_utf8
@@ -49,7 +49,7 @@ def _admin_token_file(pod: Mapping[str, Any]) -> str:
     return next((each.get("value", "") for each in variables if each["name"] == "RAFTQ_ADMIN_TOKEN_FILE"), "")
 
 
-async def read_agent_token(api: KubernetesApi, pods: Sequence[Mapping[str, Any]]) -> str | None:
+async def read_agent_token(api: RemoteClient, pods: Sequence[Mapping[str, Any]]) -> str | None:
     """Read the token for the agents in `pods` from its Secret. Return `None` if there is none or it cannot be read."""
     for secret, key in find_token_keys(pods):
         try:
@@ -69,7 +69,7 @@ class ServiceAccountTokens:
     The tokens have the audience `raftq`, so the Kubernetes API does not accept them.
     """
 
-    def __init__(self, api: KubernetesApi) -> None:
+    def __init__(self, api: RemoteClient) -> None:
         self._api = api
         self._tokens: dict[str, tuple[str, float]] = {}
         """For each namespace, the token and the time at which it was requested."""

@@ -44,7 +44,7 @@ class AccessDenied(RequestRefused):
         super().__init__(message, HTTPStatus.FORBIDDEN)
 
 
-class KubernetesApi:
+class RemoteClient:
     """A client for the Kubernetes API. Use it as an async context manager, in one event loop.
 
     It sends credentials only over HTTPS or to a loopback address.
@@ -78,7 +78,7 @@ class KubernetesApi:
         is_private = self._server.scheme == "https" or is_loopback(self._server.host or "")
         self._credentials = Credentials(access if is_private else msgspec.structs.replace(access, user=User()))
 
-    async def __aenter__(self) -> "KubernetesApi":
+    async def __aenter__(self) -> "RemoteClient":
         self._http = aiohttp.ClientSession(connector=self._connector(), middlewares=(self._notice_rejection,))
         return self
 

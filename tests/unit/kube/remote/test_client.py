@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack
 import aiohttp
 import pytest
 
-from raftq_k8s.kube.remote.client import KubernetesApi
+from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.remote.kubeconfig import ClusterOptions, KubernetesError
 from tests.support.cli.fake_pods_api import FakePodsApi
 from tests.support.kube.cluster_authority import ClusterAuthority
@@ -59,7 +59,7 @@ def connect(api, tmp_path, monkeypatch):
             "users": [{"name": "me", "user": user or {"token": "mine"}}],
         }
         (tmp_path / "config").write_text(json.dumps(kubeconfig))
-        return KubernetesApi(ClusterOptions(kubeconfig=str(tmp_path / "config")))
+        return RemoteClient(ClusterOptions(kubeconfig=str(tmp_path / "config")))
 
     return connect_with
 

@@ -14,7 +14,7 @@ from raftq_k8s.cli.doctor.release.helm_record import HelmRecord, decode_record, 
 from raftq_k8s.cli.doctor.release.objects import Claim, Event, Events, Pod, ReleaseObjects, Seen, StorageClass
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import ObjectMeta, PartialObjectMetadata, StatefulSet
-from raftq_k8s.kube.remote.client import AccessDenied, KubernetesApi
+from raftq_k8s.kube.remote.client import AccessDenied, RemoteClient
 from raftq_k8s.kube.remote.kubeconfig import KubernetesError
 
 _RELEASE = "app.kubernetes.io/instance"
@@ -30,7 +30,7 @@ def _release_of(metadata: ObjectMeta) -> str:
 
 
 class ReleaseReader:
-    def __init__(self, api: KubernetesApi, release: str | None) -> None:
+    def __init__(self, api: RemoteClient, release: str | None) -> None:
         """Prepare to read a Helm release. If `release` is `None`, all raftq Helm releases in the namespace are read."""
         self._api = api
         self._release = release

@@ -24,7 +24,7 @@ RECORD = "sh.helm.release.v1.raftq.v1"
 
 
 class StoredObjects:
-    """The part of `KubernetesApi` that reads. Kinds that are not in it are forbidden."""
+    """The part of `RemoteClient` that reads. Kinds that are not in it are forbidden."""
 
     namespace = "shop"
 
