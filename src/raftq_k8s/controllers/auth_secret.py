@@ -32,6 +32,7 @@ import msgspec
 from raftq_k8s import log_markers
 from raftq_k8s.control_loop import ControlLoop, loop_time
 from raftq_k8s.controllers import object_names
+from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.label.protocol import CLUSTER_ANNOTATION, PodSet
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeForbidden, KubeNotFound
@@ -80,6 +81,13 @@ class AuthTimings(msgspec.Struct, frozen=True):
 
 class ValuesKnownElsewhere(Exception):
     """A credential is missing from the Secret `NAME-auth`. Other members may still have a copy on their volumes."""
+
+
+def setup(context: Context) -> None:
+    settings = context.settings
+    if (mount := settings.auth_secret) is not None:
+        secret = AuthSecret(context.client, settings.pods, mount, settings.data, token_files=settings.token_files)
+        context.manager.add("auth-secret", secret)
 
 
 class AuthSecret:

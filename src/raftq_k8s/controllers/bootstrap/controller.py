@@ -29,6 +29,7 @@ from raftq_k8s.controllers.bootstrap.record import (
     earlier_record_patch,
     parse_config_map,
 )
+from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.label.protocol import PodSet
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeForbidden, KubeNotFound, KubeRejected
@@ -72,6 +73,19 @@ class BootstrapTimings(msgspec.Struct, frozen=True):
     """
     retry: float = 1.0
     """Initial retry delay when the bootstrap record cannot be checked. The delay doubles up to `leaderless_check`."""
+
+
+def setup(context: Context) -> None:
+    settings = context.settings
+    controller = BootstrapController(
+        context.client,
+        context.node,
+        settings.pods,
+        context.join_recovered,
+        leaderless_ms=settings.leaderless_ms,
+        recovered=settings.recovered,
+    )
+    context.manager.add("bootstrap", controller)
 
 
 class BootstrapController:

@@ -14,7 +14,6 @@ to expire. A singleton with `--on-outage keep` would wait for an operator, so it
 (`pod_watches.py`).
 """
 
-import asyncio
 import contextlib
 import logging
 from typing import Final
@@ -22,7 +21,7 @@ from typing import Final
 import msgspec
 
 from raftq_k8s.control_loop import ControlLoop, loop_time
-from raftq_k8s.controllers.singletons.pod_watches import PodWatches
+from raftq_k8s.controllers.context import Context
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound
 from raftq_k8s.kube.objects import Terminated
@@ -62,6 +61,10 @@ class Silence(msgspec.Struct):
     """Time at which the program's pod is read next."""
 
 
+def setup(context: Context) -> None:
+    context.manager.add("singleton-crashes", CrashedPrograms(context.client, context.elections))
+
+
 class CrashedPrograms:
     def __init__(self, client: KubeClient, elections: Elections) -> None:
         self._client = client
@@ -74,11 +77,6 @@ class CrashedPrograms:
 
     async def run(self) -> None:
         """Look for crashed singletons and record their exits, until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(PodWatches(self._client, self._elections, self._record_end).run())
-            tasks.create_task(self._poll())
-
-    async def _poll(self) -> None:
         while True:
             await self._loop.wait(await self._round())
 
@@ -119,9 +117,9 @@ class CrashedPrograms:
                 )
             self._forbidden[namespace] = loop_time() + _FORBIDDEN_S
             return
-        await self._record_end(start, end)
+        await self.record_end(start, end)
 
-    async def _record_end(self, start: ElectionStarting, end: Terminated) -> None:
+    async def record_end(self, start: ElectionStarting, end: Terminated) -> None:
         """Record a proven exit in the Raft log, unless the singleton is renewing its lease."""
         if start not in self._elections.silent_starts():
             return

@@ -23,6 +23,8 @@ from typing import Final
 import msgspec
 
 from raftq_k8s.control_loop import ControlLoop, loop_time
+from raftq_k8s.controllers.context import Context
+from raftq_k8s.controllers.singletons.crashes import CrashedPrograms
 from raftq_k8s.controllers.singletons.watch_permissions import WatchPermissions
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import KubeClient
@@ -51,6 +53,11 @@ class WatchTimings(msgspec.Struct, frozen=True):
     checkpoint: float = 20.0
     """Interval at which the resourceVersion of pods is noted."""
     longest_retry: float = 10.0
+
+
+def setup(context: Context) -> None:
+    crashes = context.manager.get(CrashedPrograms)
+    context.manager.add("singleton-pods", PodWatches(context.client, context.elections, crashes.record_end))
 
 
 class PodWatches:

@@ -13,16 +13,13 @@ import time
 from collections import OrderedDict
 from hashlib import sha256
 from importlib import import_module
-from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from raftq_k8s.controllers.tokens.signing_keys import SigningKeys
-from raftq_k8s.controllers.tokens.token_reviews import TokenReviews
-from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.controllers.tokens.token_reviews import AUDIENCE, TokenReviews
 
-AUDIENCE: Final = "raftq"
 _CLOCK_DIFFERENCE_S: Final = 30
 _ALGORITHMS: Final = ["RS256", "RS384", "RS512", "ES256", "ES384", "ES512"]
 _MAX_VERIFIED: Final = 10_000
@@ -55,10 +52,10 @@ class _Verified(NamedTuple):
 
 
 class PodTokens:
-    def __init__(self, client: KubeClient, data: Path, *, review: bool = False) -> None:
-        """Prepare to verify tokens. `data` is the data directory, and `review` enables TokenReviews."""
-        self._keys = SigningKeys(client, data)
-        self._reviews = TokenReviews(client, AUDIENCE) if review else None
+    def __init__(self, keys: SigningKeys, reviews: TokenReviews | None) -> None:
+        """Prepare to verify tokens with `keys`. If `reviews` is `None`, a valid signature is sufficient."""
+        self._keys = keys
+        self._reviews = reviews
         self._library: Any = None
         """The PyJWT module. It is imported on first use, because it is slow to load and most agents never need it."""
         self._cached_for = self._keys.by_id
@@ -66,13 +63,6 @@ class PodTokens:
         self._parsed_keys: dict[str, Any] = {}
         self._verified: OrderedDict[bytes, _Verified] = OrderedDict()
         """The tokens with a valid signature, by digest. The least recently used token comes first."""
-
-    async def run(self) -> None:
-        """Keep the public keys up to date and review tokens, until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._keys.run())
-            if self._reviews is not None:
-                tasks.create_task(self._reviews.run())
 
     async def verify(self, token: str) -> PodIdentity:
         """Verify a service account token, and return the pod that it identifies. Raises `InvalidPodToken`."""

@@ -26,8 +26,12 @@ from typing import Final, NamedTuple
 import msgspec
 
 from raftq_k8s.control_loop import ControlLoop, loop_time
+from raftq_k8s.controllers.context import Context
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError, KubeForbidden
+
+AUDIENCE: Final = "raftq"
+"""The audience for which a pod's token must have been issued."""
 
 _WORKERS: Final = 4
 _MAX_TOKENS: Final = 10_000
@@ -83,6 +87,11 @@ class _Namespace:
     def finish(self, digest: bytes) -> None:
         if (review := self.reviews.pop(digest, None)) is not None:
             review.done.set()
+
+
+def setup(context: Context) -> None:
+    if context.settings.reviews_pod_tokens:
+        context.manager.add("token-reviews", TokenReviews(context.client, AUDIENCE))
 
 
 class TokenReviews:
