@@ -33,15 +33,15 @@ from raftq_k8s.agent.config import SECTIONS
 from raftq_k8s.agent.config_loader import SettingInfo, all_settings
 from raftq_k8s.api.cluster import LeaderStatus
 from raftq_k8s.api.cluster_view import ClusterView, MemberView, StatusReport
-from raftq_k8s.api.metrics import METRICS
+from raftq_k8s.api.metric_definitions import METRICS
 from raftq_k8s.api.openapi import OPERATIONS
 from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.cli.app import load_application
 from raftq_k8s.controllers.leases.status import LeaseStatus
 from raftq_k8s.controllers.services.status import ServiceStatus
 from raftq_k8s.node.status import MemberStatus, NodeStatus
-from raftq_k8s.programs.election_status import ElectionStatus
-from raftq_k8s.programs.hooks import ApplicationState
+from raftq_k8s.controller.election_status import ElectionStatus
+from raftq_k8s.controller.hooks import ApplicationState
 from simulator.faults import FAULT_KINDS, SCRIPTED_KINDS
 from simulator.invariants import Invariant
 

@@ -17,7 +17,7 @@ from prometheus_client.parser import text_string_to_metric_families as plain
 from raftq_k8s.api import metrics
 from raftq_k8s.api.agent import AgentIdentity
 from raftq_k8s.api.auth import Access
-from raftq_k8s.api.metrics import METRICS
+from raftq_k8s.api.metric_definitions import METRICS
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.api.tls import TlsReport

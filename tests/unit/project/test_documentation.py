@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq_k8s.api.metrics import METRICS
+from raftq_k8s.api.metric_definitions import METRICS
 from tests.support import processes
 from tests.support.documented_commands import EXCEPTIONS, NEED_A_CLUSTER, TESTED_ELSEWHERE, blocks, command_blocks
 

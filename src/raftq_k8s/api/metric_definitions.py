@@ -1,0 +1,351 @@
+"""The name, type, description and labels of every Prometheus metric that an agent can export.
+
+`metrics.py` collects the values. The list in `docs/metrics.md` is generated from `METRICS`, and the alerts and
+dashboards are checked against it.
+"""
+
+from collections.abc import Mapping
+from typing import Literal, NamedTuple
+
+
+class MetricInfo(NamedTuple):
+    name: str
+    """Name of the metric as used in queries. The series of a histogram add `_bucket`, `_sum` or `_count`."""
+    type: Literal["counter", "gauge", "histogram", "info"]
+    help: str
+    labels: tuple[str, ...] = ()
+
+    @property
+    def unit(self) -> str:
+        """The OpenMetrics unit, taken from the suffix of the name. Empty for a metric without a unit."""
+        last_word = self.name.removesuffix("_total").rpartition("_")[2]
+        return last_word if last_word in ("seconds", "bytes") else ""
+
+    @property
+    def series(self) -> tuple[str, ...]:
+        """The series names that a query can use for this metric."""
+        suffixes = ("_bucket", "_sum", "_count") if self.type == "histogram" else ("",)
+        return tuple(self.name + suffix for suffix in suffixes)
+
+
+METRICS: Mapping[str, MetricInfo] = {
+    metric.name: metric
+    for metric in (
+        # Leadership
+        MetricInfo("raftq_is_leader", "gauge", "1 if this agent is the Raft leader, otherwise 0"),
+        MetricInfo("raftq_role", "gauge", "1 for this agent's current Raft role, and 0 for the other roles", ("role",)),
+        MetricInfo("raftq_term", "gauge", "Current Raft term of this agent"),
+        MetricInfo(
+            "raftq_leader_info", "info", "The leader known to this agent; absent if no leader is known", ("leader",)
+        ),
+        MetricInfo(
+            "raftq_leaderless_seconds",
+            "gauge",
+            "Time without a known leader; 0 if a leader is known, and absent until the volume is open",
+        ),
+        MetricInfo("raftq_leader_changes_total", "counter", "Leader changes observed by this agent"),
+        MetricInfo(
+            "raftq_elections_total",
+            "counter",
+            "Raft elections started by this agent, by outcome: won, lost or pre-vote-lost",
+            ("outcome",),
+        ),
+        MetricInfo("raftq_election_duration_seconds", "histogram", "Time without a leader during each leader change"),
+        MetricInfo(
+            "raftq_last_failover_timestamp_seconds",
+            "gauge",
+            "Unix time of the last leader change that this agent observed; absent before the first change",
+        ),
+        MetricInfo(
+            "raftq_failover_duration_seconds", "gauge", "Time without a leader during the most recent leader change"
+        ),
+        # Members
+        MetricInfo(
+            "raftq_tolerable_failures",
+            "gauge",
+            "Number of additional voters that can fail without losing the quorum; reported only by the leader",
+        ),
+        MetricInfo(
+            "raftq_members",
+            "gauge",
+            "Number of voters (kind=voter), and of other voters connected to this agent (kind=connected)",
+            ("kind",),
+        ),
+        MetricInfo(
+            "raftq_member_info",
+            "info",
+            "One series for each member known to this agent, even if it is unreachable",
+            ("member",),
+        ),
+        MetricInfo(
+            "raftq_peer_lag_entries",
+            "gauge",
+            "Number of log entries by which a member lags behind; reported only by the leader",
+            ("peer",),
+        ),
+        MetricInfo(
+            "raftq_heartbeat_rtt_seconds",
+            "gauge",
+            "Latest round-trip time to a connected member; reported only by the leader",
+            ("peer",),
+        ),
+        MetricInfo("raftq_heartbeat_interval_seconds", "gauge", "Configured interval between the leader's heartbeats"),
+        MetricInfo("raftq_minimum_election_timeout_seconds", "gauge", "Configured minimum Raft election timeout"),
+        MetricInfo(
+            "raftq_discovery_peers",
+            "gauge",
+            "Number of peers discovered, by source: the headless Service's DNS records (dns), the pod list "
+            "(kubernetes) or the peers setting (static)",
+            ("source",),
+        ),
+        MetricInfo(
+            "raftq_paused",
+            "gauge",
+            "1 if automatic membership changes and leadership transfers are paused, otherwise 0",
+        ),
+        MetricInfo(
+            "raftq_ignored_messages_total",
+            "counter",
+            "Raft messages from other members that this agent ignored, by reason",
+            ("kind",),
+        ),
+        MetricInfo(
+            "raftq_invalid_frames_total",
+            "counter",
+            "Number of invalid frames and rejected connections on the Raft port",
+            ("kind",),
+        ),
+        MetricInfo(
+            "raftq_bad_frames_total", "counter", "Deprecated: use raftq_invalid_frames_total instead", ("kind",)
+        ),
+        MetricInfo(
+            "raftq_certificate_expiry_timestamp_seconds",
+            "gauge",
+            "Unix time at which this member's TLS certificate expires; absent if TLS between members is not configured",
+        ),
+        MetricInfo(
+            "raftq_http_certificate_expiry_timestamp_seconds",
+            "gauge",
+            "Unix time at which the TLS certificate of the HTTP API expires; absent if the HTTP API has no TLS",
+        ),
+        # Log and volume
+        MetricInfo("raftq_commit_index", "gauge", "Index of the last Raft log entry known to be committed"),
+        MetricInfo("raftq_applied_index", "gauge", "Index of the last Raft log entry that this agent has applied"),
+        MetricInfo("raftq_log_entries", "gauge", "Index of the last Raft log entry, whether or not it is committed"),
+        MetricInfo("raftq_log_base_index", "gauge", "Index of the last Raft log entry removed by compaction"),
+        MetricInfo("raftq_snapshot_index", "gauge", "Index of the last Raft log entry included in the snapshot"),
+        MetricInfo(
+            "raftq_snapshot_age_seconds",
+            "gauge",
+            "Time since this agent last wrote a Raft snapshot; absent if it has written none since it started",
+        ),
+        MetricInfo(
+            "raftq_backup_age_seconds",
+            "gauge",
+            "Time since a complete backup was last downloaded from this agent; absent if none was downloaded since "
+            "the agent started",
+        ),
+        MetricInfo(
+            "raftq_volume_bytes",
+            "gauge",
+            "Disk space in bytes, by kind: all files in the data directory (used), the Raft log (log), the snapshot "
+            "(snapshot), and free space on the file system (free)",
+            ("kind",),
+        ),
+        MetricInfo(
+            "raftq_volume_full", "gauge", "1 if the disk is full or has too little space for a snapshot, otherwise 0"
+        ),
+        MetricInfo("raftq_persist_seconds", "histogram", "Duration of each write to this agent's volume"),
+        MetricInfo(
+            "raftq_slow_sync_seconds",
+            "gauge",
+            "Duration of the last disk write that was slow enough to delay Raft elections; 0 if there was no such "
+            "write in the last minute",
+        ),
+        # Clients
+        MetricInfo("raftq_commit_seconds", "histogram", "Time to commit and apply a client write sent to this agent"),
+        MetricInfo(
+            "raftq_proposals_total",
+            "counter",
+            "Client writes sent to this agent, by outcome: applied, rejected or unknown",
+            ("outcome",),
+        ),
+        MetricInfo(
+            "raftq_http_requests_total",
+            "counter",
+            'HTTP requests by route, method and status code; unknown routes and methods are counted as "other"',
+            ("route", "method", "code"),
+        ),
+        MetricInfo(
+            "raftq_http_request_seconds",
+            "histogram",
+            "Duration of HTTP requests, excluding streams, by type of access: probe, read, write, candidate or "
+            "administer",
+            ("access",),
+        ),
+        MetricInfo(
+            "raftq_http_problems_total",
+            "counter",
+            "Number of HTTP error responses, by problem type, such as no-leader",
+            ("kind",),
+        ),
+        MetricInfo(
+            "raftq_limit_refusals_total",
+            "counter",
+            "Number of requests and connections that exceeded a limit, by setting and namespace (empty for a client)",
+            ("limit", "limited_namespace"),
+        ),
+        # Kubernetes
+        MetricInfo(
+            "raftq_label_pending",
+            "gauge",
+            "1 if the pods' role labels may not yet reflect the current Raft leader, otherwise 0",
+        ),
+        MetricInfo(
+            "raftq_labelled_leaders",
+            "gauge",
+            "Number of pods that had the leader label when this agent last read them; normally 1",
+        ),
+        MetricInfo("raftq_pod_ready", "gauge", "1 if Kubernetes reports this agent's pod as Ready, otherwise 0"),
+        MetricInfo(
+            "raftq_leader_endpoints",
+            "gauge",
+            "Number of Ready pods with the leader label; if it is 0, Services that select the label have no endpoint",
+        ),
+        MetricInfo(
+            "raftq_label_lag_seconds",
+            "histogram",
+            "Time from this agent's election as leader until its pod has the leader label",
+        ),
+        MetricInfo(
+            "raftq_label_writes_total",
+            "counter",
+            "Number of attempts to write a pod's role label, by outcome: written, conflict, gone (the pod no longer "
+            "exists), rejected, unreachable, or withheld (not sent because leadership changed)",
+            ("outcome",),
+        ),
+        MetricInfo(
+            "raftq_direct_route_pending",
+            "gauge",
+            "1 if the direct route's EndpointSlices may not yet reflect the current Raft leader, otherwise 0",
+        ),
+        MetricInfo(
+            "raftq_leader_service_led",
+            "gauge",
+            "1 if the leader Service (NAMESPACE/NAME) routes to a healthy pod, otherwise 0; reported only by the Raft "
+            "leader",
+            ("leader_service",),
+        ),
+        MetricInfo(
+            "raftq_leader_service_active_info",
+            "info",
+            "The pod to which a leader Service routes; reported only by the Raft leader",
+            ("leader_service", "active_pod"),
+        ),
+        MetricInfo(
+            "raftq_leader_service_spares",
+            "gauge",
+            "Number of Ready standby pods that could take over a leader Service; reported only by the Raft leader",
+            ("leader_service",),
+        ),
+        MetricInfo(
+            "raftq_leader_service_changes_total",
+            "counter",
+            "Number of times that this agent switched a leader Service to another pod, by reason",
+            ("leader_service", "reason"),
+        ),
+        MetricInfo(
+            "raftq_leases_released_total",
+            "counter",
+            "Number of times that this agent released a Kubernetes Lease (NAMESPACE/NAME) because its holder had "
+            "exited",
+            ("lease",),
+        ),
+        MetricInfo(
+            "raftq_leases_ran_out_total",
+            "counter",
+            "Number of times that a Kubernetes Lease in release_leases expired without an early release; the reason "
+            "label shows why the agents did not release it",
+            ("lease", "reason"),
+        ),
+        MetricInfo(
+            "raftq_election_held",
+            "gauge",
+            "1 if the singleton (NAMESPACE/NAME) is considered to be running, otherwise 0. Also 0 if a singleton with "
+            "--on-outage keep has not contacted the agents for 10 seconds. Reported only by the Raft leader",
+            ("election",),
+        ),
+        MetricInfo(
+            "raftq_election_active_info",
+            "info",
+            "The pod or machine that runs a singleton; reported only by the Raft leader",
+            ("election", "active_pod"),
+        ),
+        MetricInfo(
+            "raftq_election_waiting",
+            "gauge",
+            "Number of standby candidates that are waiting to run a singleton; reported only by the Raft leader",
+            ("election",),
+        ),
+        MetricInfo(
+            "raftq_election_starts_total",
+            "counter",
+            "Number of times that this agent allowed a singleton to start",
+            ("election",),
+        ),
+        MetricInfo(
+            "raftq_api_requests_total",
+            "counter",
+            "Number of requests to the Kubernetes API, by method and status code; the code is none if no response "
+            "arrived",
+            ("method", "code"),
+        ),
+        MetricInfo(
+            "raftq_api_last_success_timestamp_seconds",
+            "gauge",
+            "Unix time of the last successful request to the Kubernetes API, or the agent's start time if no request "
+            "has succeeded yet",
+        ),
+        # Application
+        MetricInfo(
+            "raftq_application_healthy",
+            "gauge",
+            "1 if the application passes application_health_check, otherwise 0; absent if no health check is "
+            "configured",
+        ),
+        MetricInfo(
+            "raftq_application_state",
+            "gauge",
+            "1 for the current state of the application that this agent manages, and 0 for the other states",
+            ("state",),
+        ),
+        MetricInfo(
+            "raftq_application_hooks_total",
+            "counter",
+            "Number of calls to application hooks, by outcome: done, failed, or killed (the call timed out or was "
+            "superseded by a newer one)",
+            ("hook", "outcome"),
+        ),
+        # Process
+        MetricInfo("raftq_build_info", "info", "The raftq version that this agent runs", ("version",)),
+        MetricInfo(
+            "raftq_event_loop_lag_seconds",
+            "histogram",
+            "Delay with which the agent's event loop runs timers; high values mean that the process is blocked or "
+            "short of CPU",
+        ),
+        MetricInfo(
+            "raftq_event_loop_stalls_total",
+            "counter",
+            "Number of times that the agent's event loop stalled for more than 25% of the minimum election timeout",
+        ),
+        MetricInfo(
+            "process_cpu_seconds_total", "counter", "Total user and system CPU time of the agent process, in seconds"
+        ),
+        MetricInfo("process_resident_memory_bytes", "gauge", "Resident memory of the agent process, in bytes"),
+        MetricInfo("process_virtual_memory_bytes", "gauge", "Virtual memory of the agent process, in bytes"),
+        MetricInfo("process_start_time_seconds", "gauge", "Unix time at which the agent process started"),
+        MetricInfo("process_open_fds", "gauge", "Number of open file descriptors of the agent process"),
+        MetricInfo("process_max_fds", "gauge", "Maximum number of file descriptors that the agent process may open"),
+    )
+}
