@@ -2,7 +2,7 @@
 
 import msgspec
 
-from raftq_k8s.controllers.services.candidates import Candidate
+from raftq_k8s.controllers.services.candidates import CandidatePod
 from raftq_k8s.kube.objects import (
     Endpoint,
     EndpointConditions,
@@ -22,7 +22,7 @@ CONTROLLER = "endpointslice-controller.k8s.io"
 def pod(name, *, serving=True, terminating=False, ports=(HTTP,), **fields):
     """The number in the name decides about the address."""
     number = sum(map(ord, name)) % 250
-    return Candidate(
+    return CandidatePod(
         PodReference(name, f"uid-{name}", "shop"), {"IPv4": f"10.0.0.{number}"}, ports, serving, terminating, **fields
     )
 

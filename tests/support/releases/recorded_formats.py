@@ -22,7 +22,7 @@ from raftq_k8s.controllers import direct_route
 from raftq_k8s.controllers.bootstrap.record import BootstrapConfigMap, RecordWrite, RecoveryRecord, record_patch
 from raftq_k8s.controllers.label.protocol import LEADER, LabelWrite, LabelWritePurpose, LeaderAnnotations, label_patch
 from raftq_k8s.controllers.services import route
-from raftq_k8s.controllers.services.candidates import Candidate
+from raftq_k8s.controllers.services.candidates import CandidatePod
 from raftq_k8s.controllers.services.decision import Reason
 from raftq_k8s.kube.objects import EndpointPort, EndpointSlice, ObjectMeta, PodReference
 from raftq_k8s.kube.slice_writes import CreateSlice, SliceWrite, WriteSlice
@@ -247,12 +247,14 @@ def kubernetes() -> Iterator[str]:
     pod = label_patch(label, "role")["metadata"]
     (own,) = direct_route.own_route("direct", PodReference("m-0", "uid-0"), "node", ("10.0.0.1",), ports).endpoints
     serving = direct_route.Serving(leader)
-    candidate = Candidate(own.pod, {"IPv4": "10.0.0.1"}, ports, serving=True, node="node")
-    change = route.Change(Reason.FIRST, "2026-12-22T00:00:00Z")
+    candidate = CandidatePod(own.pod, {"IPv4": "10.0.0.1"}, ports, serving=True, node="node")
+    change = route.RouteChange(Reason.FIRST, "2026-12-22T00:00:00Z")
     author, observed = route.Author("raftq/raftq", leader), {"orders-leader-raftq-ipv4": empty_slice}
 
     def led(slices: dict[str, EndpointSlice]) -> SliceWrite:
-        (write,) = route.next_writes("orders-leader", slices, ["IPv4"], route.Route(candidate, ports), author, change)
+        (write,) = route.next_writes(
+            "orders-leader", slices, ["IPv4"], route.DesiredRoute(candidate, ports), author, change
+        )
         return write
 
     written = {

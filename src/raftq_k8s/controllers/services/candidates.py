@@ -17,7 +17,7 @@ _RANDOM_PART: Final = 5
 """The length of the random suffix of a generated name (`SimpleNameGenerator` in `k8s.io/apiserver`)."""
 
 
-class Candidate(msgspec.Struct, frozen=True):
+class CandidatePod(msgspec.Struct, frozen=True):
     """A pod that a leader Service may route to. It is an endpoint of the Service named in `raftq.io/leader-of`."""
 
     pod: PodReference
@@ -47,9 +47,9 @@ class Candidate(msgspec.Struct, frozen=True):
         return next((port.port for port in self.ports if port.protocol == "TCP" and port.port), None)
 
 
-def candidates(slices: Iterable[EndpointSlice]) -> dict[Uid, Candidate]:
+def candidates(slices: Iterable[EndpointSlice]) -> dict[Uid, CandidatePod]:
     """Return the pods in a Service's EndpointSlices, keyed by UID. A pod's IPv4 and IPv6 endpoints are merged."""
-    found: dict[Uid, Candidate] = {}
+    found: dict[Uid, CandidatePod] = {}
     for each in slices:
         if each.metadata.labels.get(MANAGER_LABEL) != SLICE_CONTROLLER:
             continue
@@ -59,7 +59,7 @@ def candidates(slices: Iterable[EndpointSlice]) -> dict[Uid, Candidate]:
                 continue
             ready = conditions.ready is not False
             known = found.get(pod.uid)
-            found[pod.uid] = Candidate(
+            found[pod.uid] = CandidatePod(
                 pod,
                 {**(known.addresses if known else {}), each.address_type: endpoint.addresses[0]},
                 each.ports or (),

@@ -48,9 +48,9 @@ class LeaderServices:
         """Manage the leader Services in `namespaces`. `release` is the name of the agents' StatefulSet."""
         self._node = node
         release = f"{client.config.namespace}/{release}"
-        pace = RateLimiter(lambda: len(self.controllers))
+        limiter = RateLimiter(lambda: len(self.controllers))
         self._namespaces = {
-            each: _Namespace(client.in_namespace(each), each, node, release, pace) for each in namespaces
+            each: _NamespaceControllers(client.in_namespace(each), each, node, release, limiter) for each in namespaces
         }
 
     async def run(self) -> None:
@@ -62,16 +62,16 @@ class LeaderServices:
 
     def _role_changed(self) -> None:
         for namespace in self._namespaces.values():
-            namespace.leftovers.check()
+            namespace.orphaned_slices.enqueue()
         if self._node.leadership().established:  # only a new Raft leader has additional work to do
             for controller in self.controllers:
-                controller.changed()
+                controller.enqueue()
 
     def election_changed(self, namespace: str) -> None:
         """Wake the controllers of all leader Services in `namespace`. Call this when a singleton starts there."""
         if namespace in self._namespaces:
             for controller in self._namespaces[namespace].controllers.values():
-                controller.changed()
+                controller.enqueue()
 
     @property
     def controllers(self) -> list[ServiceController]:
@@ -95,21 +95,23 @@ class LeaderServices:
     def list(self) -> ServiceList:
         """Return the status of all leader Services, sorted by namespace and name."""
         found = sorted((each.status() for each in self.controllers), key=lambda each: (each.namespace, each.name))
-        problems = {name: each.view.problem for name, each in self._namespaces.items() if each.view.problem is not None}
+        problems = {
+            name: each.cache.problem for name, each in self._namespaces.items() if each.cache.problem is not None
+        }
         return ServiceList(tuple(found), problems)
 
 
-class _Namespace:
-    def __init__(self, client: KubeClient, name: str, node: Raftq, release: str, pace: RateLimiter) -> None:
-        self.view = NamespaceCache(client, name, self._changed)
+class _NamespaceControllers:
+    def __init__(self, client: KubeClient, name: str, node: Raftq, release: str, limiter: RateLimiter) -> None:
+        self.cache = NamespaceCache(client, name, self._changed)
         self.controllers: dict[str, ServiceController] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._client = client
         self._events = EventRecorder("a change of a leader Service")
-        self.leftovers = OrphanedSliceCollector(client, node, release, pace)
+        self.orphaned_slices = OrphanedSliceCollector(client, node, release, limiter)
         self._node = node
         self._release = release
-        self._pace = pace
+        self._limiter = limiter
         config = msgspec.structs.replace(client.config, namespace=name)
         self._watch = NamespaceWatch(config, _SERVICES, self._observed)
         self._lease_watch = NamespaceWatch(config, _LEASES, self._observed)
@@ -119,9 +121,9 @@ class _Namespace:
         """Watch the namespace and run the controllers of its leader Services until cancelled."""
         try:
             async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self.view.run())
+                tasks.create_task(self.cache.run())
                 tasks.create_task(self._events.run())
-                tasks.create_task(self.leftovers.run())
+                tasks.create_task(self.orphaned_slices.run())
                 tasks.create_task(self._watch.run())
                 await self._follows_lease.wait()
                 await self._lease_watch.run()
@@ -132,23 +134,23 @@ class _Namespace:
             self.controllers.clear()
 
     def _observed(self, found: Any, deleted: bool) -> None:
-        self.view.changed(found, deleted=deleted)
+        self.cache.update(found, deleted=deleted)
 
     def _changed(self, name: str) -> None:
         """Start, wake or stop the controller of a leader Service that has been created, changed or deleted."""
-        service = self.view.service(name)
+        service = self.cache.service(name)
         if service is None or SOURCE_LABEL not in service.metadata.labels:
             if name in self.controllers:
                 self._tasks.pop(name).cancel()
                 del self.controllers[name]
-                self.leftovers.check()
+                self.orphaned_slices.enqueue()
             return
         if followed_lease(service) is not None:
             self._follows_lease.set()
         if name not in self.controllers:
             controller = ServiceController(
-                name, self.view, self._client, self._events, self._node, self._release, self._pace
+                name, self.cache, self._client, self._events, self._node, self._release, self._limiter
             )
             self.controllers[name] = controller
             self._tasks[name] = asyncio.create_task(run_with_restarts(f"leader Service {name}", controller.run))
-        self.controllers[name].changed()
+        self.controllers[name].enqueue()

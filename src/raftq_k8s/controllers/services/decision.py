@@ -1,6 +1,6 @@
 """The rules that choose the *active pod*, which is the one pod that a leader Service routes to.
 
-A `Decider` receives the state from the Kubernetes API (`look`) and the results of port probes (`evidence`). It chooses
+A `Decider` receives the state from the Kubernetes API (`observe`) and the results of port probes (`probes`). It chooses
 the pods to probe and decides where to route. It has no clock and performs no I/O. `service_controller.py` carries out
 its decisions, and so does `tests/unit/controllers/services/test_model.py`, which searches for histories in which the
 Service does not end up on a healthy pod.
@@ -67,8 +67,8 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from raftq_k8s.controllers.services.candidates import Candidate
-from raftq_k8s.controllers.services.probe_state import PortEvidence, PortState
+from raftq_k8s.controllers.services.candidates import CandidatePod
+from raftq_k8s.controllers.services.probe_state import PortState, ProbeResults
 from raftq_k8s.controllers.services.reason import Reason
 from raftq_k8s.kube.objects import Uid
 
@@ -90,7 +90,7 @@ LONG_SEARCH_S: Final = 10.0
 
 Little is lost by that, because Kubernetes also reports when a pod becomes ready.
 """
-_MAX_ASKED: Final = 16
+_MAX_PROBED: Final = 16
 """Maximum number of pods that are probed concurrently in the search for a healthy standby."""
 
 
@@ -108,7 +108,7 @@ _DOWN: Final = frozenset({PortState.PROCESS_GONE, PortState.NODE_LOST, PortState
 _MAY_WORK: Final = frozenset({PortState.ANSWERS, PortState.UNKNOWABLE, PortState.OVERLOADED})
 
 
-class Stay(msgspec.Struct, frozen=True):
+class KeepRoute(msgspec.Struct, frozen=True):
     """The decision to keep the leader Service's current active pod."""
 
 
@@ -133,13 +133,13 @@ class Empty(msgspec.Struct, frozen=True):
     """The decision to remove the leader Service's endpoint, because its pod is gone and no other pod can take over."""
 
 
-Decision: TypeAlias = Stay | Lead | Empty
+Decision: TypeAlias = KeepRoute | Lead | Empty
 
 
-class Seen(msgspec.Struct, frozen=True):
+class ObservedService(msgspec.Struct, frozen=True):
     """The state of a leader Service according to the Kubernetes API."""
 
-    listed: Mapping[Uid, Candidate] = {}
+    listed: Mapping[Uid, CandidatePod] = {}
     """The pods that the leader Service could route to, by UID."""
     leader: Uid | None = None
     """The UID of the pod that the leader Service currently routes to. That pod may no longer be in `listed`."""
@@ -183,13 +183,13 @@ class LatestRoute(msgspec.Struct, frozen=True):
     """Whether the workload itself elected the pod."""
 
 
-def present(listed: Mapping[Uid, Candidate], evidence: PortEvidence) -> set[Uid]:
+def present(listed: Mapping[Uid, CandidatePod], probes: ProbeResults) -> set[Uid]:
     """Return the pods in `listed` that appear to exist. A pod counts if it is ready or responded to its last probe.
 
     Kubernetes keeps listing some pods that have exited but were not deleted (`restartPolicy: Never`), and reassigns
     their addresses to other pods.
     """
-    return {uid for uid, each in listed.items() if each.serving or not evidence.is_silent(uid)}
+    return {uid for uid, each in listed.items() if each.serving or not probes.is_silent(uid)}
 
 
 class Absence:
@@ -222,18 +222,18 @@ class Arrivals:
     """
 
     def __init__(self) -> None:
-        self._looks = 0
+        self._observations = 0
         self._pods: dict[Uid, int] = {}
         self._workloads: dict[str, int] = {}
 
-    def look(self, listed: Iterable[Candidate]) -> None:
+    def observe(self, listed: Iterable[CandidatePod]) -> None:
         """Record which pods and workloads in `listed` are new, and forget those that have disappeared."""
-        self._looks += 1
+        self._observations += 1
         pods = {each.pod.uid: each.workload for each in listed}
-        self._pods = {uid: self._pods.get(uid, self._looks) for uid in pods}
-        self._workloads = {name: self._workloads.get(name, self._looks) for name in set(pods.values())}
+        self._pods = {uid: self._pods.get(uid, self._observations) for uid in pods}
+        self._workloads = {name: self._workloads.get(name, self._observations) for name in set(pods.values())}
 
-    def order(self, candidate: Candidate) -> tuple[int, int, str]:
+    def order(self, candidate: CandidatePod) -> tuple[int, int, str]:
         """Return a key that sorts equally healthy pods by preference, with the best pod first.
 
         The newest ReplicaSet or StatefulSet comes first, then the oldest pod, then the lowest name (rule 7).
@@ -241,7 +241,7 @@ class Arrivals:
         return -self._workloads[candidate.workload], self._pods[candidate.pod.uid], candidate.pod.name
 
 
-def rank(candidate: Candidate, port: PortState, *, leads: bool) -> Rank:
+def rank(candidate: CandidatePod, port: PortState, *, leads: bool) -> Rank:
     if port in _DOWN:
         return Rank.DOWN
     if not candidate.serving:
@@ -253,7 +253,7 @@ def rank(candidate: Candidate, port: PortState, *, leads: bool) -> Rank:
     return Rank.UNPROVEN
 
 
-def is_ready(candidate: Candidate) -> bool:
+def is_ready(candidate: CandidatePod) -> bool:
     """Return whether Kubernetes reports the pod as ready and not terminating."""
     return candidate.serving and not candidate.terminating
 
@@ -262,14 +262,14 @@ class Decider:
     """Decides which pod one leader Service routes to. All times are in seconds on the same clock."""
 
     def __init__(self) -> None:
-        self.evidence = PortEvidence()
-        self.seen = Seen()
+        self.probes = ProbeResults()
+        self.seen = ObservedService()
         self.move_to: Uid | None = None
         """The pod that an administrator has asked to move the leader Service to."""
         self._arrivals = Arrivals()
         self._previous: Uid | None = None
         """The previous active pod."""
-        self._has_looked = False
+        self._has_observed = False
         self._term: int | None = None
         """The last term in which this agent was the Raft leader."""
         self._calm_until = -math.inf
@@ -281,30 +281,30 @@ class Decider:
 
         `None` while it is ready and accepts probes.
         """
-        self._others_asked_at = -math.inf
-        self._turn = 0
+        self._others_probed_at = -math.inf
+        self._poll_offset = 0
         self._just_ready: set[Uid] = set()
         """UIDs of the pods that have recently become ready.
 
         They are probed first while a firewall appears to drop all probes.
 
-        A pod leaves this set when `_hidden_to_ask` takes it or when it is no longer ready. Ordinary probes do not
+        A pod leaves this set when `_hidden_to_probe` takes it or when it is no longer ready. Ordinary probes do not
         remove it.
         """
 
-    # ------------------------------------------------------------------------------------------------------------- look
+    # ---------------------------------------------------------------------------------------------------------- observe
 
-    def look(self, seen: Seen, now: float) -> None:
+    def observe(self, seen: ObservedService, now: float) -> None:
         if seen.leader != self.seen.leader:
             self._previous = self.seen.leader
-            if self._has_looked and seen.reason in _CALLS_FOR_CALM:
+            if self._has_observed and seen.reason in _CALLS_FOR_CALM:
                 self._calm_until = now + CALM_S - seen.age_s
         ready = {uid for uid, each in seen.listed.items() if each.serving}
         self._just_ready |= ready - {uid for uid, each in self.seen.listed.items() if each.serving}
         self._just_ready &= ready
-        self.seen, self._has_looked = seen, True
-        self._arrivals.look(seen.listed.values())
-        self.evidence.keep(seen.listed)
+        self.seen, self._has_observed = seen, True
+        self._arrivals.observe(seen.listed.values())
+        self.probes.keep(seen.listed)
 
     def lead_in(self, term: int) -> None:
         """Record that this agent is the Raft leader in `term`.
@@ -315,20 +315,20 @@ class Decider:
         """
         if term != self._term:
             self._term, self._troubled_since, self._unheard_since = term, None, None
-            self.evidence.forget_silence()
+            self.probes.forget_silence()
 
     @property
-    def leading(self) -> Candidate | None:
+    def leading(self) -> CandidatePod | None:
         """The active pod, or `None` if there is none or the source Service no longer lists it."""
         return self.seen.listed.get(self.seen.leader or "")
 
-    def spares(self) -> list[Candidate]:
+    def spares(self) -> list[CandidatePod]:
         """Return the standby pods, which are ready but not active, in order of preference."""
         ready = [each for each in self.seen.listed.values() if is_ready(each) and each.pod.uid != self.seen.leader]
         return sorted(ready, key=self._arrivals.order)
 
     def state(self, uid: Uid, now: float) -> PortState:
-        return PortState.UNKNOWABLE if self.seen.listed[uid].tcp_port is None else self.evidence.state(uid, now)
+        return PortState.UNKNOWABLE if self.seen.listed[uid].tcp_port is None else self.probes.state(uid, now)
 
     def rank(self, uid: Uid, now: float) -> Rank:
         """Return how healthy a pod is, from `WORKS` to `DOWN`. The pod must be in `seen.listed`."""
@@ -344,26 +344,26 @@ class Decider:
 
     # ------------------------------------------------------------------------------------------------------------ probe
 
-    def first_to_ask(self, now: float) -> list[Uid]:
+    def first_to_probe(self, now: float) -> list[Uid]:
         """Return the pods whose ports should be probed first when the leader Service is reconciled.
 
         These are normally the active pod and any pod that the Service is about to move to. Standbys are added while the
         active pod is unready or does not accept probes.
         """
-        others = self._others_to_ask(self._unheard_since, now) if self._unheard_since is not None else []
-        if self.evidence.is_hidden(now):
-            due = self._hidden_to_ask(now)
+        others = self._others_to_probe(self._unheard_since, now) if self._unheard_since is not None else []
+        if self.probes.is_hidden(now):
+            due = self._hidden_to_probe(now)
         else:
             wanted = (self.seen.leader, self.move_to, self.seen.elsewhere)
             due = [uid for uid in wanted if uid is not None and uid in self.seen.listed and self._is_due(uid, now)]
         return [*dict.fromkeys([*due, *others])]
 
-    def next_to_ask(self, now: float) -> list[Uid]:
+    def next_to_probe(self, now: float) -> list[Uid]:
         """Return the standby pods to probe if the active pod has just disappeared, become unready or failed a probe.
 
         Return an empty list otherwise.
 
-        Call this after probing the pods from `first_to_ask`.
+        Call this after probing the pods from `first_to_probe`.
         """
         leader = self.leading
         if leader is not None and is_ready(leader) and self._is_heard(leader):
@@ -371,19 +371,19 @@ class Decider:
             return []
         if self._unheard_since is not None:
             return []
-        self._unheard_since, self._others_asked_at = now, -math.inf
-        return self._others_to_ask(now, now)
+        self._unheard_since, self._others_probed_at = now, -math.inf
+        return self._others_to_probe(now, now)
 
-    def _others_to_ask(self, unheard_since: float, now: float) -> list[Uid]:
+    def _others_to_probe(self, unheard_since: float, now: float) -> list[Uid]:
         others = [each for uid, each in self.seen.listed.items() if uid != self.seen.leader]
         longest_s = HIDDEN_S if self.works(now) else LONG_SEARCH_S / 10
-        if self.evidence.is_hidden(now) or now - self._others_asked_at < min(longest_s, (now - unheard_since) / 10):
-            others = [each for each in others if self.evidence.asked_at(each.pod.uid) is None]
+        if self.probes.is_hidden(now) or now - self._others_probed_at < min(longest_s, (now - unheard_since) / 10):
+            others = [each for each in others if self.probes.probed_at(each.pod.uid) is None]
         else:
-            self._others_asked_at = now
+            self._others_probed_at = now
         return self.spread(others)
 
-    def introduction(self, now: float) -> list[Uid]:
+    def warm_up_targets(self, now: float) -> list[Uid]:
         """Return the pods that this agent should probe while it is not the Raft leader.
 
         Normally, it probes only the active pod, and stops once that pod has accepted a probe.
@@ -394,21 +394,21 @@ class Decider:
         leader = self.leading
         if leader is None or self.state(leader.pod.uid, now) is PortState.ANSWERS:
             return []
-        return self._hidden_to_ask(now) if self.evidence.is_hidden(now) else [leader.pod.uid]
+        return self._hidden_to_probe(now) if self.probes.is_hidden(now) else [leader.pod.uid]
 
-    def voters(self) -> dict[Uid, Candidate]:
+    def pods_to_poll(self) -> dict[Uid, CandidatePod]:
         """Return the pods that should receive the next HTTP check, which asks a pod whether it is the workload's
         leader.
 
         These are the active pod and up to 15 others. Each call returns the next batch of the others.
         """
         others = sorted(uid for uid in self.seen.listed if uid != self.seen.leader)
-        turn, self._turn = self._turn % max(len(others), 1), self._turn + _MAX_ASKED - 1
-        asked = (others[turn:] + others[:turn])[: _MAX_ASKED - 1]
-        return {each.pod.uid: each for each in (self.leading, *map(self.seen.listed.get, asked)) if each is not None}
+        start, self._poll_offset = self._poll_offset % max(len(others), 1), self._poll_offset + _MAX_PROBED - 1
+        batch = (others[start:] + others[:start])[: _MAX_PROBED - 1]
+        return {each.pod.uid: each for each in (self.leading, *map(self.seen.listed.get, batch)) if each is not None}
 
-    def spread(self, candidates: Iterable[Candidate]) -> list[Uid]:
-        """Select up to `_MAX_ASKED` pods to probe concurrently.
+    def spread(self, candidates: Iterable[CandidatePod]) -> list[Uid]:
+        """Select up to `_MAX_PROBED` pods to probe concurrently.
 
         Ready pods come first. The selection is spread across nodes, because all pods on one node may be lost together.
         """
@@ -417,17 +417,17 @@ class Decider:
         for each in candidates:
             on_node[each.node] += 1
             places.append((not each.serving, each.terminating, on_node[each.node], each.pod.uid))
-        return [uid for *_, uid in sorted(places)[:_MAX_ASKED]]
+        return [uid for *_, uid in sorted(places)[:_MAX_PROBED]]
 
     def _is_due(self, uid: Uid, now: float) -> bool:
-        asked_at = self.evidence.asked_at(uid)
-        is_proxied = self.evidence.is_heard(uid) and self.evidence.state(uid, now) is PortState.UNKNOWABLE
-        return asked_at is None or not is_proxied or now - asked_at >= PROXY_S
+        probed_at = self.probes.probed_at(uid)
+        is_proxied = self.probes.is_heard(uid) and self.probes.state(uid, now) is PortState.UNKNOWABLE
+        return probed_at is None or not is_proxied or now - probed_at >= PROXY_S
 
-    def _is_heard(self, candidate: Candidate) -> bool:
-        return candidate.tcp_port is None or self.evidence.is_heard(candidate.pod.uid)
+    def _is_heard(self, candidate: CandidatePod) -> bool:
+        return candidate.tcp_port is None or self.probes.is_heard(candidate.pod.uid)
 
-    def _hidden_to_ask(self, now: float) -> list[Uid]:
+    def _hidden_to_probe(self, now: float) -> list[Uid]:
         """Return the pods to probe while a firewall appears to drop all probes.
 
         These are the pods that have become ready since the last call. If there are none, return the least recently
@@ -436,22 +436,22 @@ class Decider:
         if self._just_ready:
             news, self._just_ready = self._just_ready, set()
             return self.spread(self.seen.listed[uid] for uid in news)
-        asked = [(at, uid) for uid in self.seen.listed if (at := self.evidence.asked_at(uid)) is not None]
-        return [min(asked)[1]] if asked and now >= max(asked)[0] + self._hidden_s(now) else []
+        probed = [(at, uid) for uid in self.seen.listed if (at := self.probes.probed_at(uid)) is not None]
+        return [min(probed)[1]] if probed and now >= max(probed)[0] + self._hidden_s(now) else []
 
     def _hidden_s(self, now: float) -> float:
-        return min(HIDDEN_S, max(PROBE_S, self.evidence.silent_s(now) / 2))
+        return min(HIDDEN_S, max(PROBE_S, self.probes.silent_s(now) / 2))
 
-    def rest_s(self, now: float) -> float:
+    def probe_delay_s(self, now: float) -> float:
         """Return the seconds until the pods should next be probed."""
         if self._troubled_since is not None:
             return SEARCH_S if now - self._troubled_since < LONG_SEARCH_S else 1.0
-        if self.evidence.is_hidden(now):
+        if self.probes.is_hidden(now):
             return self._hidden_s(now)
         leader, port = self.leading, self._port_of_leader(now)
         if leader is not None and self._is_heard(leader) and port is PortState.UNKNOWABLE:
             return PROXY_S
-        if leader is not None and (at := self.evidence.deciding_attempt_at(leader.pod.uid)) is not None:
+        if leader is not None and (at := self.probes.deciding_attempt_at(leader.pod.uid)) is not None:
             return min(SEARCH_S, max(0.0, at - now))
         return SEARCH_S if port is PortState.SILENT else PROBE_S
 
@@ -467,19 +467,19 @@ class Decider:
             self._troubled_since = None
         elif self._troubled_since is None:
             self._troubled_since = now
-        there = self.seen.listed if elected is not None else present(self.seen.listed, self.evidence)
+        there = self.seen.listed if elected is not None else present(self.seen.listed, self.probes)
         absent_s = self._absence.left_s(self.seen.leader, there, now)
         decision = self._choose(now, is_gone=absent_s == 0.0) if elected is None else self._follow(elected)
         if decision is None and elected is None:
             decision = self._believe_kubernetes(now)
-        return decision or (Empty() if absent_s == 0.0 else Stay())
+        return decision or (Empty() if absent_s == 0.0 else KeepRoute())
 
     def target(self, decision: Decision) -> Uid | None:
         """Return the pod that the leader Service routes to after this decision, or `None` if it has no endpoint."""
         match decision:
             case Lead(pod):
                 return pod
-            case Stay():
+            case KeepRoute():
                 return self.seen.leader
             case Empty():
                 return None
@@ -527,7 +527,7 @@ class Decider:
             return None
         reason = self._reason(now)
         is_opinion = reason in _OPINIONS and not is_gone and self._port_of_leader(now) is not PortState.REFUSES
-        return Stay() if is_opinion and now < self._calm_until else Lead(best, reason)
+        return KeepRoute() if is_opinion and now < self._calm_until else Lead(best, reason)
 
     def _place(self, uid: Uid, now: float) -> tuple[Rank, bool, tuple[int, int, str]]:
         """Return the sort key for choosing the active pod. The lowest key is preferred."""

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from raftq_k8s.controllers.services.candidates import Candidate
+from raftq_k8s.controllers.services.candidates import CandidatePod
 from raftq_k8s.kube.objects import EndpointPort, Service, ServicePort, Uid
 
 SOURCE_LABEL: Final = "raftq.io/leader-of"
@@ -176,7 +176,7 @@ def check_source(leader_service: LeaderService, source: Service | None, *, has_o
         )
 
 
-def routable(leader_service: LeaderService, listed: Mapping[Uid, Candidate]) -> dict[Uid, Candidate]:
+def routable(leader_service: LeaderService, listed: Mapping[Uid, CandidatePod]) -> dict[Uid, CandidatePod]:
     """Return the pods in `listed` that the leader Service can route to.
 
     A pod needs all ports of the leader Service, and an address in one of the Service's IP families.
@@ -197,7 +197,7 @@ def routable(leader_service: LeaderService, listed: Mapping[Uid, Candidate]) -> 
     return found
 
 
-def _check_families(leader_service: LeaderService, candidate: Candidate) -> None:
+def _check_families(leader_service: LeaderService, candidate: CandidatePod) -> None:
     if not candidate.addresses.keys() & set(leader_service.ip_families):
         source = leader_service.source
         raise InvalidService(
@@ -207,7 +207,7 @@ def _check_families(leader_service: LeaderService, candidate: Candidate) -> None
         )
 
 
-def advise(leader_service: LeaderService, service: Service, listed: Mapping[Uid, Candidate]) -> str | None:
+def advise(leader_service: LeaderService, service: Service, listed: Mapping[Uid, CandidatePod]) -> str | None:
     """Return a warning if a setting of the leader Service may keep some clients from reaching the active pod.
 
     `listed` contains the pods that may become active. Return `None` if there is nothing to warn about.
@@ -237,7 +237,7 @@ def advise(leader_service: LeaderService, service: Service, listed: Mapping[Uid,
     return None
 
 
-def route_ports(leader_service: LeaderService, candidate: Candidate) -> tuple[EndpointPort, ...]:
+def route_ports(leader_service: LeaderService, candidate: CandidatePod) -> tuple[EndpointPort, ...]:
     """Return the ports to write to the leader Service's EndpointSlice.
 
     The numbers come from the pod, and the names come from the leader Service.

@@ -9,7 +9,7 @@ from typing import Final
 import aiohttp
 
 from raftq_k8s.control_loop import all_completed
-from raftq_k8s.controllers.services.candidates import Candidate
+from raftq_k8s.controllers.services.candidates import CandidatePod
 from raftq_k8s.controllers.services.definition import FOLLOW_ANNOTATION, FollowHttp
 from raftq_k8s.kube.objects import Lease, Uid
 from raftq_k8s.state.commands import ElectionStarting
@@ -22,7 +22,7 @@ Also the timeout of each request.
 """
 
 
-def holder(identity: str, listed: Mapping[Uid, Candidate]) -> Uid | None:
+def holder(identity: str, listed: Mapping[Uid, CandidatePod]) -> Uid | None:
     """Return the pod in `listed` that a Lease's `holderIdentity` refers to, or `None` if there is no such pod.
 
     The identity is the pod's name, optionally followed by `_` and a random suffix, as client-go writes it.
@@ -31,7 +31,7 @@ def holder(identity: str, listed: Mapping[Uid, Candidate]) -> Uid | None:
     return next((uid for uid, each in listed.items() if each.pod.name == name), None)
 
 
-def election_holder(start: ElectionStarting | None, listed: Mapping[Uid, Candidate]) -> Uid | None:
+def election_holder(start: ElectionStarting | None, listed: Mapping[Uid, CandidatePod]) -> Uid | None:
     """Return the pod in `listed` that runs the singleton's program, or `None` if there is no such pod."""
     uid = Uid(start.container.partition("/")[0]) if start is not None else None
     if uid in listed:
@@ -39,11 +39,11 @@ def election_holder(start: ElectionStarting | None, listed: Mapping[Uid, Candida
     return next((each for each, pod in listed.items() if start is not None and pod.pod.name == start.pod), None)
 
 
-async def answering(check: FollowHttp, listed: Mapping[Uid, Candidate]) -> set[Uid]:
+async def answering(check: FollowHttp, listed: Mapping[Uid, CandidatePod]) -> set[Uid]:
     """Send the GET request `check` to every pod in `listed`. Return the pods that respond with status 200."""
     found: set[Uid] = set()
 
-    async def ask(session: aiohttp.ClientSession, uid: Uid, candidate: Candidate) -> None:
+    async def poll(session: aiohttp.ClientSession, uid: Uid, candidate: CandidatePod) -> None:
         address = next(iter(candidate.addresses.values()))
         host = f"[{address}]" if ":" in address else address
         url = f"{check.scheme}://{host}:{check.port}{check.path}"
@@ -56,7 +56,7 @@ async def answering(check: FollowHttp, listed: Mapping[Uid, Candidate]) -> set[U
 
     connector = aiohttp.TCPConnector(socket_factory=create_client_socket, ssl=False)  # `ssl=False`: no verification
     async with aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(total=CHECK_S)) as session:
-        await all_completed(ask(session, uid, each) for uid, each in listed.items())
+        await all_completed(poll(session, uid, each) for uid, each in listed.items())
     return found
 
 
@@ -95,13 +95,13 @@ def describe_answers(check: FollowHttp, pods: Collection[str], source: str) -> s
     """
     if len(pods) == 1:
         return None
-    asked = f"{check.scheme}:{check.port}{check.path}"
+    target = f"{check.scheme}:{check.port}{check.path}"
     if pods:
         return (
-            f"cannot determine the workload's leader, because several pods respond to {asked} with status 200: "
+            f"cannot determine the workload's leader, because several pods respond to {target} with status 200: "
             f"{', '.join(sorted(pods))}"
         )
     return (
-        f"cannot determine the workload's leader, because no pod of the Service {source} responds to {asked} with "
+        f"cannot determine the workload's leader, because no pod of the Service {source} responds to {target} with "
         "status 200"
     )

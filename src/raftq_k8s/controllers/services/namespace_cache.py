@@ -123,7 +123,7 @@ class NamespaceCache:
 
     # ---------------------------------------------------------------------------------------------------------- changes
 
-    def changed(self, observed: Watched, *, deleted: bool = False) -> None:
+    def update(self, observed: Watched, *, deleted: bool = False) -> None:
         """Update the cache with an object from a watch event or from the response to a write."""
         name = observed.metadata.name
         self._note_change(type(observed), name)
@@ -228,7 +228,7 @@ class NamespaceCache:
         known: dict[str, _Object],
         request: Awaitable[tuple[_Object, ...]],
         kind: type[_Object],
-        is_asked: Callable[[_Object], bool] = lambda each: True,
+        is_covered: Callable[[_Object], bool] = lambda each: True,
     ) -> tuple[_Object, ...]:
         """Update the cache `known` with the result of a list request, and return the listed objects.
 
@@ -243,7 +243,7 @@ class NamespaceCache:
         finally:
             del self._lists[number]
         found: dict[str, _Object] = {each.metadata.name: each for each in listed}
-        for name in {*(name for name, each in known.items() if is_asked(each)), *found}:
+        for name in {*(name for name, each in known.items() if is_covered(each)), *found}:
             if (kind, name) not in changed and found.get(name) != known.get(name):
                 self._note_change(kind, name)
                 self._forget_index()

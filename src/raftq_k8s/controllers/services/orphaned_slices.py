@@ -36,7 +36,7 @@ log = logging.getLogger(__name__)
 
 
 class OrphanedSliceCollector:
-    def __init__(self, client: KubeClient, node: Raftq, release: str, pace: RateLimiter) -> None:
+    def __init__(self, client: KubeClient, node: Raftq, release: str, limiter: RateLimiter) -> None:
         """Set up the task that empties the EndpointSlices of former leader Services in the namespace of `client`.
 
         `release` is `NAMESPACE/NAME` of the agents' StatefulSet.
@@ -44,7 +44,7 @@ class OrphanedSliceCollector:
         self._client = client
         self._node = node
         self._release = release
-        self._pace = pace
+        self._limiter = limiter
         self._loop = ControlLoop(log)
         self._unlabelled: dict[str, float] = {}
         """For each former leader Service, the time at which the agent noticed that its `raftq.io/leader-of` label was
@@ -53,7 +53,7 @@ class OrphanedSliceCollector:
         Only former leader Services that still have an endpoint are included.
         """
 
-    def check(self) -> None:
+    def enqueue(self) -> None:
         """Trigger a check for endpoints that remain from former leader Services.
 
         Call this when a leader Service is deleted or loses its label. Also call it when this agent's role changes,
@@ -64,7 +64,7 @@ class OrphanedSliceCollector:
     async def run(self) -> None:
         """Remove the endpoints that remain from former leader Services. Run until cancelled."""
         while True:
-            await self._pace.turn()
+            await self._limiter.acquire()
             self._loop.dequeue()
             delay_s = CHECK_S
             is_leaderless = self._node.leadership().leader is None

@@ -74,8 +74,8 @@ class PortState(Enum):
     UNREACHABLE = "has not answered for long"
 
 
-class _Pod(msgspec.Struct):
-    asked_at: float
+class _PodProbes(msgspec.Struct):
+    probed_at: float
     port: Attempt | None = None
     refusals: int = 0
     """The number of consecutive refused probes."""
@@ -86,11 +86,11 @@ class _Pod(msgspec.Struct):
     closed_port_was_heard: bool = False
 
 
-class PortEvidence:
+class ProbeResults:
     """Collects the probe results for the pods of one workload. All times are in seconds on the same clock."""
 
     def __init__(self) -> None:
-        self._pods: dict[Uid, _Pod] = {}
+        self._pods: dict[Uid, _PodProbes] = {}
         self._silent_since: float | None = None
         """The time at which all pods stopped responding to probes. `None` if the last probe got a response."""
         self._was_heard = False
@@ -105,10 +105,10 @@ class PortEvidence:
         for pod in self._pods.values():
             pod.silent_since = None
 
-    def port_asked(self, uid: Uid, result: Attempt, now: float) -> None:
+    def record_port(self, uid: Uid, result: Attempt, now: float) -> None:
         """Record the result of probing a pod's port. `now` is the time at which the probe started."""
-        pod = self._pods.setdefault(uid, _Pod(now))
-        pod.port, pod.asked_at = result, now
+        pod = self._pods.setdefault(uid, _PodProbes(now))
+        pod.port, pod.probed_at = result, now
         pod.refusals = pod.refusals + 1 if result is Attempt.REFUSED else 0
         if result is Attempt.ANSWERED:
             pod.answered_at = now
@@ -118,8 +118,8 @@ class PortEvidence:
             pod.silent_since = now
         self._note(result, now)
 
-    def closed_port_asked(self, uid: Uid, result: Attempt, now: float) -> None:
-        pod = self._pods.setdefault(uid, _Pod(now))
+    def record_closed_port(self, uid: Uid, result: Attempt, now: float) -> None:
+        pod = self._pods.setdefault(uid, _PodProbes(now))
         pod.closed_port = result
         pod.closed_port_was_heard = pod.closed_port_was_heard or result is not Attempt.SILENT
         self._note(result, now)
@@ -139,8 +139,8 @@ class PortEvidence:
         pod = self._pods.get(uid)
         return pod is None or pod.closed_port is None or (pod.silent_since is not None and not self.is_hidden(now))
 
-    def asked_at(self, uid: Uid) -> float | None:
-        return self._pods[uid].asked_at if uid in self._pods else None
+    def probed_at(self, uid: Uid) -> float | None:
+        return self._pods[uid].probed_at if uid in self._pods else None
 
     def silent_s(self, now: float) -> float:
         """Return the seconds for which no pod has responded to a probe, or 0 if the last probe got a response."""
@@ -156,7 +156,7 @@ class PortEvidence:
         if pod is None or pod.silent_since is None:
             return None
         at = pod.silent_since + LOST_AFTER_S - TIMEOUT_S + _TIMER_ERROR_S
-        return at if pod.asked_at < at else None
+        return at if pod.probed_at < at else None
 
     def is_hidden(self, now: float) -> bool:
         """Return whether a firewall appears to drop the probes of all pods."""
@@ -198,7 +198,7 @@ class PortEvidence:
             case Attempt.SILENT:
                 return self._explain_silence(pod, now)
 
-    def _explain_silence(self, pod: _Pod, now: float) -> PortState:
+    def _explain_silence(self, pod: _PodProbes, now: float) -> PortState:
         if pod.closed_port is Attempt.REFUSED:
             return PortState.OVERLOADED
         if self.is_hidden(now):

@@ -25,14 +25,14 @@ class RateLimiter:
     def __init__(self, controllers: Callable[[], int]) -> None:
         """Create the rate limiter. `controllers` returns the current number of controllers."""
         self._controllers = controllers
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
-    async def turn(self) -> None:
+    async def acquire(self) -> None:
         """Wait until the rate limit allows another reconciliation."""
-        async with self._turn:
+        async with self._lock:
             await asyncio.sleep(_PAUSE_S)
 
-    def least_rest_s(self) -> float:
+    def min_probe_delay_s(self) -> float:
         """Return the minimum seconds between one leader Service's periodic probes.
 
         It grows with the number of Services.

@@ -27,7 +27,7 @@ from typing import Final
 import msgspec
 
 from raftq_k8s.controllers.label.protocol import LeaderAnnotations
-from raftq_k8s.controllers.services.candidates import Candidate
+from raftq_k8s.controllers.services.candidates import CandidatePod
 from raftq_k8s.controllers.services.definition import InvalidService
 from raftq_k8s.controllers.services.reason import Reason
 from raftq_k8s.kube.objects import MANAGER_LABEL, Endpoint, EndpointConditions, EndpointPort, EndpointSlice, Uid
@@ -51,10 +51,10 @@ class Author(msgspec.Struct, frozen=True):
     annotations: LeaderAnnotations
 
 
-class Route(msgspec.Struct, frozen=True):
+class DesiredRoute(msgspec.Struct, frozen=True):
     """The desired destination of a leader Service."""
 
-    candidate: Candidate | None
+    candidate: CandidatePod | None
     """The pod to route to, or `None` if the leader Service should have no endpoint."""
     ports: tuple[EndpointPort, ...] = ()
     source: str = ""
@@ -67,7 +67,7 @@ class Route(msgspec.Struct, frozen=True):
         return (Endpoint((to.addresses[address_type],), EndpointConditions(ready=True), to.node, to.pod, to.zone),)
 
 
-class Change(msgspec.Struct, frozen=True):
+class RouteChange(msgspec.Struct, frozen=True):
     """Why and when the active pod changed. Both are stored in annotations of the EndpointSlices."""
 
     reason: Reason | None
@@ -79,9 +79,9 @@ def next_writes(
     service: str,
     observed: Mapping[str, EndpointSlice],
     address_types: Iterable[str],
-    route: Route,
+    route: DesiredRoute,
     author: Author,
-    change: Change | None = None,
+    change: RouteChange | None = None,
 ) -> list[SliceWrite]:
     """Return the writes that bring a leader Service's EndpointSlices in line with `route`.
 

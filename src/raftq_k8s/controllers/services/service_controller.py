@@ -16,7 +16,16 @@ from typing import Final
 from raftq_k8s.control_loop import ControlLoop, all_completed, loop_time
 from raftq_k8s.controllers.label.protocol import LeaderAnnotations
 from raftq_k8s.controllers.services.candidates import SLICE_CONTROLLER, candidates
-from raftq_k8s.controllers.services.decision import PATIENCE_S, Absence, Decider, Decision, Lead, Seen, Stay, present
+from raftq_k8s.controllers.services.decision import (
+    PATIENCE_S,
+    Absence,
+    Decider,
+    Decision,
+    KeepRoute,
+    Lead,
+    ObservedService,
+    present,
+)
 from raftq_k8s.controllers.services.definition import (
     FOLLOW_ANNOTATION,
     SOURCE_LABEL,
@@ -40,15 +49,15 @@ from raftq_k8s.controllers.services.followed_pod import (
     holder,
 )
 from raftq_k8s.controllers.services.namespace_cache import MAX_SERVICES, RELIST_S, NamespaceCache
-from raftq_k8s.controllers.services.port_probe import ask
+from raftq_k8s.controllers.services.port_probe import probe
 from raftq_k8s.controllers.services.rate_limiter import RateLimiter
 from raftq_k8s.controllers.services.reason import Reason, describe
 from raftq_k8s.controllers.services.route import (
     REASON_ANNOTATION,
     SINCE_ANNOTATION,
     Author,
-    Change,
-    Route,
+    DesiredRoute,
+    RouteChange,
     check_release,
     check_term,
     is_written_by,
@@ -98,27 +107,27 @@ class ServiceController:
     def __init__(
         self,
         name: str,
-        view: NamespaceCache,
+        cache: NamespaceCache,
         client: KubeClient,
         events: EventRecorder,
         node: Raftq,
         release: str,
-        pace: RateLimiter,
+        limiter: RateLimiter,
     ) -> None:
         """Create the controller of the leader Service `name`.
 
-        `client` must be for the namespace of `view`. `release` is `NAMESPACE/NAME` of the agents' StatefulSet.
+        `client` must be for the namespace of `cache`. `release` is `NAMESPACE/NAME` of the agents' StatefulSet.
         """
-        self.namespace = view.namespace
+        self.namespace = cache.namespace
         self.name = name
         self.changes: Counter[Reason] = Counter()
         """The number of times that this agent has changed the active pod, by reason."""
-        self._view = view
+        self._cache = cache
         self._client = client
         self._events = events
         self._node = node
         self._release = release
-        self._pace = pace
+        self._limiter = limiter
         self._loop = ControlLoop(log)
         self._definition: LeaderService | None = None
         """The parsed leader Service, or `None` if it is invalid or has not been read yet."""
@@ -141,7 +150,7 @@ class ServiceController:
         """Why the workload's own elected leader cannot be determined, or `None` if there is no such problem."""
         self._unclear_since = math.inf
 
-    def changed(self) -> None:
+    def enqueue(self) -> None:
         """Wake the controller, because an object in the namespace or this agent's role has changed."""
         self._is_changed = True
         self._loop.enqueue()
@@ -150,7 +159,7 @@ class ServiceController:
         """Keep the leader Service routed to a healthy pod until cancelled."""
         while True:
             if self._is_changed:
-                await self._pace.turn()
+                await self._limiter.acquire()
             self._loop.dequeue()
             try:
                 delay_s = await self._reconcile()
@@ -185,7 +194,7 @@ class ServiceController:
             if is_changed:
                 definition, self._definition = self._read_definition(), None
                 if definition is not None:
-                    self._look(definition, (*self._view.slices(definition.source), *self._view.slices(self.name)))
+                    self._observe(definition, (*self._cache.slices(definition.source), *self._cache.slices(self.name)))
                     self._advise(definition)
                 self._definition = definition
             if self._definition is not None:
@@ -193,7 +202,7 @@ class ServiceController:
                     self._decider.lead_in(leadership.term)
                     return await self._lead(self._definition, is_changed=is_changed)
                 self._resolved()
-                await self._ask(self._decider.introduction(loop_time()))
+                await self._probe(self._decider.warm_up_targets(loop_time()))
         except InvalidService as error:
             self._definition = None
             self._report(str(error))
@@ -207,12 +216,12 @@ class ServiceController:
         """
         elected = await self._read_elected(definition)
         if elected is None:
-            await self._ask(self._decider.first_to_ask(loop_time()))
-            await self._ask(self._decider.next_to_ask(loop_time()))
+            await self._probe(self._decider.first_to_probe(loop_time()))
+            await self._probe(self._decider.next_to_probe(loop_time()))
         decision = self._decider.decide(loop_time(), elected)
         if isinstance(decision, Lead) and decision.needs_quorum and not await self._has_quorum():
-            decision = Stay()
-        if is_changed or not isinstance(decision, Stay):
+            decision = KeepRoute()
+        if is_changed or not isinstance(decision, KeepRoute):
             await self._carry_out(definition, decision, elected)
         unclear_s = loop_time() - self._unclear_since
         if self._unclear is None:
@@ -223,27 +232,27 @@ class ServiceController:
             return CHECK_S
         if elected is not None and self._decider.leading is not None:
             return UNCLEAR_AFTER_S - unclear_s if 0.0 <= unclear_s < UNCLEAR_AFTER_S else None
-        return max(self._decider.rest_s(loop_time()), self._pace.least_rest_s())
+        return max(self._decider.probe_delay_s(loop_time()), self._limiter.min_probe_delay_s())
 
     # ------------------------------------------------------------------------------------------------------------- read
 
     def _read_definition(self) -> LeaderService | None:
         """Parse and validate the cached leader Service. Return `None` if it is gone. Raises `InvalidService`."""
-        service = self._view.service(self.name)
+        service = self._cache.service(self.name)
         definition = LeaderService.of(service) if service is not None else None
         if definition is not None:
-            if self._view.is_left_out(self.name):
+            if self._cache.is_left_out(self.name):
                 raise InvalidService(
                     f"this leader Service is ignored, because the agents manage only the {MAX_SERVICES} oldest leader "
                     "Services in a namespace"
                 )
             others = {
                 each.metadata.name: each.metadata.labels.get(MANAGER_LABEL)
-                for each in self._view.slices(self.name)
+                for each in self._cache.slices(self.name)
                 if each.endpoints and each.metadata.labels.get(MANAGER_LABEL) != MANAGER
             }
             has_own_pods = SLICE_CONTROLLER in others.values()
-            check_source(definition, self._view.service(definition.source), has_own_pods=has_own_pods)
+            check_source(definition, self._cache.service(definition.source), has_own_pods=has_own_pods)
             if others:
                 raise InvalidService(
                     f"cannot route to a single pod, because the EndpointSlice {min(others)} adds endpoints that raftq "
@@ -251,7 +260,7 @@ class ServiceController:
                 )
         return definition
 
-    def _look(self, definition: LeaderService, slices: Iterable[EndpointSlice]) -> None:
+    def _observe(self, definition: LeaderService, slices: Iterable[EndpointSlice]) -> None:
         """Read the available pods and the active pod from the EndpointSlices `slices`, and pass them to the `Decider`.
 
         May raise `InvalidService`.
@@ -272,15 +281,15 @@ class ServiceController:
         finally:  # the status should show the listed pods even if the Service is invalid
             shown = next((each.metadata.annotations for each in self._routes.values()), {})
             leader = self._decider.seen.leader
-            seen = Seen(
+            seen = ObservedService(
                 listed,
                 routed_pod(self._routes.values()),
                 shown.get(REASON_ANNOTATION),
                 _age_s(shown.get(SINCE_ANNOTATION)),
                 write_order(self._routes.values()),
-                self._view.latest_route(definition.source, self._release),
+                self._cache.latest_route(definition.source, self._release),
             )
-            self._decider.look(seen, loop_time())
+            self._decider.observe(seen, loop_time())
             if seen.leader != leader:
                 self._leader_changed.set()
                 self._leader_changed = asyncio.Event()
@@ -290,7 +299,7 @@ class ServiceController:
         listed = self._decider.seen.listed
         match definition.follow:
             case FollowLease(name):
-                lease = self._view.lease(name)
+                lease = self._cache.lease(name)
                 pod = holder(lease.spec.holder_identity or "", listed) if lease is not None else None
                 unclear = None if pod is not None else describe_holder(name, lease, definition.source)
             case FollowElection(name):
@@ -298,7 +307,7 @@ class ServiceController:
                 pod = election_holder(start, listed)
                 unclear = None if pod is not None else describe_election(name, start, definition.source)
             case FollowHttp() as check:
-                elected = await answering(check, self._decider.voters())
+                elected = await answering(check, self._decider.pods_to_poll())
                 self._note_unclear(
                     describe_answers(check, [listed[uid].pod.name for uid in elected], definition.source)
                 )
@@ -316,9 +325,9 @@ class ServiceController:
             self._unclear_since = loop_time()
         self._unclear = why
 
-    async def _ask(self, pods: Iterable[Uid]) -> None:
-        listed, evidence = self._decider.seen.listed, self._decider.evidence
-        await all_completed([ask(listed[uid], evidence) for uid in pods])
+    async def _probe(self, pods: Iterable[Uid]) -> None:
+        listed, probes = self._decider.seen.listed, self._decider.probes
+        await all_completed([probe(listed[uid], probes) for uid in pods])
 
     async def _has_quorum(self) -> bool:
         """Return whether this agent can reach a Raft quorum now. If it can, it is not cut off from the network."""
@@ -347,7 +356,7 @@ class ServiceController:
             return pod
         ready = decider.spares()
         wanted = [each for each in ready if pod in (None, each.pod.name)]
-        await self._ask(decider.spread(wanted))  # Kubernetes may still report a crashed pod as ready
+        await self._probe(decider.spread(wanted))  # Kubernetes may still report a crashed pod as ready
         now = loop_time()
         working = (
             uid
@@ -363,7 +372,7 @@ class ServiceController:
             )
         name = decider.seen.listed[target].pod.name
         decider.move_to = target
-        self.changed()
+        self.enqueue()
         try:
             while decider.seen.leader != target:
                 await self._leader_changed.wait()
@@ -380,26 +389,26 @@ class ServiceController:
         The pods are listed again first, because the watch may have missed a change and the address may belong to
         another pod by now. Raise `_Outdated` if the fresh list results in a different decision.
         """
-        if isinstance(decision, Stay) and self._decider.leading is None:
+        if isinstance(decision, KeepRoute) and self._decider.leading is None:
             return
         before, to = self._decider.seen.leader, self._decider.target(decision)
         reason = decision.reason if isinstance(decision, Lead) else None
-        change, has_written = Change(reason, rfc3339()) if to != before else None, False
+        change, has_written = RouteChange(reason, rfc3339()) if to != before else None, False
         for _ in range(_MAX_ROUNDS):
             if not self._next_writes(definition, to):
                 break
-            self._look(definition, await self._view.read_slices(definition.source, self.name))
+            self._observe(definition, await self._cache.read_slices(definition.source, self.name))
             if self._decider.target(self._decider.decide(loop_time(), elected)) != to:
                 raise _Outdated
             writes = self._next_writes(definition, to, change)
             await all_completed(map(self._send, writes))
             has_written = has_written or bool(writes)
-            self._look(definition, (*self._view.slices(definition.source), *self._view.slices(self.name)))
+            self._observe(definition, (*self._cache.slices(definition.source), *self._cache.slices(self.name)))
         if has_written and change is not None and self._decider.seen.leader == to:
             self._announce(definition, reason)
 
     def _next_writes(
-        self, definition: LeaderService, pod: Uid | None, change: Change | None = None
+        self, definition: LeaderService, pod: Uid | None, change: RouteChange | None = None
     ) -> list[SliceWrite]:
         role = serving_role(self._node, None)
         if not isinstance(role, Leading):
@@ -409,11 +418,11 @@ class ServiceController:
         author = Author(self._release, LeaderAnnotations.by(role))
         for each in self._routes.values():
             check_term(each, author.annotations)
-        route = Route(candidate, ports, definition.source)
+        route = DesiredRoute(candidate, ports, definition.source)
         return next_writes(self.name, self._routes, definition.ip_families, route, author, change)
 
     async def _send(self, write: SliceWrite) -> None:
-        self._view.changed(await send(self._client, write))
+        self._cache.update(await send(self._client, write))
 
     async def _remove_outlived(self) -> float | None:
         """Remove the leader Service's endpoint if its pod no longer exists.
@@ -423,20 +432,20 @@ class ServiceController:
         The Raft leader does this if the Service is invalid, and any agent does it after 5 seconds without a Raft
         leader. Return the seconds until the next check, or `None` to wait for a change.
         """
-        routes = [each for each in self._view.slices(self.name) if is_written_by(each, self._release)]
-        pod, source = routed_pod(routes), self._view.route_source(self.name)
-        listed, evidence = candidates(self._view.slices(source or "")), self._decider.evidence
+        routes = [each for each in self._cache.slices(self.name) if is_written_by(each, self._release)]
+        pod, source = routed_pod(routes), self._cache.route_source(self.name)
+        listed, probes = candidates(self._cache.slices(source or "")), self._decider.probes
         is_doubtful = pod in listed and not listed[pod].serving
         if is_doubtful and pod is not None:
-            await ask(listed[pod], evidence)
-        left_s = self._absence.left_s(pod, present(listed, evidence), loop_time())
+            await probe(listed[pod], probes)
+        left_s = self._absence.left_s(pod, present(listed, probes), loop_time())
         if left_s is None or pod is None:
             return 1.0 if is_doubtful else None
         is_leaderless = self._node.status().leaderless_ms >= PATIENCE_S * 1000
         if left_s > 0.0 or not (self._node.leadership().established or is_leaderless):
             return max(left_s, 1.0)
         if pod in present(
-            candidates(await self._client.list(ENDPOINT_SLICES, labels=managed_by(SLICE_CONTROLLER))), evidence
+            candidates(await self._client.list(ENDPOINT_SLICES, labels=managed_by(SLICE_CONTROLLER))), probes
         ):
             return RELIST_S  # the pod still exists, because another Service selects it
         for each in routes:
@@ -451,7 +460,7 @@ class ServiceController:
 
     def status(self) -> ServiceStatus:
         """Return the status of the leader Service as this agent sees it. This works on any agent."""
-        leader, service = self._decider.leading, self._view.service(self.name)
+        leader, service = self._decider.leading, self._cache.service(self.name)
         routes = self._routes.values() if leader is not None else ()
         shown = next((each.metadata.annotations for each in routes), {})
         return ServiceStatus(
@@ -465,7 +474,7 @@ class ServiceController:
             reason=shown.get(REASON_ANNOTATION),
             spares=tuple(each.pod.name for each in self._decider.spares()),
             follows=service.metadata.annotations.get(FOLLOW_ANNOTATION) if service is not None else None,
-            problem=self._view.problem or self._problem,
+            problem=self._cache.problem or self._problem,
             advice=self._advice,
         )
 
@@ -493,14 +502,14 @@ class ServiceController:
         leadership = self._node.leadership()
         self._problem = problem
         self._is_told = leadership.established or (leadership.role != "leader" and leadership.leader is not None)
-        service = self._view.service(self.name)
+        service = self._cache.service(self.name)
         if service is not None and leadership.established:
             log.warning("leader Service %s/%s: %s", self.namespace, self.name, problem)
             subject = ObjectReference("Service", self.name, service.metadata.uid)
             self._events.create(self._client, subject, "NoRoute", problem, is_warning=True)
 
     def _advise(self, definition: LeaderService) -> None:
-        service = self._view.service(self.name)
+        service = self._cache.service(self.name)
         advice = advise(definition, service, self._decider.seen.listed) if service is not None else None
         if advice is not None and advice != self._advice and self._node.leadership().established:
             subject = ObjectReference("Service", self.name, definition.uid)

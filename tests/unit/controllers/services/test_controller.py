@@ -73,7 +73,7 @@ async def test_many_leader_services_ask_their_pods_less_often(api, services, mon
         await asyncio.sleep(0.01)
 
     monkeypatch.setattr(ControlLoop, "wait", rest)
-    monkeypatch.setattr(RateLimiter, "least_rest_s", lambda self: 100.0 * self._controllers())
+    monkeypatch.setattr(RateLimiter, "min_probe_delay_s", lambda self: 100.0 * self._controllers())
     await services._node.lead(5)
     await api.until(lambda: 100.0 * len(services.controllers) in rests)
 

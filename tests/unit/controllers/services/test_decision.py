@@ -11,10 +11,10 @@ from raftq_k8s.controllers.services.decision import (
     Absence,
     Decider,
     Empty,
+    KeepRoute,
     LatestRoute,
     Lead,
-    Seen,
-    Stay,
+    ObservedService,
 )
 from raftq_k8s.controllers.services.probe_state import LOST_AFTER_S, TIMEOUT_S, Attempt
 from raftq_k8s.controllers.services.reason import Reason
@@ -30,7 +30,7 @@ def uid(candidate):
 
 
 def seen(leader, *listed, **fields):
-    return Seen({uid(each): each for each in listed}, leader and uid(leader), **fields)
+    return ObservedService({uid(each): each for each in listed}, leader and uid(leader), **fields)
 
 
 class Scene:
@@ -41,8 +41,8 @@ class Scene:
         self.decider = Decider()
         self.now = 0.0
         for count in range(1, len(arrived) + 1):
-            self.decider.look(seen(leader, *arrived[:count]), self.now)
-        self.decider.look(seen(leader, *(each for each, _ in ports), **fields), self.now)
+            self.decider.observe(seen(leader, *arrived[:count]), self.now)
+        self.decider.observe(seen(leader, *(each for each, _ in ports), **fields), self.now)
         for each, port in ports:
             if port is GONE:
                 self.shows(each, ANSWERS, REFUSES, REFUSES)
@@ -51,9 +51,9 @@ class Scene:
 
     def shows(self, candidate, *results):
         for result in results:
-            self.decider.evidence.port_asked(uid(candidate), result, self.now)
+            self.decider.probes.record_port(uid(candidate), result, self.now)
         closed_port = SILENT if results[-1] is SILENT else REFUSES
-        self.decider.evidence.closed_port_asked(uid(candidate), closed_port, self.now)
+        self.decider.probes.record_closed_port(uid(candidate), closed_port, self.now)
 
     def decide(self, at=0.0, **elected):
         self.now = at
@@ -65,7 +65,7 @@ def chosen(leader, ports, **fields):
 
 
 def test_leader_that_works_stays():
-    assert chosen(OLD, [(OLD, ANSWERS), (NEW, ANSWERS)], arrived=[OLD]) == Stay()
+    assert chosen(OLD, [(OLD, ANSWERS), (NEW, ANSWERS)], arrived=[OLD]) == KeepRoute()
 
 
 def test_pod_whose_process_is_gone_is_replaced():
@@ -78,51 +78,51 @@ def test_pod_that_is_not_listed_any_more_is_replaced():
 
 def test_draining_leader_stays_until_another_pod_answers():
     draining = pod("orders-5c-x", terminating=True)
-    assert chosen(draining, [(draining, ANSWERS), (NEW, REFUSES)]) == Stay()
+    assert chosen(draining, [(draining, ANSWERS), (NEW, REFUSES)]) == KeepRoute()
     assert chosen(draining, [(draining, ANSWERS), (NEW, ANSWERS)]) == Lead(uid(NEW), Reason.TERMINATING)
 
 
 def test_pod_that_refuses_connections_or_is_not_ready_does_not_become_leader():
     unready = pod("orders-7d-b", serving=False)
-    assert chosen(None, [(NEW, REFUSES), (unready, ANSWERS)]) == Stay()
+    assert chosen(None, [(NEW, REFUSES), (unready, ANSWERS)]) == KeepRoute()
 
 
 def test_overloaded_pod_is_better_than_none():
     scene = Scene(OLD, [(NEW, SILENT)])
-    scene.decider.evidence.closed_port_asked(uid(NEW), REFUSES, 0.0)
+    scene.decider.probes.record_closed_port(uid(NEW), REFUSES, 0.0)
     assert scene.decide() == Lead(uid(NEW), Reason.DELETED)
 
 
 def test_leader_that_is_down_stays_if_no_pod_can_take_over():
     scene = Scene(OLD, [(OLD, GONE), (NEW, REFUSES)])
-    assert [scene.decide(at) for at in (0.0, PATIENCE_S)] == [Stay(), Stay()]
+    assert [scene.decide(at) for at in (0.0, PATIENCE_S)] == [KeepRoute(), KeepRoute()]
 
 
 @pytest.mark.parametrize("leader", [None, pod("orders-5c-x", serving=False, terminating=True)])
 def test_in_the_end_a_pod_leads_that_kubernetes_calls_ready(leader):
     """Its port may be one that the program has closed on purpose."""
     scene = Scene(OLD, [(NEW, GONE), (NEWER, GONE), *([(leader, GONE)] if leader else [])])
-    assert scene.decide() == Stay()
+    assert scene.decide() == KeepRoute()
     assert scene.decide(PATIENCE_S).pod == uid(NEW)
 
 
 def test_route_is_emptied_some_time_after_the_last_pod_is_gone():
     scene = Scene(OLD, [])
-    assert [scene.decide(at) for at in (0.0, PATIENCE_S - 0.1, PATIENCE_S)] == [Stay(), Stay(), Empty()]
+    assert [scene.decide(at) for at in (0.0, PATIENCE_S - 0.1, PATIENCE_S)] == [KeepRoute(), KeepRoute(), Empty()]
 
 
 def test_route_is_emptied_some_time_after_its_pod_has_ended_though_it_is_listed():
     """Kubernetes lists some pods that have ended, and gives their addresses to others."""
     ended = pod("orders-5c-x", serving=False)
     scene = Scene(ended, [(ended, SILENT)])
-    assert [scene.decide(at) for at in (0.0, PATIENCE_S)] == [Stay(), Empty()]
+    assert [scene.decide(at) for at in (0.0, PATIENCE_S)] == [KeepRoute(), Empty()]
 
 
 @pytest.mark.parametrize("port", [ANSWERS, REFUSES, GONE])
 def test_pod_that_is_not_ready_leads_while_something_is_heard_from_it(port):
     unready = pod("orders-5c-x", serving=False)
     scene = Scene(unready, [(unready, port)])
-    assert [scene.decide(at) for at in (0.0, PATIENCE_S)] == [Stay(), Stay()]
+    assert [scene.decide(at) for at in (0.0, PATIENCE_S)] == [KeepRoute(), KeepRoute()]
 
 
 def test_workload_that_appeared_last_comes_first():
@@ -139,7 +139,7 @@ def test_lowest_name_decides_if_nothing_else_does():
 
 def test_pod_leads_again_whose_route_was_deleted():
     scene = Scene(NEWER, [(NEW, ANSWERS), (NEWER, ANSWERS)])
-    scene.decider.look(seen(None, NEW, NEWER), 0.0)
+    scene.decider.observe(seen(None, NEW, NEWER), 0.0)
     assert scene.decide() == Lead(uid(NEWER), Reason.FIRST)
 
 
@@ -149,8 +149,8 @@ def test_pod_leads_again_whose_route_was_deleted():
 def test_changes_by_opinion_are_rare(reason):
     unready = pod("orders-5c-x", serving=False)
     scene = Scene(NEW, [(unready, ANSWERS), (NEW, ANSWERS)])
-    scene.decider.look(seen(unready, unready, NEW, reason=str(reason)), 0.0)
-    assert scene.decide(CALM_S - 0.1) == Stay()
+    scene.decider.observe(seen(unready, unready, NEW, reason=str(reason)), 0.0)
+    assert scene.decide(CALM_S - 0.1) == KeepRoute()
     assert scene.decide(CALM_S) == Lead(uid(NEW), Reason.NOT_READY)
 
 
@@ -158,7 +158,7 @@ def test_agent_that_was_cut_off_does_not_wait_again():
     """It sees a change late."""
     unready = pod("orders-5c-x", serving=False)
     scene = Scene(NEW, [(unready, ANSWERS), (NEW, ANSWERS)])
-    scene.decider.look(seen(unready, unready, NEW, reason=str(Reason.NODE_LOST), age_s=CALM_S), 0.0)
+    scene.decider.observe(seen(unready, unready, NEW, reason=str(Reason.NODE_LOST), age_s=CALM_S), 0.0)
     assert scene.decide() == Lead(uid(NEW), Reason.NOT_READY)
 
 
@@ -167,39 +167,39 @@ def test_opinion_counts_at_once_after_a_change_by_evidence(reason):
     """A node may be lost just after another one was drained."""
     unready = pod("orders-5c-x", serving=False)
     scene = Scene(NEW, [(unready, ANSWERS), (NEW, ANSWERS)])
-    scene.decider.look(seen(unready, unready, NEW, reason=reason), 0.0)
+    scene.decider.observe(seen(unready, unready, NEW, reason=reason), 0.0)
     assert scene.decide() == Lead(uid(NEW), Reason.NOT_READY)
 
 
 def test_changes_by_evidence_are_not_limited():
     scene = Scene(NEW, [(OLD, GONE), (NEW, ANSWERS)])
-    scene.decider.look(seen(OLD, OLD, NEW, reason=str(Reason.NOT_READY)), 0.0)
+    scene.decider.observe(seen(OLD, OLD, NEW, reason=str(Reason.NOT_READY)), 0.0)
     assert scene.decide() == Lead(uid(NEW), Reason.PROCESS_GONE)
 
 
 def test_choice_of_the_workload_is_followed():
     scene = Scene(OLD, [(OLD, ANSWERS), (NEW, ANSWERS), (NEWER, ANSWERS)])
     assert scene.decide(elected={uid(NEW)}) == Lead(uid(NEW), Reason.FOLLOWED)
-    assert scene.decide(elected={uid(NEW), uid(OLD)}) == Stay()
-    assert scene.decide(elected=()) == Stay()
-    assert scene.decide(elected={"uid-deleted"}) == Stay()
+    assert scene.decide(elected={uid(NEW), uid(OLD)}) == KeepRoute()
+    assert scene.decide(elected=()) == KeepRoute()
+    assert scene.decide(elected={"uid-deleted"}) == KeepRoute()
 
 
 def test_pod_is_joined_to_which_another_leader_service_was_led_later():
     pods = [(OLD, ANSWERS), (NEW, ANSWERS)]
     assert chosen(OLD, pods, written=5, latest=LatestRoute(uid(NEW), 6)) == Lead(uid(NEW), Reason.JOINED)
-    assert chosen(OLD, pods, written=7, latest=LatestRoute(uid(NEW), 6)) == Stay()
+    assert chosen(OLD, pods, written=7, latest=LatestRoute(uid(NEW), 6)) == KeepRoute()
     elected = LatestRoute(uid(NEW), 6, is_elected=True)
     assert chosen(OLD, pods, written=7, latest=elected) == Lead(uid(NEW), Reason.JOINED)
 
 
 def test_pod_that_refuses_is_not_joined():
-    assert chosen(OLD, [(OLD, ANSWERS), (NEW, GONE)], latest=LatestRoute(uid(NEW), 6)) == Stay()
+    assert chosen(OLD, [(OLD, ANSWERS), (NEW, GONE)], latest=LatestRoute(uid(NEW), 6)) == KeepRoute()
 
 
 def test_spares_are_ready_pods_that_do_not_lead():
     decider = Decider()
-    decider.look(seen(OLD, OLD, NEW, pod("orders-d", serving=False), pod("orders-e", terminating=True)), 0.0)
+    decider.observe(seen(OLD, OLD, NEW, pod("orders-d", serving=False), pod("orders-e", terminating=True)), 0.0)
     assert (decider.leading, decider.spares()) == (OLD, [NEW])
 
 
@@ -211,39 +211,39 @@ def test_absence_begins_again_when_the_pod_is_listed_meanwhile():
     assert absence.left_s("a", {"b"}, math.inf) == 0.0
 
 
-def ask(decider, answer, seconds):
+def probe(decider, answer, seconds):
     """Attempts at ports in so much time, as Raft's leader makes them. `answer`: result by uid and `is_closed_port`."""
     now, count = 0.0, 0
     while now < seconds:
-        for which in (decider.first_to_ask, decider.next_to_ask):
+        for which in (decider.first_to_probe, decider.next_to_probe):
             for each in which(now):
-                if decider.evidence.needs_closed_port(each, now):
-                    decider.evidence.closed_port_asked(each, answer(each, True), now)
+                if decider.probes.needs_closed_port(each, now):
+                    decider.probes.record_closed_port(each, answer(each, True), now)
                     count += 1
-                decider.evidence.port_asked(each, answer(each, False), now)
+                decider.probes.record_port(each, answer(each, False), now)
                 count += 1
-        assert decider.decide(now) == Stay()
-        now += decider.rest_s(now)
+        assert decider.decide(now) == KeepRoute()
+        now += decider.probe_delay_s(now)
     return count
 
 
 def workload(count, nodes="AB"):
     listed = [pod(f"orders-{n:02}", node=nodes[n % len(nodes)]) for n in range(count)]
     decider = Decider()
-    decider.look(seen(listed[0], *listed), 0.0)
+    decider.observe(seen(listed[0], *listed), 0.0)
     return decider
 
 
 def test_pods_behind_a_firewall_are_hardly_asked():
     """A dropped attempt costs an entry in the connection table of a node for two minutes."""
     decider = workload(10)
-    first = ask(decider, lambda uid, is_closed_port: SILENT, 100)
+    first = probe(decider, lambda uid, is_closed_port: SILENT, 100)
     assert first < 40
-    assert decider.rest_s(100.0) == HIDDEN_S
+    assert decider.probe_delay_s(100.0) == HIDDEN_S
 
 
 def test_silent_leader_is_asked_again_sooner():
-    assert Scene(OLD, [(OLD, SILENT), (NEW, ANSWERS)]).decider.rest_s(0.0) == SEARCH_S
+    assert Scene(OLD, [(OLD, SILENT), (NEW, ANSWERS)]).decider.probe_delay_s(0.0) == SEARCH_S
 
 
 @pytest.mark.parametrize("known_s", [0.0, 0.1], ids=["never asked", "asked before"])
@@ -251,19 +251,19 @@ def test_silent_leader_is_asked_again_sooner():
 def test_lost_node_is_left_as_soon_as_its_silence_is_long_enough(nodes, known_s):
     """Attempts at the same time end together, with their timeout if one is silent."""
     decider, now = workload(3, nodes), 0.0
-    evidence = decider.evidence
-    ask(decider, lambda uid, is_closed_port: REFUSES if is_closed_port else ANSWERS, known_s)
+    probes = decider.probes
+    probe(decider, lambda uid, is_closed_port: REFUSES if is_closed_port else ANSWERS, known_s)
     while now < PATIENCE_S:
-        for which in (decider.first_to_ask, decider.next_to_ask):
+        for which in (decider.first_to_probe, decider.next_to_probe):
             lost = {each: decider.seen.listed[each].node == "A" for each in which(now)}
             for each, is_lost in lost.items():
-                if evidence.needs_closed_port(each, now):
-                    evidence.closed_port_asked(each, SILENT if is_lost else REFUSES, now)
-                evidence.port_asked(each, SILENT if is_lost else ANSWERS, now)
+                if probes.needs_closed_port(each, now):
+                    probes.record_closed_port(each, SILENT if is_lost else REFUSES, now)
+                probes.record_port(each, SILENT if is_lost else ANSWERS, now)
             now += TIMEOUT_S if any(lost.values()) else 0.001
-        if (decided := decider.decide(now)) != Stay():
+        if (decided := decider.decide(now)) != KeepRoute():
             break
-        now += decider.rest_s(now)
+        now += decider.probe_delay_s(now)
     assert (decided.reason, decider.seen.listed[decided.pod].node) == (Reason.NODE_LOST, "B")
     assert LOST_AFTER_S <= now < LOST_AFTER_S + 0.02
 
@@ -272,9 +272,9 @@ def test_leader_is_not_asked_without_a_rest_if_attempts_fail_at_once():
     """As they do if a router says that it cannot be reached."""
     scene = Scene(OLD, [(OLD, SILENT), (NEW, ANSWERS)])
     scene.now = LOST_AFTER_S - TIMEOUT_S + 0.05
-    assert scene.decider.rest_s(scene.now) == 0.0
+    assert scene.decider.probe_delay_s(scene.now) == 0.0
     scene.shows(OLD, SILENT)
-    assert scene.decider.rest_s(scene.now) == SEARCH_S
+    assert scene.decider.probe_delay_s(scene.now) == SEARCH_S
 
 
 def test_agent_that_was_cut_off_does_not_take_a_lost_node_for_a_firewall():
@@ -286,26 +286,26 @@ def test_agent_that_was_cut_off_does_not_take_a_lost_node_for_a_firewall():
     scene.now = 27.0
     scene.decider.lead_in(4)
     scene.shows(OLD, SILENT)
-    assert scene.decider.next_to_ask(27.0) == [uid(NEW)]
+    assert scene.decider.next_to_probe(27.0) == [uid(NEW)]
     scene.shows(NEW, ANSWERS)
-    assert scene.decide(27.1) == Stay()
+    assert scene.decide(27.1) == KeepRoute()
     scene.decider.lead_in(4)
     assert scene.decide(28.0) == Lead(uid(NEW), Reason.NODE_LOST)
 
 
 def test_pod_behind_a_proxy_is_asked_once_a_second():
-    assert ask(workload(3), lambda uid, is_closed_port: ANSWERS, 100) <= 102
+    assert probe(workload(3), lambda uid, is_closed_port: ANSWERS, 100) <= 102
 
 
 def test_leader_that_answers_is_asked_alone():
     decider = workload(3)
-    ask(decider, lambda uid, is_closed_port: REFUSES if is_closed_port else ANSWERS, 10)
-    assert [decider.evidence.asked_at(f"uid-orders-{n:02}") is None for n in range(3)] == [False, True, True]
+    probe(decider, lambda uid, is_closed_port: REFUSES if is_closed_port else ANSWERS, 10)
+    assert [decider.probes.probed_at(f"uid-orders-{n:02}") is None for n in range(3)] == [False, True, True]
 
 
 def test_all_pods_of_a_large_workload_are_asked_in_turn_whether_they_were_elected():
     decider = workload(40)
-    rounds = [decider.voters() for _ in range(3)]
+    rounds = [decider.pods_to_poll() for _ in range(3)]
     assert {len(each) for each in rounds} == {16}
     assert set().union(*rounds) == decider.seen.listed.keys()
     assert all("uid-orders-00" in each for each in rounds), "the leader is asked each time"
@@ -319,14 +319,14 @@ def test_some_pods_of_each_node_are_asked_if_there_are_many():
 
 def test_leader_is_introduced_to_an_agent_that_does_not_lead():
     decider = workload(2)
-    assert decider.introduction(0.0) == ["uid-orders-00"]
-    decider.evidence.port_asked("uid-orders-00", ANSWERS, 0.0)
-    assert decider.introduction(0.0) == []
+    assert decider.warm_up_targets(0.0) == ["uid-orders-00"]
+    decider.probes.record_port("uid-orders-00", ANSWERS, 0.0)
+    assert decider.warm_up_targets(0.0) == []
 
 
 def test_pod_without_a_tcp_port_is_believed_to_work():
     silent = msgspec.structs.replace(OLD, ports=())
     decider = Decider()
-    decider.look(seen(silent, silent, NEW), 0.0)
+    decider.observe(seen(silent, silent, NEW), 0.0)
     assert decider.works(0.0)
-    assert decider.next_to_ask(0.0) == []
+    assert decider.next_to_probe(0.0) == []

@@ -1,6 +1,6 @@
 """A model of a leader Service: whatever happens, it leads to one listed pod, and soon to one that works.
 
-The real `Decider`, with its evidence of the ports, and the real `next_writes` run for several agents against a model of
+The real `Decider`, with its probe results, and the real `next_writes` run for several agents against a model of
 Kubernetes. Random histories decide about everything else: programs crash and hang, pods drain, nodes are lost with the
 agents on them, firewalls come and go, and a deposed leader of Raft goes on writing for a while.
 
@@ -18,14 +18,14 @@ import pytest
 
 from raftq_k8s.controllers.label.protocol import LeaderAnnotations
 from raftq_k8s.controllers.services import decision, probe_state
-from raftq_k8s.controllers.services.decision import Decider, Rank, Seen, Stay
+from raftq_k8s.controllers.services.decision import Decider, KeepRoute, ObservedService, Rank
 from raftq_k8s.controllers.services.probe_state import Attempt, PortState
 from raftq_k8s.controllers.services.route import (
     REASON_ANNOTATION,
     SINCE_ANNOTATION,
     Author,
-    Change,
-    Route,
+    DesiredRoute,
+    RouteChange,
     next_writes,
     routed_pod,
 )
@@ -192,8 +192,8 @@ class World:
     def ask_while_cut_off(self, agent):
         """Its last round as Raft's leader: only the pods of its own node are heard."""
         lost, self.lost = self.lost, {node: self.now for node in "ABC" if node != agent.node}
-        self.ask(agent.decider, agent.decider.first_to_ask(self.now))
-        self.ask(agent.decider, agent.decider.next_to_ask(self.now))
+        self.probe(agent.decider, agent.decider.first_to_probe(self.now))
+        self.probe(agent.decider, agent.decider.next_to_probe(self.now))
         self.lost = lost
 
     def drain(self, alive):
@@ -243,42 +243,42 @@ class World:
             return Attempt.SILENT
         return Attempt.ANSWERED if each.listens else Attempt.REFUSED
 
-    def ask(self, decider, uids):
-        evidence = decider.evidence
+    def probe(self, decider, uids):
+        probes = decider.probes
         for uid in uids:
-            if evidence.needs_closed_port(uid, self.now):
-                evidence.closed_port_asked(uid, self.attempt(uid, is_closed_port=True), self.now)
+            if probes.needs_closed_port(uid, self.now):
+                probes.record_closed_port(uid, self.attempt(uid, is_closed_port=True), self.now)
             result = self.attempt(uid, is_closed_port=False)
-            evidence.port_asked(uid, result, self.now)
-            if result is Attempt.REFUSED and evidence.state(uid, self.now) is PortState.ANSWERS:
-                evidence.port_asked(uid, result, self.now)
+            probes.record_port(uid, result, self.now)
+            if result is Attempt.REFUSED and probes.state(uid, self.now) is PortState.ANSWERS:
+                probes.record_port(uid, result, self.now)
 
-    def look(self, decider):
+    def observe(self, decider):
         annotations = self.api.slice.metadata.annotations if self.api.slice is not None else {}
         listed = {uid: each.listed() for uid, each in self.pods.items()}
         age_s = self.now - float(annotations.get(SINCE_ANNOTATION, self.now))
-        decider.look(Seen(listed, self.api.leader(), annotations.get(REASON_ANNOTATION), age_s), self.now)
+        decider.observe(ObservedService(listed, self.api.leader(), annotations.get(REASON_ANNOTATION), age_s), self.now)
 
     def lead(self, agent, term):
         """One round of Raft's leader, like `ServiceController`."""
         decider = agent.decider
         decider.lead_in(term)
-        self.ask(decider, decider.first_to_ask(self.now))
-        self.ask(decider, decider.next_to_ask(self.now))
+        self.probe(decider, decider.first_to_probe(self.now))
+        self.probe(decider, decider.next_to_probe(self.now))
         decided = decider.decide(self.now)
-        if not isinstance(decided, Stay) and self.random.random() < 0.9:  # else the API is busy
+        if not isinstance(decided, KeepRoute) and self.random.random() < 0.9:  # else the API is busy
             to, observed = decider.target(decided), self.api.slice
             reason = getattr(decided, "reason", None)
-            self.look(decider)
+            self.observe(decider)
             if decider.target(decider.decide(self.now)) == to:
                 self.write(decider.seen.listed.get(to), reason, term, observed)
-        agent.next_round = self.now + decider.rest_s(self.now)
+        agent.next_round = self.now + decider.probe_delay_s(self.now)
 
     def write(self, candidate, reason, term, observed):
         author = Author("here/raftq", LeaderAnnotations(term, "c"))
         for _ in range(2):  # create, write
             slices = {SLICE: observed} if observed is not None else {}
-            route, change = Route(candidate, (HTTP,)), Change(reason, str(self.now))
+            route, change = DesiredRoute(candidate, (HTTP,)), RouteChange(reason, str(self.now))
             for write in next_writes("orders-leader", slices, ["IPv4"], route, author, change):
                 if self.api.carry_out(write):
                     works = "works" if self.works(self.api.leader()) else "does not work"
@@ -294,7 +294,7 @@ class World:
             shown = {uid: each.listed() for uid, each in self.pods.items()}, self.api.leader()
             is_changed, agent.listed = shown != agent.listed, shown
             if is_changed:
-                self.look(agent.decider)
+                self.observe(agent.decider)
             if (
                 agent is self.leader
                 and self.now >= self.elected_at + 1.0
@@ -304,7 +304,7 @@ class World:
             elif self.deposed is not None and agent is self.deposed[0] and self.now < self.elected_at + 1.0:
                 self.lead(*self.deposed)
             elif is_changed:
-                self.ask(agent.decider, agent.decider.introduction(self.now))
+                self.probe(agent.decider, agent.decider.warm_up_targets(self.now))
 
     # ---------------------------------------------------------------------------------------------------------- history
 
@@ -348,18 +348,18 @@ def search(network, seeds):
 def race(seed):
     """Leaders of Raft, old and new, want different pods, and their writes arrive late and in any order."""
     rng, api, late = random.Random(seed), Api(), []
-    views = {1: None}
+    caches = {1: None}
     for _ in range(60):
-        term = rng.choice(sorted(views)[-3:])
-        match rng.choice(["elect", "look", "look", "write", "write", "arrive", "arrive"]):
+        term = rng.choice(sorted(caches)[-3:])
+        match rng.choice(["elect", "observe", "observe", "write", "write", "arrive", "arrive"]):
             case "elect":
-                views[len(views) + 1] = None
-            case "look":
-                views[term] = api.slice
+                caches[len(caches) + 1] = None
+            case "observe":
+                caches[term] = api.slice
             case "write":
-                observed = {SLICE: views[term]} if views[term] is not None else {}
+                observed = {SLICE: caches[term]} if caches[term] is not None else {}
                 route, author = (
-                    Route(pod(rng.choice("ab")), (HTTP,)),
+                    DesiredRoute(pod(rng.choice("ab")), (HTTP,)),
                     Author("here/raftq", LeaderAnnotations(term, "c")),
                 )
                 late += next_writes("orders-leader", observed, ["IPv4"], route, author)

@@ -18,7 +18,7 @@ class Namespace:
     def __init__(self, api, client):
         self.api = api
         self.changed = []
-        self.view = NamespaceCache(client, "test", self.changed.append)
+        self.cache = NamespaceCache(client, "test", self.changed.append)
 
     def create(self, *objects):
         """Without an event of the watch."""
@@ -39,8 +39,8 @@ async def namespace():
 
 
 @contextlib.asynccontextmanager
-async def running(view):
-    task = asyncio.create_task(view.run())
+async def running(cache):
+    task = asyncio.create_task(cache.run())
     yield
     task.cancel()
     with contextlib.suppress(asyncio.CancelledError):
@@ -49,30 +49,30 @@ async def running(view):
 
 async def test_lists_leader_services_with_the_slices_of_their_sources(namespace):
     namespace.create(ORDERS, LEADER, SLICE, slice_of("other", pod("b")))
-    async with running(namespace.view):
+    async with running(namespace.cache):
         await namespace.listed()
     assert namespace.changed == ["orders-leader"]
-    assert (namespace.view.slices("orders"), namespace.view.slices("other")) == ((SLICE,), ())
+    assert (namespace.cache.slices("orders"), namespace.cache.slices("other")) == ((SLICE,), ())
 
 
 async def test_slices_of_a_source_are_read_as_soon_as_a_leader_service_names_it(namespace):
-    async with running(namespace.view):
+    async with running(namespace.cache):
         await namespace.api.until(lambda: namespace.api.requests)
         namespace.create(ORDERS, LEADER, SLICE)
-        namespace.view.changed(LEADER)
-        await namespace.api.until(lambda: namespace.view.slices("orders"))
+        namespace.cache.update(LEADER)
+        await namespace.api.until(lambda: namespace.cache.slices("orders"))
 
 
 async def test_lease_is_read_as_soon_as_a_leader_service_follows_it(namespace):
     namespace.create(ORDERS, LEADER)
     lock = {"metadata": {"name": "lock", "uid": "1", "resourceVersion": "1"}, "spec": {"holderIdentity": "a"}}
     namespace.api.leases["lock"] = lock
-    async with running(namespace.view):
+    async with running(namespace.cache):
         await namespace.listed()
         follower = service("orders-leader", leader_of="orders", follow="lease/lock")
         namespace.api.services["orders-leader"] = msgspec.to_builtins(follower)
-        namespace.view.changed(follower)
-        await namespace.api.until(lambda: namespace.view.lease("lock"), 5)
+        namespace.cache.update(follower)
+        await namespace.api.until(lambda: namespace.cache.lease("lock"), 5)
 
 
 async def test_leases_are_not_read_for_a_service_that_follows_a_check(namespace):
@@ -80,16 +80,16 @@ async def test_leases_are_not_read_for_a_service_that_follows_a_check(namespace)
     namespace.api.services["orders-leader"] = msgspec.to_builtins(
         service("orders-leader", leader_of="orders", follow="http:8008/primary")
     )
-    async with running(namespace.view):
+    async with running(namespace.cache):
         await namespace.listed()
     assert "leases" not in {kind for _, kind, _ in namespace.api.requests}
 
 
 async def test_change_of_a_pod_concerns_the_leader_service(namespace):
-    namespace.view.changed(LEADER)
+    namespace.cache.update(LEADER)
     namespace.changed.clear()
-    namespace.view.changed(slice_of("other", pod("b")))
-    namespace.view.changed(SLICE)
+    namespace.cache.update(slice_of("other", pod("b")))
+    namespace.cache.update(SLICE)
     assert namespace.changed == ["orders-leader"]
 
 
@@ -99,10 +99,10 @@ async def test_slices_of_the_service_that_listed_the_routed_pod_are_kept_whateve
     route.metadata.annotations["raftq.io/source"] = "orders"
     namespace.create(ORDERS, SLICE, route)
     namespace.api.services["orders-leader"] = msgspec.to_builtins(service("orders-leader", leader_of="typo"))
-    async with running(namespace.view):
-        await namespace.api.until(lambda: namespace.view.slices("orders"), 5)
+    async with running(namespace.cache):
+        await namespace.api.until(lambda: namespace.cache.slices("orders"), 5)
     namespace.changed.clear()
-    namespace.view.changed(SLICE, deleted=True)
+    namespace.cache.update(SLICE, deleted=True)
     assert namespace.changed == ["orders-leader"]
 
 
@@ -112,31 +112,31 @@ async def test_list_does_not_undo_what_the_watch_has_shown_meanwhile(namespace):
 
     def change(request, body):
         if request.path.endswith("endpointslices"):
-            namespace.view.changed(newer)
+            namespace.cache.update(newer)
 
     namespace.api.before = change
-    async with running(namespace.view):
+    async with running(namespace.cache):
         await namespace.api.until(lambda: namespace.changed.count("orders-leader") > 1)
-    assert namespace.view.slices("orders") == (newer,)
+    assert namespace.cache.slices("orders") == (newer,)
 
 
 async def test_deleted_objects_are_forgotten(namespace):
-    namespace.view.changed(LEADER)
-    namespace.view.changed(SLICE)
+    namespace.cache.update(LEADER)
+    namespace.cache.update(SLICE)
     namespace.changed.clear()
-    async with running(namespace.view):
+    async with running(namespace.cache):
         await namespace.listed()
-    assert (namespace.view.leader_services, namespace.view.slices("orders")) == ([], ())
+    assert (namespace.cache.leader_services, namespace.cache.slices("orders")) == ([], ())
 
 
 async def test_missing_right_is_named_until_it_is_granted(namespace, monkeypatch):
     monkeypatch.setattr("raftq_k8s.controllers.services.namespace_cache.RELIST_S", 0.01)
     namespace.api.refuse = lambda request: 403
-    async with running(namespace.view):
-        await namespace.api.until(lambda: namespace.view.problem)
-        assert "leaderServices.namespaces" in namespace.view.problem
+    async with running(namespace.cache):
+        await namespace.api.until(lambda: namespace.cache.problem)
+        assert "leaderServices.namespaces" in namespace.cache.problem
         namespace.api.refuse = lambda request: None
-        await namespace.api.until(lambda: namespace.view.problem is None)
+        await namespace.api.until(lambda: namespace.cache.problem is None)
 
 
 def test_rejected_request_is_reported_with_its_cause():

@@ -5,8 +5,8 @@ from raftq_k8s.controllers.services.probe_state import (
     LOST_AFTER_S,
     UNREACHABLE_AFTER_S,
     Attempt,
-    PortEvidence,
     PortState,
+    ProbeResults,
 )
 
 ANSWERED, REFUSED, SILENT = Attempt.ANSWERED, Attempt.REFUSED, Attempt.SILENT
@@ -14,18 +14,18 @@ ANSWERED, REFUSED, SILENT = Attempt.ANSWERED, Attempt.REFUSED, Attempt.SILENT
 
 def state(port, closed_port=(), *, other=None, now=0.0):
     """State of a pod after these results, in their order. `other`: result of another pod of the workload."""
-    evidence = PortEvidence()
+    probes = ProbeResults()
     for result in port:
-        evidence.port_asked("pod", result, 0.0)
+        probes.record_port("pod", result, 0.0)
     for result in closed_port:
-        evidence.closed_port_asked("pod", result, 0.0)
+        probes.record_closed_port("pod", result, 0.0)
     if other is not None:
-        evidence.port_asked("other", other, now)
-    return evidence.state("pod", now)
+        probes.record_port("other", other, now)
+    return probes.state("pod", now)
 
 
 def test_pod_that_was_not_asked():
-    assert PortEvidence().state("pod", 0.0) is PortState.NOT_ASKED
+    assert ProbeResults().state("pod", 0.0) is PortState.NOT_ASKED
 
 
 @pytest.mark.parametrize(
@@ -67,36 +67,36 @@ def test_pod_is_unreachable_after_longer_if_a_policy_hides_the_closed_port():
 
 def test_silent_pod_is_not_behind_a_firewall_if_another_one_answers():
     """A firewall hides all pods of a workload, or none."""
-    evidence = PortEvidence()
-    evidence.port_asked("pod", SILENT, 0.0)
-    evidence.closed_port_asked("pod", SILENT, 0.0)
-    evidence.port_asked("other", ANSWERED, 0.0)
-    evidence.closed_port_asked("other", REFUSED, 0.0)
-    assert evidence.state("pod", 0.0) is PortState.SILENT
-    assert evidence.state("pod", LOST_AFTER_S) is PortState.NODE_LOST
+    probes = ProbeResults()
+    probes.record_port("pod", SILENT, 0.0)
+    probes.record_closed_port("pod", SILENT, 0.0)
+    probes.record_port("other", ANSWERED, 0.0)
+    probes.record_closed_port("other", REFUSED, 0.0)
+    assert probes.state("pod", 0.0) is PortState.SILENT
+    assert probes.state("pod", LOST_AFTER_S) is PortState.NODE_LOST
 
 
 def test_firewall_that_begins_to_drop_everything_is_recognized():
-    evidence = PortEvidence()
+    probes = ProbeResults()
     for result, now in ((ANSWERED, 0.0), (SILENT, 1.0)):
-        evidence.port_asked("pod", result, now)
-        evidence.closed_port_asked("pod", result, now)
-    assert evidence.state("pod", 1.0) is PortState.SILENT
-    assert evidence.state("pod", 1.0 + HIDDEN_AFTER_S) is PortState.UNKNOWABLE
+        probes.record_port("pod", result, now)
+        probes.record_closed_port("pod", result, now)
+    assert probes.state("pod", 1.0) is PortState.SILENT
+    assert probes.state("pod", 1.0 + HIDDEN_AFTER_S) is PortState.UNKNOWABLE
 
 
 def test_answer_ends_the_silence():
-    evidence = PortEvidence()
-    evidence.closed_port_asked("pod", REFUSED, 0.0)
-    evidence.closed_port_asked("pod", SILENT, 0.0)
+    probes = ProbeResults()
+    probes.record_closed_port("pod", REFUSED, 0.0)
+    probes.record_closed_port("pod", SILENT, 0.0)
     for result, now in ((SILENT, 0.0), (ANSWERED, 0.5), (SILENT, 0.6)):
-        evidence.port_asked("pod", result, now)
-    evidence.port_asked("other", ANSWERED, 1.2)
-    assert evidence.state("pod", 1.2) is PortState.SILENT
+        probes.record_port("pod", result, now)
+    probes.record_port("other", ANSWERED, 1.2)
+    assert probes.state("pod", 1.2) is PortState.SILENT
 
 
 def test_pods_that_are_not_listed_are_forgotten():
-    evidence = PortEvidence()
-    evidence.port_asked("pod", ANSWERED, 0.0)
-    evidence.keep({"other"})
-    assert evidence.state("pod", 0.0) is PortState.NOT_ASKED
+    probes = ProbeResults()
+    probes.record_port("pod", ANSWERED, 0.0)
+    probes.keep({"other"})
+    assert probes.state("pod", 0.0) is PortState.NOT_ASKED

@@ -5,10 +5,10 @@ from raftq_k8s.controllers.services.rate_limiter import RateLimiter
 
 
 async def test_others_are_served_between_two_controllers_that_were_woken_together():
-    pace, log = RateLimiter(lambda: 20), []
+    limiter, log = RateLimiter(lambda: 20), []
 
     async def controller(number):
-        await pace.turn()
+        await limiter.acquire()
         log.append(number)
 
     async def heartbeats():
@@ -24,6 +24,6 @@ async def test_others_are_served_between_two_controllers_that_were_woken_togethe
 
 
 def test_controllers_rest_longer_the_more_there_are_and_do_not_keep_step():
-    rests = [RateLimiter(lambda: 1000).least_rest_s() for _ in range(100)]
+    rests = [RateLimiter(lambda: 1000).min_probe_delay_s() for _ in range(100)]
     assert 0.7 < min(rests) < 0.9 < 1.1 < max(rests) < 1.3
-    assert RateLimiter(lambda: 10).least_rest_s() < 0.02
+    assert RateLimiter(lambda: 10).min_probe_delay_s() < 0.02

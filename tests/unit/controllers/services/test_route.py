@@ -4,7 +4,7 @@ import pytest
 from raftq_k8s.controllers.label.protocol import LeaderAnnotations
 from raftq_k8s.controllers.services.definition import InvalidService
 from raftq_k8s.controllers.services.reason import Reason
-from raftq_k8s.controllers.services.route import Author, Change, Route, next_writes, routed_pod
+from raftq_k8s.controllers.services.route import Author, DesiredRoute, RouteChange, next_writes, routed_pod
 from raftq_k8s.kube.objects import EndpointPort
 from raftq_k8s.kube.slice_writes import CreateSlice, WriteSlice
 from tests.support.kube.workload import HTTP, pod, slice_of
@@ -19,13 +19,13 @@ def written(*pods, term=5, cluster="cluster", release="infra/raftq"):
     found = slice_of("orders-leader", name=NAME, managed_by="raftq")
     annotations = {"raftq.io/term": str(term), "raftq.io/cluster": cluster, "raftq.io/release": release}
     meta = msgspec.structs.replace(found.metadata, annotations=annotations)
-    endpoints = tuple(end for each in pods for end in Route(each).endpoints("IPv4"))
+    endpoints = tuple(end for each in pods for end in DesiredRoute(each).endpoints("IPv4"))
     return msgspec.structs.replace(found, metadata=meta, endpoints=endpoints)
 
 
 def writes(observed, to, address_types=("IPv4",), change=None):
     slices = {each.metadata.name: each for each in observed}
-    return next_writes("orders-leader", slices, address_types, Route(to, (HTTP,) if to else ()), AUTHOR, change)
+    return next_writes("orders-leader", slices, address_types, DesiredRoute(to, (HTTP,) if to else ()), AUTHOR, change)
 
 
 def test_missing_slice_is_created_first():
@@ -37,7 +37,7 @@ def test_route_that_leads_there_stays():
 
 
 def test_address_is_replaced_and_the_pod_owns_the_slice():
-    (write,) = writes([written(A)], B, change=Change(Reason.DELETED, "now"))
+    (write,) = writes([written(A)], B, change=RouteChange(Reason.DELETED, "now"))
     patch = write.patch()
     assert [each.target_ref for each in patch["endpoints"]] == [B.pod]
     assert [owner["uid"] for owner in patch["metadata"]["ownerReferences"]] == [B.pod.uid]
@@ -53,7 +53,7 @@ def test_unready_pod_is_written_as_ready_so_that_clients_reach_it():
 
 def test_changed_port_is_written_without_a_change_of_leader():
     other = EndpointPort("http", 9090)
-    (write,) = next_writes("orders-leader", {NAME: written(A)}, ["IPv4"], Route(A, (other,)), AUTHOR)
+    (write,) = next_writes("orders-leader", {NAME: written(A)}, ["IPv4"], DesiredRoute(A, (other,)), AUTHOR)
     assert write.patch()["ports"] == (other,)
     assert "raftq.io/since" not in write.patch()["metadata"]["annotations"]
 

@@ -22,7 +22,7 @@ from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.fake_leadership import FakeNode
 from tests.support.kube.workload import pod, service, slice_of
 
-PACE = RateLimiter(lambda: 1)
+LIMITER = RateLimiter(lambda: 1)
 
 
 class Shop:
@@ -31,17 +31,17 @@ class Shop:
     def __init__(self, api, client):
         self.api = api
         self.node = FakeNode()
-        self.view = NamespaceCache(client, "test", lambda name: self.controller.changed())
+        self.cache = NamespaceCache(client, "test", lambda name: self.controller.enqueue())
         self.events = EventRecorder("a change of a leader Service")
         self.controller = ServiceController(
-            "orders-leader", self.view, client, self.events, self.node, "infra/raftq", PACE
+            "orders-leader", self.cache, client, self.events, self.node, "infra/raftq", LIMITER
         )
         self.pods = {}
         self._programs = {}
 
     def create(self, described):
         self.api.services[described.metadata.name] = msgspec.to_builtins(described)
-        self.view.changed(described)
+        self.cache.update(described)
 
     async def start(self, name, **fields):
         """A pod whose program listens."""
@@ -68,11 +68,11 @@ class Shop:
         for name, each in self.pods.items():
             found = slice_of("orders", each, name=f"orders-{name}", ports=each.ports)
             self.api.slices[f"orders-{name}"] = msgspec.to_builtins(found)
-        for known in self.view.slices("orders"):
-            self.view.changed(known, deleted=known.metadata.name not in self.api.slices)
+        for known in self.cache.slices("orders"):
+            self.cache.update(known, deleted=known.metadata.name not in self.api.slices)
         for key, each in self.api.slices.items():
             if key.startswith("orders-") and not key.startswith("orders-leader"):
-                self.view.changed(msgspec.convert(each, EndpointSlice))
+                self.cache.update(msgspec.convert(each, EndpointSlice))
 
     def leader(self):
         route = self.api.slices.get("orders-leader-raftq-ipv4", {})
@@ -161,7 +161,7 @@ async def test_only_the_leader_of_raft_writes(shop):
     await shop.start("a")
     await asyncio.sleep(0)
     await shop.node.lead(7)
-    shop.controller.changed()
+    shop.controller.enqueue()
     await shop.leads_to("a")
     annotations = shop.api.slices["orders-leader-raftq-ipv4"]["metadata"]["annotations"]
     assert annotations["raftq.io/term"] == "7"
@@ -186,7 +186,7 @@ async def test_pod_that_only_the_api_lists_is_found_with_few_requests_although_t
     await shop.leads_to("a")
     await shop.start("b")
     await shop.start("c")
-    shop.view.changed(msgspec.convert(shop.api.slices["orders-c"], EndpointSlice), deleted=True)
+    shop.cache.update(msgspec.convert(shop.api.slices["orders-c"], EndpointSlice), deleted=True)
     del shop.api.slices["orders-b"]
     before = len(shop.api.requests)
     shop.crash("a")
@@ -199,8 +199,8 @@ async def test_route_is_not_emptied_if_the_api_still_lists_its_pod(shop, monkeyp
     await shop.start("a")
     await shop.leads_to("a")
     patches = len(shop.api.patches)
-    shop.view.changed(msgspec.convert(shop.api.slices["orders-a"], EndpointSlice), deleted=True)
-    await shop.api.until(lambda: shop.view.slices("orders"))
+    shop.cache.update(msgspec.convert(shop.api.slices["orders-a"], EndpointSlice), deleted=True)
+    await shop.api.until(lambda: shop.cache.slices("orders"))
     await shop.api.until(lambda: shop.controller.status().works)
     assert len(shop.api.patches) == patches
 
@@ -218,7 +218,7 @@ async def test_working_pod_that_another_agent_has_just_chosen_is_kept(shop):
     shop.api.slices[shown.metadata.name] = msgspec.to_builtins(msgspec.structs.replace(written, metadata=metadata))
     shop.crash("a")
     await shop.node.lead(7)
-    shop.controller.changed()
+    shop.controller.enqueue()
     await shop.api.until(lambda: shop.controller.status().leader == "c")
     assert shop.leader() == "c"
     assert shop.controller.changes.total() == 1
@@ -287,7 +287,7 @@ async def test_second_leader_service_of_a_workload_joins_the_first(shop):
     first = shop.controller
     await first.move("b")
     second = ServiceController(
-        "orders-public-leader", shop.view, first._client, shop.events, shop.node, "infra/raftq", PACE
+        "orders-public-leader", shop.cache, first._client, shop.events, shop.node, "infra/raftq", LIMITER
     )
     shop.create(service("orders-public-leader", leader_of="orders"))
     running = asyncio.create_task(second.run())
@@ -312,7 +312,7 @@ async def test_holder_of_a_lease_is_followed(shop):
     lease = {"metadata": {"name": "lock", "uid": "1", "resourceVersion": "1"}, "spec": {"holderIdentity": "b_77"}}
     shop.api.leases["lock"] = lease
     shop.create(service("orders-leader", leader_of="orders", follow="lease/lock"))
-    relisting = asyncio.create_task(shop.view.run())
+    relisting = asyncio.create_task(shop.cache.run())
     await shop.leads_to("b")
     relisting.cancel()
 
@@ -342,9 +342,9 @@ async def test_new_agent_replaces_a_pod_that_refuses_while_another_one_answers(s
     await shop.node.follow(6, "other")
     await shop.start("b")
     shop.crash("a")
-    shop.controller._decider.evidence = probe_state.PortEvidence()
+    shop.controller._decider.probes = probe_state.ProbeResults()
     await shop.node.lead(7)
-    shop.controller.changed()
+    shop.controller.enqueue()
     await shop.leads_to("b")
 
 
@@ -374,7 +374,7 @@ async def test_last_pod_leads_on_when_it_has_crashed_but_does_not_work(shop):
 async def test_problem_is_an_event_and_the_route_stays(shop, snapshot):
     await shop.start("a")
     await shop.leads_to("a")
-    shop.view.changed(service("orders"), deleted=True)
+    shop.cache.update(service("orders"), deleted=True)
     await shop.api.until(lambda: len(shop.api.events) == 2)
     snapshot(shop.controller.status().problem)
     assert shop.leader() == "a"
@@ -385,10 +385,10 @@ async def test_problem_that_appears_without_a_leader_is_told_by_the_next_one(sho
     await shop.leads_to("a")
     await shop.api.until(lambda: len(shop.api.events) == 1)
     await shop.node.follow(6)
-    shop.view.changed(service("orders"), deleted=True)
+    shop.cache.update(service("orders"), deleted=True)
     await shop.api.until(lambda: shop.controller.status().problem)
     await shop.node.lead(7)
-    shop.controller.changed()
+    shop.controller.enqueue()
     await shop.api.until(lambda: len(shop.api.events) == 2)
 
 
@@ -396,9 +396,9 @@ async def test_problem_that_is_solved_is_forgotten_by_agents_that_do_not_lead(sh
     await shop.start("a")
     await shop.leads_to("a")
     await shop.node.follow(6, "other")
-    shop.view.changed(service("orders"), deleted=True)
+    shop.cache.update(service("orders"), deleted=True)
     await shop.api.until(lambda: shop.controller.status().problem)
-    shop.view.changed(service("orders"))
+    shop.cache.update(service("orders"))
     await shop.api.until(lambda: shop.controller.status().problem is None, 5)
 
 
@@ -431,7 +431,7 @@ async def test_route_of_an_ip_family_that_the_service_has_no_more_does_not_count
     shop.create(service("orders-leader", leader_of="orders", ip_families=("IPv4",)))
     left = msgspec.structs.replace(left, address_type="IPv6")
     shop.api.slices[left.metadata.name] = msgspec.to_builtins(left)
-    shop.view.changed(left)
+    shop.cache.update(left)
     await shop.api.until(lambda: shop.controller.status().spares)
     async with asyncio.timeout(5):
         await shop.controller.move("b")
@@ -451,7 +451,7 @@ async def test_service_leads_and_says_which_clients_do_not_reach_it(shop):
 async def test_service_that_is_one_too_many_says_so(shop, monkeypatch, snapshot):
     monkeypatch.setattr("raftq_k8s.controllers.services.namespace_cache.MAX_SERVICES", 1)
     shop.create(service("a-leader", leader_of="orders"))
-    shop.controller.changed()
+    shop.controller.enqueue()
     await shop.api.until(lambda: shop.controller.status().problem)
     snapshot(shop.controller.status().problem)
 
@@ -470,7 +470,7 @@ async def test_deleted_route_is_written_again_to_the_same_pod(shop):
     await shop.api.until(lambda: shop.controller.status().spares)
     await shop.controller.move("b")
     deleted = msgspec.convert(shop.api.slices.pop("orders-leader-raftq-ipv4"), EndpointSlice)
-    shop.view.changed(deleted, deleted=True)
+    shop.cache.update(deleted, deleted=True)
     await shop.api.until(shop.leader, 5)
     assert shop.leader() == "b"
 
@@ -478,7 +478,7 @@ async def test_deleted_route_is_written_again_to_the_same_pod(shop):
 async def test_slice_that_somebody_else_has_written_is_named(shop):
     await shop.start("a")
     await shop.leads_to("a")
-    shop.view.changed(slice_of("orders-leader", shop.pods["a"], name="by-hand", managed_by="me"))
+    shop.cache.update(slice_of("orders-leader", shop.pods["a"], name="by-hand", managed_by="me"))
     await shop.api.until(lambda: shop.controller.status().problem, 5)
     assert "by-hand" in shop.controller.status().problem
 
@@ -502,7 +502,7 @@ async def test_term_that_no_agent_has_written_is_reported(shop, snapshot):
     await shop.leads_to("a")
     written = shop.api.slices["orders-leader-raftq-ipv4"]
     written["metadata"]["annotations"]["raftq.io/term"] = "50"
-    shop.view.changed(msgspec.convert(written, EndpointSlice))
+    shop.cache.update(msgspec.convert(written, EndpointSlice))
     await shop.api.until(lambda: shop.controller.status().problem, 5)
     snapshot(shop.controller.status().problem)
 
@@ -529,7 +529,7 @@ async def test_move_that_was_given_up_does_not_happen_later(shop):
     moving.cancel()
     await asyncio.wait({moving})
     shop.api.refuse = lambda request: None
-    shop.controller.changed()
+    shop.controller.enqueue()
     await asyncio.sleep(0.5)
     assert {method for method, _, _ in shop.api.requests[refused:]} == {"GET"}
     assert shop.leader() == "a"
@@ -554,7 +554,7 @@ async def test_move_leaves_out_a_pod_whose_process_has_just_ended(shop, snapshot
 async def test_move_names_what_is_wrong_with_the_service(shop, snapshot):
     await shop.start("a")
     await shop.leads_to("a")
-    shop.view.changed(service("orders"), deleted=True)
+    shop.cache.update(service("orders"), deleted=True)
     await shop.api.until(lambda: shop.controller.status().problem)
     with pytest.raises(InvalidService) as raised:
         await shop.controller.move(None)
@@ -597,7 +597,7 @@ async def silent_node(shop, monkeypatch):
 async def test_lost_node_is_noticed_by_an_agent_that_has_never_led(shop, monkeypatch):
     """Its evidence: it asked the pod once, when that became the leader, and another pod answers now."""
     asked = await silent_node(shop, monkeypatch)
-    shop.controller.changed()
+    shop.controller.enqueue()
     await shop.leads_to("b")
     assert asked == {shop.pods["a"].ports[0].port, probe_state.CLOSED_PORT}
 
@@ -620,10 +620,10 @@ async def test_lost_node_is_noticed_by_an_agent_that_was_cut_off_before(shop, mo
     monkeypatch.setattr(port_probe, "attempt", attempt)
     decider, now = shop.controller._decider, asyncio.get_running_loop().time()
     decider._just_ready.clear()
-    for name, asked_at in ("a", now - 7200), ("b", now), ("a", now):
-        decider.evidence.port_asked(shop.pods[name].pod.uid, Attempt.SILENT, asked_at)
+    for name, probed_at in ("a", now - 7200), ("b", now), ("a", now):
+        decider.probes.record_port(shop.pods[name].pod.uid, Attempt.SILENT, probed_at)
     await shop.node.lead(7)
-    shop.controller.changed()
+    shop.controller.enqueue()
     await shop.leads_to("b")
 
 
@@ -659,7 +659,7 @@ async def test_node_is_not_lost_before_a_quorum_has_answered(shop, monkeypatch):
 
     monkeypatch.setattr(shop.node, "read", read)
     await silent_node(shop, monkeypatch)
-    shop.controller.changed()
+    shop.controller.enqueue()
     for _ in range(3):
         await answers.put(False)
         await shop.api.until(answers.empty)
