@@ -51,7 +51,8 @@ from raftq_k8s.controllers.services.followed_pod import (
 from raftq_k8s.controllers.services.namespace_cache import MAX_SERVICES, RELIST_S, NamespaceCache
 from raftq_k8s.controllers.services.port_probe import probe
 from raftq_k8s.controllers.services.rate_limiter import RateLimiter
-from raftq_k8s.controllers.services.reason import Reason, describe
+from raftq_k8s.controllers.services.reason import Reason
+from raftq_k8s.controllers.services.reporter import ServiceReporter
 from raftq_k8s.controllers.services.route import (
     REASON_ANNOTATION,
     SINCE_ANNOTATION,
@@ -69,7 +70,7 @@ from raftq_k8s.controllers.services.status import ServiceStatus
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeForbidden, KubeNotFound
 from raftq_k8s.kube.events import EventRecorder
-from raftq_k8s.kube.objects import MANAGER_LABEL, EndpointSlice, ObjectReference, Uid
+from raftq_k8s.kube.objects import MANAGER_LABEL, EndpointSlice, Uid
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, managed_by
 from raftq_k8s.kube.slice_writes import MANAGER, SliceWrite, WriteSlice, send
 from raftq_k8s.node.errors import NoLeader, NotStarted, Overloaded
@@ -124,20 +125,13 @@ class ServiceController:
         """The number of times that this agent has changed the active pod, by reason."""
         self._cache = cache
         self._client = client
-        self._events = events
+        self._reporter = ServiceReporter(name, cache, client, events, node)
         self._node = node
         self._release = release
         self._limiter = limiter
         self._loop = ControlLoop(log)
         self._definition: LeaderService | None = None
         """The parsed leader Service, or `None` if it is invalid or has not been read yet."""
-        self._problem: str | None = None
-        self._advice: str | None = None
-        self._is_told = False
-        """Whether `_problem` needs no further report.
-
-        Either this agent has reported it, or another agent is the Raft leader and will do so.
-        """
         self._is_changed = True
         """Whether the Kubernetes objects or this agent's role may have changed since the last reconciliation."""
         self._decider = Decider()
@@ -168,7 +162,7 @@ class ServiceController:
                 delay_s = self._loop.retry_delay(0.01, 1.0)
             except KubeForbidden as error:
                 self._is_changed = True
-                self._report(
+                self._reporter.report(
                     f"cannot update the EndpointSlices of this leader Service: {error}. If an RBAC permission is "
                     "missing, apply the chart again"
                 )
@@ -201,11 +195,11 @@ class ServiceController:
                 if (leadership := self._node.leadership()).established:
                     self._decider.lead_in(leadership.term)
                     return await self._lead(self._definition, is_changed=is_changed)
-                self._resolved()
+                self._reporter.resolve()
                 await self._probe(self._decider.warm_up_targets(loop_time()))
         except InvalidService as error:
             self._definition = None
-            self._report(str(error))
+            self._reporter.report(str(error))
         return await self._remove_outlived()
 
     async def _lead(self, definition: LeaderService, *, is_changed: bool) -> float | None:
@@ -225,9 +219,9 @@ class ServiceController:
             await self._carry_out(definition, decision, elected)
         unclear_s = loop_time() - self._unclear_since
         if self._unclear is None:
-            self._resolved()
+            self._reporter.resolve()
         elif unclear_s >= UNCLEAR_AFTER_S:
-            self._report(self._unclear)
+            self._reporter.report(self._unclear)
         if isinstance(definition.follow, FollowHttp):
             return CHECK_S
         if elected is not None and self._decider.leading is not None:
@@ -294,6 +288,11 @@ class ServiceController:
                 self._leader_changed.set()
                 self._leader_changed = asyncio.Event()
 
+    def _advise(self, definition: LeaderService) -> None:
+        service = self._cache.service(self.name)
+        advice = advise(definition, service, self._decider.seen.listed) if service is not None else None
+        self._reporter.advise(definition.uid, advice)
+
     async def _read_elected(self, definition: LeaderService) -> Collection[Uid] | None:
         """Return the pods that the workload reports as its leader, or `None` if the agents choose the active pod."""
         listed = self._decider.seen.listed
@@ -345,7 +344,7 @@ class ServiceController:
         """
         decider = self._decider
         if self._definition is None:
-            raise InvalidService(self._problem or "the agent has not read this leader Service yet: try again")
+            raise InvalidService(self._reporter.problem or "the agent has not read this leader Service yet: try again")
         if self._definition.follow is not None:
             raise InvalidService(
                 "this leader Service follows the workload's own election, so it cannot be moved: make the workload "
@@ -405,7 +404,9 @@ class ServiceController:
             has_written = has_written or bool(writes)
             self._observe(definition, (*self._cache.slices(definition.source), *self._cache.slices(self.name)))
         if has_written and change is not None and self._decider.seen.leader == to:
-            self._announce(definition, reason)
+            if reason is not None:
+                self.changes[reason] += 1
+            self._reporter.announce(definition.uid, self._decider.leading, reason)
 
     def _next_writes(
         self, definition: LeaderService, pod: Uid | None, change: RouteChange | None = None
@@ -456,7 +457,7 @@ class ServiceController:
                 )
         return None
 
-    # -------------------------------------------------------------------------------------------------------- reporting
+    # ----------------------------------------------------------------------------------------------------------- status
 
     def status(self) -> ServiceStatus:
         """Return the status of the leader Service as this agent sees it. This works on any agent."""
@@ -474,49 +475,6 @@ class ServiceController:
             reason=shown.get(REASON_ANNOTATION),
             spares=tuple(each.pod.name for each in self._decider.spares()),
             follows=service.metadata.annotations.get(FOLLOW_ANNOTATION) if service is not None else None,
-            problem=self._cache.problem or self._problem,
-            advice=self._advice,
+            problem=self._cache.problem or self._reporter.problem,
+            advice=self._reporter.advice,
         )
-
-    def _announce(self, definition: LeaderService, reason: Reason | None) -> None:
-        leader = self._decider.leading
-        if reason is not None:
-            self.changes[reason] += 1
-        why = describe(reason) if reason is not None else None
-        message = (
-            f"now routes to pod {leader.pod.name}: {why}"
-            if leader is not None
-            else "has no endpoint because its active pod is gone and no other pod can take over"
-        )
-        log.info("leader Service %s/%s %s", self.namespace, self.name, message)
-        subject = ObjectReference("Service", self.name, definition.uid)
-        self._events.create(self._client, subject, "LeaderChanged", message, is_warning=leader is None)
-
-    def _report(self, problem: str) -> None:
-        """Record a problem with the leader Service. The Raft leader also logs it and creates a Kubernetes Event, once.
-
-        If there is no Raft leader at the moment, the next one reports it.
-        """
-        if problem == self._problem and self._is_told:
-            return
-        leadership = self._node.leadership()
-        self._problem = problem
-        self._is_told = leadership.established or (leadership.role != "leader" and leadership.leader is not None)
-        service = self._cache.service(self.name)
-        if service is not None and leadership.established:
-            log.warning("leader Service %s/%s: %s", self.namespace, self.name, problem)
-            subject = ObjectReference("Service", self.name, service.metadata.uid)
-            self._events.create(self._client, subject, "NoRoute", problem, is_warning=True)
-
-    def _advise(self, definition: LeaderService) -> None:
-        service = self._cache.service(self.name)
-        advice = advise(definition, service, self._decider.seen.listed) if service is not None else None
-        if advice is not None and advice != self._advice and self._node.leadership().established:
-            subject = ObjectReference("Service", self.name, definition.uid)
-            self._events.create(self._client, subject, "Advice", advice, is_warning=True)
-        self._advice = advice
-
-    def _resolved(self) -> None:
-        if self._problem is not None:
-            log.info("the problem with the leader Service %s/%s is resolved", self.namespace, self.name)
-            self._problem = None
