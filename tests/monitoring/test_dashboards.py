@@ -150,7 +150,7 @@ async def release_a_lease(cluster, server, holder):
 
     async def last_one_is_known():
         listed = json.loads((await (await cluster.leader()).get("/v1/leases")).body)["leases"]
-        return listed[0]["holder"] == holder.terms["holderIdentity"]
+        return listed[0]["holder"] == holder.spec["holderIdentity"]
 
     async def released():
         return await server.now("increase(raftq_leases_released_total[10s]) > 0")

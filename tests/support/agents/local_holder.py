@@ -29,8 +29,8 @@ class LocalHolder:
         self.hold(identity(1))
 
     @property
-    def terms(self) -> dict[str, Any]:
-        """Of the Lease."""
+    def spec(self) -> dict[str, Any]:
+        """The `spec` of the Lease."""
         found: dict[str, Any] = self.kube.leases["operator"]["spec"]
         return found
 
@@ -53,10 +53,10 @@ class LocalHolder:
 
     async def lose_in_turn(self) -> None:
         """Until cancelled, the Lease runs out again and again, and nothing shows why."""
-        duration_s, self.terms["leaseDurationSeconds"] = self.terms["leaseDurationSeconds"], 1
+        duration_s, self.spec["leaseDurationSeconds"] = self.spec["leaseDurationSeconds"], 1
         try:
             for number in count(2):
                 self.hold(identity(number))
                 await asyncio.sleep(1.5)
         finally:
-            self.terms["leaseDurationSeconds"] = duration_s
+            self.spec["leaseDurationSeconds"] = duration_s

@@ -38,7 +38,7 @@ class ReleasedLeases:
     def _role_changed(self) -> None:
         if self._node.leadership().established:
             for each in self._controllers:
-                each.look()
+                each.enqueue()
 
     def list(self) -> LeaseList:
         """Return the status of each Lease, in the order of the `release_leases` setting."""

@@ -26,8 +26,8 @@ _UNREAD: Final = Unproven(UnprovenReason.RUNS, "the agent had not read the holde
 class HolderHistory:
     """The last renewal of one holder of a Kubernetes Lease, and why the agent has not released the Lease."""
 
-    def __init__(self, terms: LeaseSpec) -> None:
-        self._terms = terms
+    def __init__(self, spec: LeaseSpec) -> None:
+        self._spec = spec
         self._last_refusal = _UNREAD
         self._refusal_of_exit: Unproven | None = None
 
@@ -36,12 +36,12 @@ class HolderHistory:
         """The reason to report if the Lease expires now."""
         return self._refusal_of_exit or self._last_refusal
 
-    def note_terms(self, terms: LeaseSpec) -> None:
-        """Record a renewal. Ignore the `terms` of other holders, and outdated ones from a late watch event."""
-        if terms.holder_identity != self._terms.holder_identity or terms.renew_time is None:
+    def note_spec(self, spec: LeaseSpec) -> None:
+        """Record a renewal. Ignore the `spec` of other holders, and outdated ones from a late watch event."""
+        if spec.holder_identity != self._spec.holder_identity or spec.renew_time is None:
             return
-        if self._terms.renew_time is None or terms.renew_time > self._terms.renew_time:
-            self._terms, self._refusal_of_exit = terms, None
+        if self._spec.renew_time is None or spec.renew_time > self._spec.renew_time:
+            self._spec, self._refusal_of_exit = spec, None
 
     def note_refusal(self, refusal: Unproven) -> None:
         self._last_refusal = refusal
@@ -49,13 +49,13 @@ class HolderHistory:
             self._refusal_of_exit = refusal
 
     def expired_before(self, successor: LeaseSpec) -> bool:
-        """Return whether the Lease had expired when it changed to the terms `successor`.
+        """Return whether the Lease had expired when it changed to the spec `successor`.
 
         If a client does not record when it acquires or renews the Lease, every new holder counts as an expiry.
         """
         if not successor.holder_identity:
             return False
-        renewed, acquired = self._terms.renew_time, successor.acquire_time
-        if renewed is None or acquired is None or acquired == self._terms.acquire_time:
+        renewed, acquired = self._spec.renew_time, successor.acquire_time
+        if renewed is None or acquired is None or acquired == self._spec.acquire_time:
             return True
-        return (acquired - renewed).total_seconds() >= _EXPIRED_FRACTION * self._terms.lease_duration_seconds
+        return (acquired - renewed).total_seconds() >= _EXPIRED_FRACTION * self._spec.lease_duration_seconds

@@ -65,7 +65,7 @@ class LeaseController:
 
         It is also set if the write got no response, because the write may still have taken effect.
         """
-        self._shown_pod: Pod | None = None
+        self._watched_pod: Pod | None = None
         """The holder's pod, as the latest watch event showed it. This copy is used after the pod has been deleted."""
         self._pod_watch: tuple[str, asyncio.Task[None]] | None = None
         """The name of the watched pod, and the task that watches it."""
@@ -77,8 +77,8 @@ class LeaseController:
         """Watch the Lease and release it whenever its holder has exited, until cancelled."""
         try:
             async with asyncio.TaskGroup() as tasks:
-                kind = WatchedKind("coordination.k8s.io", "v1", "leases", _decode_terms, name=self.wanted.name)
-                tasks.create_task(self._watch(self.wanted.namespace, kind, self._terms_shown))
+                kind = WatchedKind("coordination.k8s.io", "v1", "leases", _decode_spec, name=self.wanted.name)
+                tasks.create_task(self._watch(self.wanted.namespace, kind, self._on_lease_event))
                 while True:
                     self._loop.dequeue()
                     delay_s = await self._round()
@@ -87,7 +87,7 @@ class LeaseController:
         finally:
             self._pod_watch = None
 
-    def look(self) -> None:
+    def enqueue(self) -> None:
         """Trigger an immediate check of the Lease. Call this when this agent becomes the Raft leader."""
         self._loop.enqueue()
 
@@ -108,15 +108,15 @@ class LeaseController:
         if self._pod_watch is not None:
             self._pod_watch[1].cancel()
         kind = WatchedKind("", "v1", "pods", _decode_pod, name=name)
-        self._pod_watch = name, tasks.create_task(self._watch(self.wanted.pods, kind, self._pod_shown))
+        self._pod_watch = name, tasks.create_task(self._watch(self.wanted.pods, kind, self._on_pod_event))
 
-    def _terms_shown(self, terms: LeaseSpec, deleted: bool) -> None:
-        self._history.note_terms(terms)
-        if deleted or self._holder is None or terms.holder_identity != self._holder.identity:
+    def _on_lease_event(self, spec: LeaseSpec, deleted: bool) -> None:
+        self._history.note_spec(spec)
+        if deleted or self._holder is None or spec.holder_identity != self._holder.identity:
             self._loop.enqueue()
 
-    def _pod_shown(self, pod: Pod, deleted: bool) -> None:
-        self._shown_pod = pod
+    def _on_pod_event(self, pod: Pod, deleted: bool) -> None:
+        self._watched_pod = pod
         self._loop.enqueue()
 
     # ---------------------------------------------------------------------------------------------------------- release
@@ -160,10 +160,10 @@ class LeaseController:
             return RELIST_S
         asked_at_s = loop_time()
         pod = await self._read_pod(holder_pod(lease))
-        if pod is not None and pod is not self._shown_pod:
-            holder.look(pod, asked_at_s)
+        if pod is not None and pod is not self._watched_pod:
+            holder.observe(pod, asked_at_s)
         try:
-            proof = prove_end(lease, pod, self.wanted.container, holder.witnessed)
+            proof = prove_end(lease, pod, self.wanted.container, holder.seen_running)
         except Unproven as doubt:
             self._history.note_refusal(doubt)
             self._problem = str(doubt) if doubt.reason in OBSTACLES else None
@@ -196,29 +196,29 @@ class LeaseController:
         try:
             return await self._pods.get(PODS, name)
         except KubeNotFound:
-            shown = self._shown_pod
+            shown = self._watched_pod
             return shown if shown is not None and shown.metadata.name == name else None
 
-    def _note_holder(self, terms: LeaseSpec) -> Holder | None:
+    def _note_holder(self, spec: LeaseSpec) -> Holder | None:
         """Record the Lease's current holder.
 
         If the holder has changed, count and report whether this agent released the Lease or the Lease expired. A
         Lease that its holder released is not counted.
         """
-        last, identity = self._holder, terms.holder_identity
+        last, identity = self._holder, spec.holder_identity
         if last is not None and last.identity == identity:
-            self._history.note_terms(terms)
+            self._history.note_spec(spec)
             self._release = None
             return last
         self._holder = Holder(identity, loop_time()) if identity else None
         if last is not None and self._release is not None:
             self.released += 1
             self._announce("released", f"the holder {last.identity} is no longer running: {self._release}")
-        elif last is not None and self._history.expired_before(terms) and self._node.leadership().established:
+        elif last is not None and self._history.expired_before(spec) and self._node.leadership().established:
             refusal = self._history.refusal
             self.ran_out[refusal.reason] += 1
             self._announce("ran-out", f"raftq could not release the Lease of the holder {last.identity}: {refusal}")
-        self._history, self._release = HolderHistory(terms), None
+        self._history, self._release = HolderHistory(spec), None
         return self._holder
 
     # -------------------------------------------------------------------------------------------------------- reporting
@@ -235,13 +235,13 @@ class LeaseController:
 
     def status(self) -> LeaseStatus:
         """Return the status of the Lease as this agent sees it. This works on any agent, not only on the leader."""
-        terms = self._lease.spec if self._lease is not None else LeaseSpec()
-        is_held = bool(terms.holder_identity) and not terms.has_run_out
-        taken = terms.acquire_time if is_held else None
+        spec = self._lease.spec if self._lease is not None else LeaseSpec()
+        is_held = bool(spec.holder_identity) and not spec.has_run_out
+        taken = spec.acquire_time if is_held else None
         return LeaseStatus(
             namespace=self.wanted.namespace,
             name=self.wanted.name,
-            holder=terms.holder_identity if is_held else None,
+            holder=spec.holder_identity if is_held else None,
             since=rfc3339(taken.timestamp()) if taken is not None else None,
             released=self.released,
             ran_out=self.ran_out.total(),
@@ -251,7 +251,7 @@ class LeaseController:
         )
 
 
-def _decode_terms(lease: Any) -> LeaseSpec:
+def _decode_spec(lease: Any) -> LeaseSpec:
     return go_json.convert(lease.get("spec") or {}, LeaseSpec)
 
 

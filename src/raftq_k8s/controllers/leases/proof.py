@@ -73,20 +73,20 @@ class Holder:
         """Start tracking a holder. `now_s` is the time at which its identity was first seen on the Lease."""
         self.identity = identity
         self.settled_at_s = now_s + SETTLED_S
-        self.witnessed: set[str] = set()
+        self.seen_running: set[str] = set()
         """The IDs of the containers that were seen running while this holder had the Lease.
 
         Observations in the first `SETTLED_S` seconds do not count, because the pod's status may be out of date.
         """
 
-    def look(self, pod: Pod, asked_at_s: float) -> None:
-        """Add the IDs of the pod's running containers to `witnessed`.
+    def observe(self, pod: Pod, asked_at_s: float) -> None:
+        """Add the IDs of the pod's running containers to `seen_running`.
 
         `asked_at_s` is when `pod` was requested from the Kubernetes API. Do nothing if that was before `settled_at_s`,
         because the pod's status may still show a container that had already exited.
         """
         if asked_at_s >= self.settled_at_s:
-            self.witnessed |= pod.running
+            self.seen_running |= pod.running
 
 
 class Proof(NamedTuple):
@@ -100,11 +100,11 @@ class Proof(NamedTuple):
         return f"container {self.container} of pod {self.pod} terminated with {self.end}"
 
 
-def prove_end(lease: Lease, pod: Pod | None, container: str | None, witnessed: Collection[str]) -> Proof:
+def prove_end(lease: Lease, pod: Pod | None, container: str | None, seen_running: Collection[str]) -> Proof:
     """Return the proof that the holder of a Lease has exited.
 
     `pod` is the pod in the holder's identity, or `None` if it does not exist. `container` is the only container that
-    can hold the Lease, or `None` if any can. `witnessed` is `Holder.witnessed`.
+    can hold the Lease, or `None` if any can. `seen_running` is `Holder.seen_running`.
 
     Raises `Unproven` if there is no proof. Its reason is in `OBSTACLES` if no exit of this holder could ever be proven.
     """
@@ -118,13 +118,13 @@ def prove_end(lease: Lease, pod: Pod | None, container: str | None, witnessed: C
     proofs = [Proof(pod.metadata.name, name, recorded_end(pod, name)) for name in names]
     for each in proofs:
         if each.container not in final:
-            if not _is_drawn_anew(lease, pod):
+            if not _has_unique_identity(lease, pod):
                 raise Unproven(
                     Refusal.KEPT_IDENTITY,
                     f"{each}, but the container may have restarted with the same holder identity and may hold the "
                     "Lease again",
                 )
-            _check_instance(each, acquired, witnessed)
+            _check_instance(each, acquired, seen_running)
     last = max(proofs, key=lambda each: _finished(each.end))
     if renewed >= _finished(last.end) + _WHOLE_SECOND:
         raise Unproven(Refusal.DOUBTFUL_TIMES, f"{last}, but the Lease was renewed after that")
@@ -138,7 +138,7 @@ def advise(lease: Lease, pod: Pod, container: str | None) -> str | None:
             f"the holder's pod has several containers ({', '.join(pod.programs)}), so the Lease is released only when "
             "all of them have exited: specify the container that holds the Lease in releaseLeases"
         )
-    if not _is_drawn_anew(lease, pod):
+    if not _has_unique_identity(lease, pod):
         return (
             "the holder keeps the same identity when its container restarts, so the Lease is released only when the "
             "pod terminates, not after a crash"
@@ -202,7 +202,7 @@ def _finished(end: Terminated) -> datetime:
     return end.finished_at
 
 
-def _is_drawn_anew(lease: Lease, pod: Pod) -> bool:
+def _has_unique_identity(lease: Lease, pod: Pod) -> bool:
     """Return whether the holder's identity ends in a UUID other than the pod's UID.
 
     Such a UUID is assumed to be random, so that each process has a different identity.
@@ -211,14 +211,14 @@ def _is_drawn_anew(lease: Lease, pod: Pod) -> bool:
     return _UUID.fullmatch(ending) is not None and ending != pod.metadata.uid
 
 
-def _check_instance(proof: Proof, acquired: datetime, witnessed: Collection[str]) -> None:
+def _check_instance(proof: Proof, acquired: datetime, seen_running: Collection[str]) -> None:
     started = proof.end.started_at
     if started is None or not started <= acquired <= _finished(proof.end):
         raise Unproven(
             Refusal.DOUBTFUL_TIMES,
             f"{proof}, but the timestamps do not show that this container was running when the Lease was acquired",
         )
-    if proof.end.container_id not in witnessed:
+    if proof.end.container_id not in seen_running:
         raise Unproven(
             Refusal.HELD_BRIEFLY,
             f"{proof}, but the Lease may belong to a restarted container. The agent can rule that out only if it saw "

@@ -10,15 +10,15 @@ from raftq_k8s.kube.termination import Unproven, UnprovenReason
 from tests.support.kube.recorded_pod import NOON
 
 
-def terms(holder, acquired, renewed=None):
-    """Return the terms of a Lease of 15 s. Times are seconds after noon."""
+def spec(holder, acquired, renewed=None):
+    """Return the spec of a Lease of 15 s. Times are seconds after noon."""
     times = (NOON + timedelta(seconds=each) for each in (acquired, renewed or acquired))
     return LeaseSpec(holder, *times, lease_duration_seconds=15)
 
 
 def history(*reasons):
     """Return the history of a holder that last renewed the Lease 100 s after noon."""
-    found = HolderHistory(terms("a", 0, 100))
+    found = HolderHistory(spec("a", 0, 100))
     for reason in reasons:
         found.note_refusal(Unproven(reason, ""))
     return found
@@ -38,17 +38,17 @@ def test_last_refusal_is_the_reason_if_no_exit_was_recorded():
 
 def test_exit_is_not_the_reason_if_the_holder_renewed_the_lease_afterwards():
     found = history(Refusal.KEPT_IDENTITY, UnprovenReason.RUNS)
-    found.note_terms(terms("a", 0, 102))
+    found.note_spec(spec("a", 0, 102))
     assert found.refusal.reason is UnprovenReason.RUNS
 
 
-@pytest.mark.parametrize("seen", [terms("a", 0, 98), terms("a", 0, 100), terms("b", 116)], ids=["late", "same", "next"])
-def test_terms_that_are_not_a_renewal_change_nothing(seen):
+@pytest.mark.parametrize("seen", [spec("a", 0, 98), spec("a", 0, 100), spec("b", 116)], ids=["late", "same", "next"])
+def test_spec_that_is_not_a_renewal_changes_nothing(seen):
     found = history(Refusal.HELD_BRIEFLY, UnprovenReason.RUNS)
-    found.note_terms(seen)
+    found.note_spec(seen)
     assert found.refusal.reason is Refusal.HELD_BRIEFLY
-    assert not found.expired_before(terms("b", 110))
-    assert found.expired_before(terms("b", 116))
+    assert not found.expired_before(spec("b", 110))
+    assert found.expired_before(spec("b", 116))
 
 
 @pytest.mark.parametrize(
@@ -57,13 +57,13 @@ def test_terms_that_are_not_a_renewal_change_nothing(seen):
     ids=["handover", "slow handover", "handover with clock skew", "expiry", "expiry with clock skew"],
 )
 def test_lease_has_expired_if_about_its_duration_has_passed(acquired, expired):
-    assert history().expired_before(terms("b", acquired)) is expired
+    assert history().expired_before(spec("b", acquired)) is expired
 
 
 def test_free_lease_has_not_expired():
-    assert not history().expired_before(terms("", 200))
+    assert not history().expired_before(spec("", 200))
 
 
 @pytest.mark.parametrize("acquire_time", [None, NOON], ids=["missing", "unchanged"])
 def test_new_holder_without_its_own_acquire_time_counts_as_an_expiry(acquire_time):
-    assert history().expired_before(replace(terms("b", 116), acquire_time=acquire_time))
+    assert history().expired_before(replace(spec("b", 116), acquire_time=acquire_time))

@@ -43,7 +43,7 @@ class WatchedHolder(LocalHolder):
         self.show_lease()
 
     def renew(self, *, after_s):
-        self.terms["renewTime"] = (datetime.now(UTC) + timedelta(seconds=after_s)).isoformat()
+        self.spec["renewTime"] = (datetime.now(UTC) + timedelta(seconds=after_s)).isoformat()
         self.show_lease()
 
     def show_lease(self):
@@ -96,7 +96,7 @@ async def leases(api, holder):
     found = ReleasedLeases(client, FakeNode(), [wanted])
     found.controller = found._controllers[0]
     task = asyncio.create_task(found.run())
-    await api.until(lambda: found.controller._holder is not None and found.controller._holder.witnessed)
+    await api.until(lambda: found.controller._holder is not None and found.controller._holder.seen_running)
     yield found
     task.cancel()
     with contextlib.suppress(asyncio.CancelledError):
@@ -117,8 +117,8 @@ async def test_lease_of_a_dead_holder_is_released_by_one_write(api, holder, leas
     assert name == "operator"
     assert patch["spec"] == {"holderIdentity": "", "leaseDurationSeconds": 1}
     assert patch["metadata"]["uid"] == "uid-lease"
-    assert holder.terms["leaseTransitions"] == 3
-    assert holder.terms["renewTime"]
+    assert holder.spec["leaseTransitions"] == 3
+    assert holder.spec["renewTime"]
 
 
 async def test_event_shows_the_proof(api, holder, leases):
@@ -152,7 +152,7 @@ async def test_only_the_leader_of_the_agents_writes(api, holder, leases):
     leases._node.quorum = True
     holder.show_pod()  # a read that was under way may already release the Lease, and then no further one follows
     await api.until(lambda: api.patches)
-    await api.until(lambda: holder.terms["holderIdentity"] == "")
+    await api.until(lambda: holder.spec["holderIdentity"] == "")
 
 
 async def test_holder_that_renews_meanwhile_keeps_the_lease(api, holder, leases):
@@ -160,14 +160,14 @@ async def test_holder_that_renews_meanwhile_keeps_the_lease(api, holder, leases)
     await leases._node.lead(5)
 
     def renew(request, body):
-        if request.method == "PATCH" and holder.terms["holderIdentity"] == FIRST:
+        if request.method == "PATCH" and holder.spec["holderIdentity"] == FIRST:
             holder.hold(SECOND)
 
     api.before = renew
     holder.crash()
     await api.until(lambda: 409 in api.statuses("PATCH"))
     await api.until(lambda: leases.controller._holder.identity == SECOND)
-    assert holder.terms["holderIdentity"] == SECOND
+    assert holder.spec["holderIdentity"] == SECOND
     assert leases.released() == {"test/operator": 0}
 
 
@@ -175,7 +175,7 @@ async def test_end_of_a_deleted_pod_is_taken_from_the_watch(api, holder, leases)
     await leases._node.lead(5)
     LocalHolder.crash(holder, over=True)
     holder.delete_pod()
-    await api.until(lambda: holder.terms["holderIdentity"] == "")
+    await api.until(lambda: holder.spec["holderIdentity"] == "")
 
 
 async def test_pod_that_was_deleted_by_force_releases_nothing(api, holder, leases):
@@ -206,7 +206,7 @@ async def test_people_are_told_why_a_lease_ran_out(api, holder, leases):
 async def test_restart_does_not_hide_why_the_exit_was_refused(api, holder, leases, caplog):
     caplog.set_level("INFO", lease_controller.__name__)
     await leases._node.lead(5)
-    leases.controller._holder.witnessed.clear()  # as for a holder that has only just acquired the Lease
+    leases.controller._holder.seen_running.clear()  # as for a holder that has only just acquired the Lease
     holder.crash()
     history = leases.controller._history
     await api.until(lambda: history.refusal.reason == "held-briefly")
@@ -288,6 +288,6 @@ async def test_status_shows_the_holder_until_the_lease_has_run_out(api, holder, 
     status = shown(leases)
     assert (status.holder, status.problem, status.advice) == (FIRST, None, None)
     assert status.since
-    holder.terms["renewTime"] = (datetime.now(UTC) - timedelta(seconds=16)).isoformat()
-    leases.controller.look()
+    holder.spec["renewTime"] = (datetime.now(UTC) - timedelta(seconds=16)).isoformat()
+    leases.controller.enqueue()
     await api.until(lambda: shown(leases).holder is None)

@@ -209,13 +209,13 @@ class World:
             listed = [each for each in named if each.is_listed]
             self.read_pod = (listed or named or [None])[-1]
             if listed and self.known is not None:
-                self.known.look(self.read_pod.shown, self.asked_at)
+                self.known.observe(self.read_pod.shown, self.asked_at)
             if self.read_pod is None or self.known is None:
                 self.lease = self.read_pod = None
         else:
             lease, pod, self.lease, self.read_pod = self.lease, self.read_pod, None, None
             try:
-                found = prove_end(lease, pod.shown, self.container, self.known.witnessed)
+                found = prove_end(lease, pod.shown, self.container, self.known.seen_running)
             except Unproven:
                 return
             if self.is_current(lease):
@@ -335,8 +335,8 @@ def last_end(pod, container):
     raise Unproven(UnprovenReason.RUNS, "it has never ended")
 
 
-def witness_all(self, pod, asked_at_s):
-    self.witnessed |= {f"c{number}" for number in range(500)}
+def observe_all(self, pod, asked_at_s):
+    self.seen_running |= {f"c{number}" for number in range(500)}
 
 
 @pytest.mark.parametrize(
@@ -345,8 +345,12 @@ def witness_all(self, pod, asked_at_s):
         ("an end that nobody saw is none", (termination, "_LOST_EXIT_CODE", None), range(20)),
         ("no next instance is on record", (proof, "recorded_end", last_end), range(20)),
         ("the record is that of the holder", (proof, "_check_instance", lambda *arguments: None), range(20)),
-        ("the instance was seen with its holder", (Holder, "look", witness_all), range(230, 240)),
-        ("the identity is new in each process", (proof, "_is_drawn_anew", lambda *arguments: True), range(100, 110)),
+        ("the instance was seen with its holder", (Holder, "observe", observe_all), range(230, 240)),
+        (
+            "the identity is new in each process",
+            (proof, "_has_unique_identity", lambda *arguments: True),
+            range(100, 110),
+        ),
         ("names of pods are unique", (sys.modules[__name__], "generated_name", lambda pod: "web-"), range(50, 60)),
         (
             "the kubelet itself has ended the pod",

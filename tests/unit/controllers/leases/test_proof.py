@@ -16,19 +16,19 @@ C1, C2 = "containerd://c1", "containerd://c2"
 
 def held(holder=f"{POD}_{FIRST}", taken=15.4, renewed=27.9, writer="operator", **spec):
     """A Lease that was taken and renewed so many seconds after noon."""
-    terms = {
+    defaults = {
         "holderIdentity": holder,
         "acquireTime": (NOON + timedelta(seconds=taken)).isoformat(),
         "renewTime": (NOON + timedelta(seconds=renewed)).isoformat(),
     }
     manager = {"manager": writer, "fieldsV1": {"f:spec": {"f:holderIdentity": {}}}}
     metadata = {"name": "orders-operator", "uid": "1", "resourceVersion": "1", "managedFields": [manager]}
-    return go_json.convert({"metadata": metadata, "spec": terms | spec}, Lease)
+    return go_json.convert({"metadata": metadata, "spec": defaults | spec}, Lease)
 
 
-def refusal(lease, pod, container=None, witnessed=(C1,)):
+def refusal(lease, pod, container=None, seen_running=(C1,)):
     with pytest.raises(Unproven) as raised:
-        prove_end(lease, pod, container, witnessed)
+        prove_end(lease, pod, container, seen_running)
     return raised.value.reason
 
 
@@ -68,7 +68,7 @@ def test_living_holder():
 
 def test_restarted_program_leads_again():
     pod = recorded_pod({"manager": restarted(ended(10, 12), running(13, "c2"))})
-    assert refusal(held(f"{POD}_{SECOND}"), pod, witnessed={C2}) is UnprovenReason.RUNS
+    assert refusal(held(f"{POD}_{SECOND}"), pod, seen_running={C2}) is UnprovenReason.RUNS
 
 
 def test_restarted_program_leads_again_before_the_kubelet_has_reported_its_start():
@@ -91,26 +91,26 @@ def test_restarted_program_keeps_its_identity_while_the_clock_was_set_back():
 
 def test_clock_was_set_back_before_the_restart():
     pod = recorded_pod({"manager": restarted(ended(10, 28.7), running(14, "c2"))})
-    assert refusal(held(f"{POD}_{SECOND}"), pod, witnessed={C1, C2}) is UnprovenReason.RUNS
+    assert refusal(held(f"{POD}_{SECOND}"), pod, seen_running={C1, C2}) is UnprovenReason.RUNS
 
 
 def test_clock_was_set_back_after_the_restart():
-    assert refusal(held(f"{POD}_{SECOND}"), dead(), witnessed=()) is Refusal.HELD_BRIEFLY
+    assert refusal(held(f"{POD}_{SECOND}"), dead(), seen_running=()) is Refusal.HELD_BRIEFLY
 
 
 def test_clock_was_set_back_after_the_restart_while_the_node_was_cut_off():
     """After it the API still shows the first container, while the program has the Lease already."""
     pod = recorded_pod({"manager": restarted(ended(10, 28.7), running(29, "c2"))})
-    assert refusal(held(f"{POD}_{SECOND}"), pod, witnessed={C1, C2}) is UnprovenReason.RUNS
+    assert refusal(held(f"{POD}_{SECOND}"), pod, seen_running={C1, C2}) is UnprovenReason.RUNS
 
 
 def test_container_counts_as_seen_with_its_holder_only_after_a_while():
     """The kubelet's report of an end may be on its way when the next program takes the Lease."""
     holder, pod = Holder(f"{POD}_{SECOND}", now_s=100.0), recorded_pod({"manager": running(10)})
-    holder.look(pod, 100.0 + SETTLED_S - 0.1)
-    assert not holder.witnessed
-    holder.look(pod, 100.0 + SETTLED_S)
-    assert holder.witnessed == {C1}
+    holder.observe(pod, 100.0 + SETTLED_S - 0.1)
+    assert not holder.seen_running
+    holder.observe(pod, 100.0 + SETTLED_S)
+    assert holder.seen_running == {C1}
 
 
 def test_sidecar_crashed():
