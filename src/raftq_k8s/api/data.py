@@ -22,17 +22,9 @@ from urllib.parse import unquote_to_bytes
 from aiohttp import hdrs, web
 
 from raftq_k8s.api import problems
+from raftq_k8s.api.aiohttp_internals import SmallResponse
 from raftq_k8s.api.auth import Access
-from raftq_k8s.api.http import (
-    CHUNK_BYTES,
-    JSON,
-    BodyReader,
-    Route,
-    SmallResponse,
-    encode_json,
-    redirect_if_asked,
-    stream_response,
-)
+from raftq_k8s.api.http import CHUNK_BYTES, JSON, BodyReader, Route, encode_json, redirect_if_asked, stream_response
 from raftq_k8s.api.problems import Problem
 from raftq_k8s.api.transactions import MAX_INTEGER, MAX_KEY_BYTES, DocumentWriter, key_too_long
 from raftq_k8s.node.errors import NoLeader
