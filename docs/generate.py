@@ -40,8 +40,8 @@ from raftq_k8s.cli.app import load_application
 from raftq_k8s.controllers.leases.status import LeaseStatus
 from raftq_k8s.controllers.services.status import ServiceStatus
 from raftq_k8s.node.status import MemberStatus, NodeStatus
-from raftq_k8s.controller.election_status import ElectionStatus
-from raftq_k8s.controller.hooks import ApplicationState
+from raftq_k8s.programs.election_status import ElectionStatus
+from raftq_k8s.programs.hooks import ApplicationState
 from simulator.faults import FAULT_KINDS, SCRIPTED_KINDS
 from simulator.invariants import Invariant
 
@@ -128,7 +128,7 @@ def metric_table(_: str) -> str:
     rows = []
     for metric in METRICS.values():
         labels = f"{{{','.join(metric.labels)}}}" if metric.labels else ""
-        kind = "Histogram: " if metric.type == "histogram" else ""  # names tell counters from gauges
+        kind = {"histogram": "Histogram: ", "summary": "Summary: "}.get(metric.type, "")  # names show the other types
         rows.append(f"| `{metric.name}{labels}` | {kind}{metric.help} |")
     return "\n".join(["| Metric | Meaning |", "| --- | --- |", *rows]) + "\n"
 

@@ -308,6 +308,35 @@ def _commit_latency() -> TimeSeries:
     return panel.no_value("No client wrote data in this time range")
 
 
+def _controllers() -> list[Builder[dashboard.Panel]]:
+    def by_controller(series: str) -> str:
+        return f"sum by (controller) (rate({series}[$__rate_interval]))"
+
+    duration = "raftq_reconcile_duration_seconds"
+    # The mean of an idle controller is NaN. The comparison drops it.
+    mean = f"{by_controller(f'{duration}_sum')} / {by_controller(f'{duration}_count')} >= 0"
+    return [
+        graph(
+            "Reconciliations",
+            "Reconciliations per second of all agents, by controller.",
+            {"{{controller}}": by_controller("raftq_reconciles_total")},
+            "ops",
+        ),
+        graph(
+            "Reconciliation errors",
+            "Failed reconciliations per second, by controller. Write conflicts do not count as failures.",
+            {"{{controller}}": by_controller("raftq_reconcile_errors_total")},
+            "ops",
+        ),
+        graph(
+            "Reconciliation duration",
+            "The mean duration of a reconciliation, by controller.",
+            {"{{controller}}": mean},
+            "s",
+        ).no_value("No controller reconciled in this time range"),
+    ]
+
+
 def internals() -> list[Section]:
     rows: dict[str, list[Builder[dashboard.Panel]]] = {
         "Writes": [
@@ -397,6 +426,7 @@ def internals() -> list[Section]:
                 "reqps",
             ),
         ],
+        "Controllers": _controllers(),
         "Processes": [
             percentiles(
                 "Event loop lag",

@@ -10,8 +10,8 @@ from typing import Literal, NamedTuple
 
 class MetricInfo(NamedTuple):
     name: str
-    """Name of the metric as used in queries. The series of a histogram add `_bucket`, `_sum` or `_count`."""
-    type: Literal["counter", "gauge", "histogram", "info"]
+    """Name of the metric as used in queries. The series of a histogram or summary add a suffix (see `series`)."""
+    type: Literal["counter", "gauge", "histogram", "summary", "info"]
     help: str
     labels: tuple[str, ...] = ()
 
@@ -24,7 +24,7 @@ class MetricInfo(NamedTuple):
     @property
     def series(self) -> tuple[str, ...]:
         """The series names that a query can use for this metric."""
-        suffixes = ("_bucket", "_sum", "_count") if self.type == "histogram" else ("",)
+        suffixes = {"histogram": ("_bucket", "_sum", "_count"), "summary": ("_sum", "_count")}.get(self.type, ("",))
         return tuple(self.name + suffix for suffix in suffixes)
 
 
@@ -196,6 +196,21 @@ METRICS: Mapping[str, MetricInfo] = {
             ("limit", "limited_namespace"),
         ),
         # Kubernetes
+        MetricInfo(
+            "raftq_reconciles_total", "counter", "Number of reconciliations by each controller", ("controller",)
+        ),
+        MetricInfo(
+            "raftq_reconcile_errors_total",
+            "counter",
+            "Number of failed reconciliations; write conflicts do not count as failures",
+            ("controller",),
+        ),
+        MetricInfo(
+            "raftq_reconcile_duration_seconds",
+            "summary",
+            "Duration of reconciliations, including those that failed",
+            ("controller",),
+        ),
         MetricInfo(
             "raftq_label_pending",
             "gauge",

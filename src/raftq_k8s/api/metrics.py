@@ -20,6 +20,7 @@ from prometheus_client.metrics_core import (
     HistogramMetricFamily,
     InfoMetricFamily,
     Metric,
+    SummaryMetricFamily,
 )
 from prometheus_client.registry import Collector
 
@@ -33,12 +34,13 @@ from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.control_loop import loop_time
 from raftq_k8s.controllers.label.controller import LabelController
 from raftq_k8s.controllers.services.controller import LeaderServices
+from raftq_k8s.kube.runtime import ReconcileMetrics
 from raftq_k8s.node import histograms
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus, RaftRole
-from raftq_k8s.controller.application_controller import ApplicationController
-from raftq_k8s.controller.election_controller import Elections
-from raftq_k8s.controller.hooks import ApplicationCondition
+from raftq_k8s.programs.application_controller import ApplicationController
+from raftq_k8s.programs.election_controller import Elections
+from raftq_k8s.programs.hooks import ApplicationCondition
 from raftq_k8s.raft.quorum import tolerable_failures
 from raftq_k8s.storage.disk_space import free_bytes, used_bytes
 
@@ -162,6 +164,7 @@ class Metrics(Collector):
         if self._requests.limit_refusals:
             yield _metrics("raftq_limit_refusals_total", self._requests.limit_refusals)
         if self._parts.pods is not None:
+            yield from _reconcile_metrics(self._parts.pods.manager.metrics)
             yield from _label_metrics(self._parts.pods.label)
             if self._parts.pods.leader_services is not None:
                 yield from _service_metrics(self._parts.pods.leader_services, leads=status.role is RaftRole.LEADER)
@@ -236,6 +239,14 @@ def _duration_metrics(durations: histograms.NodeHistograms) -> Iterator[Metric]:
     yield _histogram("raftq_persist_seconds", durations.persist)
     yield _histogram("raftq_commit_seconds", durations.commit)
     yield _histogram("raftq_election_duration_seconds", durations.election)
+
+
+def _reconcile_metrics(controllers: Mapping[str, ReconcileMetrics]) -> Iterator[Metric]:
+    """Yield the metrics of each controller. Durations are a summary, because histograms would need too many series."""
+    yield _metrics("raftq_reconciles_total", {name: each.count for name, each in controllers.items()})
+    yield _metrics("raftq_reconcile_errors_total", {name: each.errors for name, each in controllers.items()})
+    durations = {(name,): (each.count, each.seconds) for name, each in controllers.items()}
+    yield _summaries("raftq_reconcile_duration_seconds", durations)
 
 
 def _label_metrics(label: LabelController) -> Iterator[Metric]:
@@ -329,6 +340,15 @@ def _info(name: str, series: Iterable[tuple[str, ...]]) -> Metric:
     family = InfoMetricFamily(name.removesuffix("_info"), declared.help, labels=declared.labels)
     for label_values in sorted(series):
         family.add_metric(label_values, {})
+    return family
+
+
+def _summaries(name: str, values: Mapping[tuple[str, ...], tuple[int, float]]) -> Metric:
+    """Build the Prometheus summary `name`. `values` maps each tuple of label values to a count and a sum."""
+    declared = METRICS[name]
+    family = SummaryMetricFamily(name, declared.help, labels=declared.labels, unit=declared.unit)
+    for key, (count, total) in values.items():
+        family.add_metric(key, count, total)
     return family
 
 

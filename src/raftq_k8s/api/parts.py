@@ -15,6 +15,7 @@ from raftq_k8s.controllers.services.controller import LeaderServices
 from raftq_k8s.controllers.tokens.pod_tokens import PodTokens
 from raftq_k8s.discovery.poller import DiscoveryPoller
 from raftq_k8s.kube.client import KubeClient
+from raftq_k8s.kube.runtime import Manager
 from raftq_k8s.node.handover import StayReason
 from raftq_k8s.node.histograms import Histogram
 from raftq_k8s.node.status import Failover, NodeStatus, RaftRole
@@ -41,6 +42,7 @@ class KubernetesParts(Protocol):
     """The components that an agent has only on Kubernetes. The `agent` package implements this protocol."""
 
     client: KubeClient
+    manager: Manager
     label: LabelController
     readiness: PodReadiness
     direct_route: DirectRouteController | None

@@ -13,6 +13,7 @@ from raftq_k8s.api.agent import Diagnostics, OperationRefused
 from raftq_k8s.controllers.leases.status import HolderEnd, LeaseList, LeaseStatus
 from raftq_k8s.controllers.services.definition import InvalidService
 from raftq_k8s.controllers.services.status import ServiceList, ServiceStatus
+from raftq_k8s.kube.runtime import Manager, ReconcileMetrics
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.handover import PodHealth
 from raftq_k8s.node.histograms import Histogram, NodeHistograms
@@ -389,8 +390,11 @@ class FakeElections:
 
 def fake_pods(leader_services: FakeLeaderServices | None = None) -> SimpleNamespace:
     """What an agent has on Kubernetes."""
+    manager = Manager()
+    manager.metrics["members"] = ReconcileMetrics(count=5, errors=2, seconds=0.75)
     return SimpleNamespace(
         client=FakeKubeClient(),
+        manager=manager,
         label=FakeLabelController(),
         readiness=FakePodReadiness(),
         direct_route=FakeDirectRoute(),

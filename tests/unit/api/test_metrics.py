@@ -1,6 +1,7 @@
 """The metrics page, parsed as Prometheus does."""
 
 import asyncio
+import logging
 import threading
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -21,6 +22,7 @@ from raftq_k8s.api.metric_definitions import METRICS
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.api.tls import TlsReport
+from raftq_k8s.kube.runtime import ReconcileMetrics, Reconciler, Result
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.raft.types import Term
 from tests.support import processes
@@ -92,6 +94,10 @@ EXPECTED = {
     "raftq_application_state{state=starting}": 1,
     "raftq_application_state{state=promoted}": 0,
     "raftq_label_writes_total{outcome=written}": 2,
+    "raftq_reconciles_total{controller=members}": 5,
+    "raftq_reconcile_errors_total{controller=members}": 2,
+    "raftq_reconcile_duration_seconds_count{controller=members}": 5,
+    "raftq_reconcile_duration_seconds_sum{controller=members}": 0.75,
     "raftq_label_pending": 1,
     "raftq_direct_route_pending": 1,
     "raftq_labelled_leaders": 1,
@@ -212,15 +218,38 @@ async def test_promtool_finds_nothing_to_improve(http: ClientSession, api: HttpA
 
 
 @pytest.mark.parametrize("http_tls", [None])
-async def test_page_of_five_members_has_at_most_25_kilobytes(
-    http: ClientSession, api: HttpApi, raftq: FakeRaftq
+async def test_page_of_five_members_has_at_most_25_kilobytes_plus_6_for_sixteen_controllers(
+    http: ClientSession, api: HttpApi, raftq: FakeRaftq, parts: AgentParts
 ) -> None:
+    busy = ReconcileMetrics(count=100_000, errors=100, seconds=1000 / 3)
+    parts.pods.manager.metrics = {f"controller-{number}": busy for number in range(16)}
     peer = raftq.members.statuses()[1]
     names = [f"a-release-with-a-long-name-{ordinal}" for ordinal in range(5)]
     raftq.members.statuses = lambda: tuple(replace(peer, name=name) for name in names)  # type: ignore[method-assign]
     await request_everything(http, api)
     async with http.get("/metrics", headers=OPENMETRICS) as response:
-        assert len(await response.read()) <= 25_000
+        page = await response.read()
+    controller_bytes = sum(len(line) for line in page.splitlines(keepends=True) if b"raftq_reconcile" in line)
+    assert len(page) - controller_bytes <= 25_000
+    assert controller_bytes <= 6_000
+
+
+async def test_new_controller_is_exported_before_its_first_reconciliation(
+    http: ClientSession, parts: AgentParts
+) -> None:
+    """`rate` would miss the first error of a counter that did not start at 0."""
+
+    class Idle(Reconciler):
+        async def reconcile(self) -> Result:
+            return Result()
+
+    parts.pods.manager.add("idle", Idle(logging.getLogger(__name__)))
+    assert {name: value for name, value in (await scrape(http)).items() if "controller=idle" in name} == {
+        "raftq_reconciles_total{controller=idle}": 0,
+        "raftq_reconcile_errors_total{controller=idle}": 0,
+        "raftq_reconcile_duration_seconds_count{controller=idle}": 0,
+        "raftq_reconcile_duration_seconds_sum{controller=idle}": 0,
+    }
 
 
 async def test_requests_are_counted_by_route_method_and_code(http: ClientSession) -> None:
@@ -403,4 +432,5 @@ async def test_metrics_of_missing_parts_are_absent(raftq: FakeRaftq) -> None:
     await api.close()
     assert "raftq_term 7.0" in page
     assert "label" not in page
+    assert "reconcile" not in page
     assert "bad_frames" not in page
