@@ -118,7 +118,7 @@ class AuthSecret:
         self._data = data
         self._timings = timings
         self._loop = ControlLoop(log)
-        self._may_draw_at = float("inf")
+        self._may_generate_at = float("inf")
         """The event loop time at which this agent stops waiting for other members to refill the Secret.
 
         After it, this agent generates new values.
@@ -130,7 +130,7 @@ class AuthSecret:
         An existing copy is used if the Secret cannot be read. Raises `VolumeUnusable` if the volume cannot be written.
         """
         check_access(self._data)
-        self._may_draw_at = loop_time() + self._timings.write_back
+        self._may_generate_at = loop_time() + self._timings.write_back
         while True:
             values = self._mounted()
             requested_s = 0.0
@@ -187,10 +187,12 @@ class AuthSecret:
                 return values
             copied = await asyncio.to_thread(self._copied)
             unknown = missing - copied.keys()
-            may_draw = not unknown & _ALWAYS or loop_time() >= self._may_draw_at or self._is_older(copied)
-            if not may_draw and await self._cluster_exists():
+            may_generate = (
+                not unknown & _ALWAYS or loop_time() >= self._may_generate_at or self._is_legacy_volume(copied)
+            )
+            if not may_generate and await self._cluster_exists():
                 raise ValuesKnownElsewhere(" and ".join(sorted(unknown)))
-            added = {key: copied.get(key) or _draw() for key in sorted(missing)}
+            added = {key: copied.get(key) or _generate() for key in sorted(missing)}
             state = {"uid": found.metadata.uid, "resourceVersion": found.metadata.resource_version}
             try:
                 await self._client.patch(SECRETS, self._name, {"metadata": state, "data": added})
@@ -204,7 +206,7 @@ class AuthSecret:
             for pod in await self._client.list(POD_METADATA, labels=self._pods.selector)
         )
 
-    def _is_older(self, copied: Values) -> bool:
+    def _is_legacy_volume(self, copied: Values) -> bool:
         """Return whether this member's volume comes from a raftq version that did not have the Secret `NAME-auth` yet.
 
         Such a volume has a database but no copy of the Secret. Later versions always write the copy first.
@@ -252,7 +254,7 @@ def _without_empty(values: Values) -> Values:
     return {key: value for key, value in values.items() if value.strip()}
 
 
-def _draw() -> bytes:
+def _generate() -> bytes:
     return secrets.token_urlsafe(_RANDOM_BYTES).encode()
 
 

@@ -150,7 +150,7 @@ async def test_blank_member_leaves_an_emptied_secret_to_members_with_copies(
         assert await task == {"secret": "s", "token": "t"}
 
 
-async def test_values_are_drawn_if_nobody_writes_them_back_in_time(api: FakeKubeApi, tmp_path: Path) -> None:
+async def test_values_are_generated_if_nobody_writes_them_back_in_time(api: FakeKubeApi, tmp_path: Path) -> None:
     """As in a cluster that used other Secrets before."""
     api.create("raftq-1", term=7)
     member = Member(api, tmp_path / "new", AuthTimings(retry=0.005, poll=0.005, write_back=0.0))
@@ -193,9 +193,9 @@ async def test_log_says_what_to_do(
     api.refuse = lambda request: status
     with caplog.at_level(logging.WARNING):
         task = asyncio.create_task(member.obtain())
-        await api.until(lambda: logged(caplog, "kube.auth_secret"))
+        await api.until(lambda: logged(caplog, "controllers.auth_secret"))
         task.cancel()
-    snapshot(logged(caplog, "kube.auth_secret")[0], {api.url: "API"})
+    snapshot(logged(caplog, "controllers.auth_secret")[0], {api.url: "API"})
 
 
 async def test_missing_volume_is_reported_at_once(member: Member, snapshot: Callable[..., None]) -> None:

@@ -19,15 +19,20 @@ import msgspec
 from raftq_k8s import log_markers
 from raftq_k8s.control_loop import ControlLoop, loop_time
 from raftq_k8s.controllers import object_names
-from raftq_k8s.controllers.bootstrap import record as bootstrap_record
 from raftq_k8s.controllers.bootstrap.record import (
     BlankNode,
     BootstrapConfigMap,
     ClusterNode,
+    InformNode,
+    JoinRecovered,
     RecordWrite,
     RecoveryRecord,
+    ReportProblem,
+    decide_bootstrap,
+    decide_upkeep,
     earlier_record_patch,
     parse_config_map,
+    record_patch,
 )
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.label.protocol import PodSet
@@ -43,7 +48,7 @@ from raftq_k8s.raft.types import NO_TERM, ClusterId, Milliseconds, Term
 
 log = logging.getLogger(__name__)
 
-_MAX_ROUNDS: Final = 10
+_MAX_ATTEMPTS: Final = 10
 """Maximum number of read-and-write attempts for one update of the bootstrap ConfigMap.
 
 An update normally needs two reads, and one more after each write conflict.
@@ -110,13 +115,13 @@ class BootstrapController:
         self._node = node
         self._pods = pods
         self._name = object_names.bootstrap_record(pods.statefulset)
-        self._earlier_name = f"{pods.statefulset}-birth"
+        self._legacy_name = f"{pods.statefulset}-birth"
         self._join = join
         self._leaderless_ms = leaderless_ms
         self._recovered = recovered
         self._timings = timings
         self._loop = ControlLoop(log)
-        self._may_ask_at = float("-inf")
+        self._next_request_at = float("-inf")
         """The earliest event loop time for the next Kubernetes API request, according to the last `Retry-After` header.
         """
 
@@ -138,7 +143,7 @@ class BootstrapController:
         while self._node.bootstrap_record is None:
             proposal = self._node.bootstrap_proposal
             is_due = loop_time() >= next_lookup or proposal not in (None, proposed)
-            if is_due and loop_time() >= self._may_ask_at:
+            if is_due and loop_time() >= self._next_request_at:
                 self._node.observe_bootstrap(await self._look_up())
                 proposed, next_lookup = proposal, loop_time() + self._timings.lookup
             await asyncio.sleep(self._timings.poll)
@@ -147,7 +152,7 @@ class BootstrapController:
         try:
             lookup = await self._read_or_propose()
         except KubeError as error:
-            self._may_ask_at = loop_time() + error.retry_after_s
+            self._next_request_at = loop_time() + error.retry_after_s
             reason = self._describe(error)
             self._loop.report(reason)
             return RecordUnavailable(reason)
@@ -155,13 +160,13 @@ class BootstrapController:
         return lookup
 
     async def _read_or_propose(self) -> RecordLookup:
-        for _ in range(_MAX_ROUNDS):
+        for _ in range(_MAX_ATTEMPTS):
             found = await self._read()
             highest_term = await self._highest_pod_term() if found.record is None else NO_TERM
             # Use the node's current proposal. During the requests above, a member may have left, or may have returned
             # with the volume of an existing cluster.
-            match bootstrap_record.decide_bootstrap(found, BlankNode(self._node.bootstrap_proposal, highest_term)):
-                case bootstrap_record.InformNode(lookup):
+            match decide_bootstrap(found, BlankNode(self._node.bootstrap_proposal, highest_term)):
+                case InformNode(lookup):
                     return lookup
                 case RecordWrite() as write:
                     await self._write(write)
@@ -173,19 +178,19 @@ class BootstrapController:
         If it has no data, first copy the record from the legacy ConfigMap `NAME-birth`, if that exists.
         """
         found = await self._client.get(CONFIG_MAPS, self._name)
-        earlier = None if found.data else await self._read_earlier()
-        while earlier is not None and (patch := earlier_record_patch(found, earlier)):
+        legacy = None if found.data else await self._read_legacy()
+        while legacy is not None and (patch := earlier_record_patch(found, legacy)):
             with contextlib.suppress(KubeConflict):
                 await self._client.patch(CONFIG_MAPS, self._name, patch)
                 log.info(
                     "ConfigMap %s: copied the bootstrap record from the legacy ConfigMap %s",
                     self._name,
-                    self._earlier_name,
+                    self._legacy_name,
                 )
             found = await self._client.get(CONFIG_MAPS, self._name)
         return parse_config_map(found)
 
-    async def _read_earlier(self) -> ConfigMap | None:
+    async def _read_legacy(self) -> ConfigMap | None:
         """Read the legacy bootstrap ConfigMap `NAME-birth`. Return `None` if it is missing or access is denied.
 
         Only the first 0.1.0 release created it.
@@ -193,7 +198,7 @@ class BootstrapController:
         An installation that never ran that version has neither the ConfigMap nor the RBAC permission to read it.
         """
         try:
-            return await self._client.get(CONFIG_MAPS, self._earlier_name)
+            return await self._client.get(CONFIG_MAPS, self._legacy_name)
         except (KubeNotFound, KubeForbidden):
             return None
 
@@ -233,14 +238,14 @@ class BootstrapController:
             seen = node
             concerned = node.leading_term is not None or node.recovered_from is not None or node.leaderless
             is_due = node == seen_before and (node != last or loop_time() >= next_check)
-            if concerned and is_due and loop_time() >= self._may_ask_at:
+            if concerned and is_due and loop_time() >= self._next_request_at:
                 last = node
                 delay_s = self._timings.leaderless_check if node.leaderless else self._timings.check
                 try:
                     await self._update(node)
                     self._loop.succeeded()
                 except KubeError as error:
-                    self._may_ask_at = loop_time() + error.retry_after_s
+                    self._next_request_at = loop_time() + error.retry_after_s
                     delay_s = self._loop.retry_delay(self._timings.retry, self._timings.leaderless_check)
                     self._loop.report(f"cannot read or update ConfigMap {self._name} (will retry)", error)
                 next_check = loop_time() + delay_s
@@ -259,16 +264,16 @@ class BootstrapController:
         )
 
     async def _update(self, node: ClusterNode) -> None:
-        for _ in range(_MAX_ROUNDS):
-            match bootstrap_record.decide_upkeep(await self._read(), node):
+        for _ in range(_MAX_ATTEMPTS):
+            match decide_upkeep(await self._read(), node):
                 case RecordWrite() as write:
                     if self._cluster_node() != node:
-                        return  # the node's state has changed since the decision, so the next round decides again
+                        return  # the node's state has changed since the decision, so the next check decides again
                     await self._write(write)
-                case bootstrap_record.JoinRecovered(cluster):
+                case JoinRecovered(cluster):
                     self._join(cluster)
                     return
-                case bootstrap_record.ReportProblem(sentence):
+                case ReportProblem(sentence):
                     self._loop.report(sentence)
                     return
                 case _:
@@ -277,7 +282,7 @@ class BootstrapController:
 
     async def _write(self, write: RecordWrite) -> None:
         with contextlib.suppress(KubeConflict):
-            await self._client.patch(CONFIG_MAPS, self._name, bootstrap_record.record_patch(write))
+            await self._client.patch(CONFIG_MAPS, self._name, record_patch(write))
             log.info(
                 "ConfigMap %s: recorded the cluster ID %s and the Raft term %d",
                 self._name,

@@ -33,16 +33,16 @@ from raftq_k8s.programs.program_end import prove_end
 from raftq_k8s.programs.program_record import COMMIT_ERRORS
 from raftq_k8s.state.commands import ElectionStarting
 
-_ROUND_S: Final = 0.2
+_INTERVAL_S: Final = 0.2
 """Seconds between two checks for crashed singletons. The kubelet takes 0.1 to 2 seconds to record a termination."""
-_READS: Final = 10
+_MAX_READS: Final = 10
 """Maximum number of pods to read from the Kubernetes API in one check for crashed singletons."""
-_SHARE: Final = 0.1
+_BACKOFF_FACTOR: Final = 0.1
 """Back-off factor for reading the pod of a singleton that may have crashed.
 
 The delay before the next read is this fraction of the time for which the crash has been suspected.
 """
-_LONGEST_S: Final = 10.0
+_MAX_DELAY_S: Final = 10.0
 """Maximum delay in seconds before the pod of a possibly crashed singleton is read again."""
 _FORBIDDEN_S: Final = 60.0
 """Seconds to pause reading pods in a namespace after the Kubernetes API has responded with 403 Forbidden."""
@@ -62,10 +62,10 @@ class Silence(msgspec.Struct):
 
 
 def setup(context: Context) -> None:
-    context.manager.add("singleton-crashes", CrashedPrograms(context.client, context.elections))
+    context.manager.add("singleton-crashes", SingletonCrashController(context.client, context.elections))
 
 
-class CrashedPrograms:
+class SingletonCrashController:
     def __init__(self, client: KubeClient, elections: Elections) -> None:
         self._client = client
         self._elections = elections
@@ -78,25 +78,25 @@ class CrashedPrograms:
     async def run(self) -> None:
         """Look for crashed singletons and record their exits, until cancelled."""
         while True:
-            await self._loop.wait(await self._round())
+            await self._loop.wait(await self.reconcile())
 
-    async def _round(self) -> float:
+    async def reconcile(self) -> float:
         """Check the pods of singletons that have stopped renewing. Return the seconds until the next check."""
         now = loop_time()
         silent = {start.token: start for start in self._elections.silent_starts() if start.container}
-        self._silences = {token: self._silences.get(token, Silence(now, now + _ROUND_S / 2)) for token in silent}
+        self._silences = {token: self._silences.get(token, Silence(now, now + _INTERVAL_S / 2)) for token in silent}
         due = sorted((each.read_at, token) for token, each in self._silences.items() if each.read_at <= now)
-        for _, token in due[:_READS]:
+        for _, token in due[:_MAX_READS]:
             silence = self._silences[token]
-            silence.read_at = now + min(_SHARE * (now - silence.since), _LONGEST_S)
+            silence.read_at = now + min(_BACKOFF_FACTOR * (now - silence.since), _MAX_DELAY_S)
             try:
-                await self._end_if_proved(silent[token])
+                await self._check_pod(silent[token])
             except KubeError as error:
-                return max(self._loop.retry_delay(_ROUND_S, _LONGEST_S), error.retry_after_s)
+                return max(self._loop.retry_delay(_INTERVAL_S, _MAX_DELAY_S), error.retry_after_s)
             self._loop.succeeded()
-        return _ROUND_S
+        return _INTERVAL_S
 
-    async def _end_if_proved(self, start: ElectionStarting) -> None:
+    async def _check_pod(self, start: ElectionStarting) -> None:
         """Read a singleton's pod. If its status proves that the program has exited, record the exit in the Raft log.
 
         May raise `KubeError`.
@@ -117,9 +117,9 @@ class CrashedPrograms:
                 )
             self._forbidden[namespace] = loop_time() + _FORBIDDEN_S
             return
-        await self.record_end(start, end)
+        await self.record_exit(start, end)
 
-    async def record_end(self, start: ElectionStarting, end: Terminated) -> None:
+    async def record_exit(self, start: ElectionStarting, end: Terminated) -> None:
         """Record a proven exit in the Raft log, unless the singleton is renewing its lease."""
         if start not in self._elections.silent_starts():
             return
@@ -129,5 +129,5 @@ class CrashedPrograms:
             start.pod,
             end,
         )
-        with contextlib.suppress(NotServing, *COMMIT_ERRORS):  # the next round retries
+        with contextlib.suppress(NotServing, *COMMIT_ERRORS):  # the next reconciliation retries
             await self._elections.report_stopped(start.election, start.token, key_digest=start.key_digest, container="")

@@ -24,7 +24,7 @@ import msgspec
 
 from raftq_k8s.control_loop import ControlLoop, loop_time
 from raftq_k8s.controllers.context import Context
-from raftq_k8s.controllers.singletons.crashes import CrashedPrograms
+from raftq_k8s.controllers.singletons.crashes import SingletonCrashController
 from raftq_k8s.controllers.singletons.watch_permissions import WatchPermissions
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import KubeClient
@@ -48,7 +48,7 @@ log = logging.getLogger(__name__)
 class WatchTimings(msgspec.Struct, frozen=True):
     """Timings of the watches of singletons' pods, in seconds."""
 
-    round: float = 0.5
+    interval: float = 0.5
     """Interval at which the holders are examined. It is also the first delay before a request is repeated."""
     checkpoint: float = 20.0
     """Interval at which the resourceVersion of pods is noted."""
@@ -56,8 +56,8 @@ class WatchTimings(msgspec.Struct, frozen=True):
 
 
 def setup(context: Context) -> None:
-    crashes = context.manager.get(CrashedPrograms)
-    context.manager.add("singleton-pods", PodWatches(context.client, context.elections, crashes.record_end))
+    crashes = context.manager.get(SingletonCrashController)
+    context.manager.add("singleton-pods", PodWatches(context.client, context.elections, crashes.record_exit))
 
 
 class PodWatches:
@@ -65,13 +65,13 @@ class PodWatches:
         self,
         client: KubeClient,
         elections: Elections,
-        record_end: Callable[[ElectionStarting, Terminated], Awaitable[None]],
+        record_exit: Callable[[ElectionStarting, Terminated], Awaitable[None]],
         timings: WatchTimings = WatchTimings(),  # noqa: B008 (it is frozen)
     ) -> None:
-        """Prepare the watches. `record_end` is called with each proof, repeatedly while the holder stays silent."""
+        """Prepare the watches. `record_exit` is called with each proof, repeatedly while the holder stays silent."""
         self._client = client
         self._elections = elections
-        self._record_end = record_end
+        self._record_exit = record_exit
         self._timings = timings
         self._loop = ControlLoop(log)
         self._permissions = WatchPermissions(client, elections.may_watch_pods)
@@ -95,8 +95,8 @@ class PodWatches:
                 self._update_watches(silent, tasks)
                 for start in silent:
                     if (end := self._proofs.get(start.token)) is not None:
-                        await self._record_end(start, end)
-                await self._loop.wait(self._timings.round)
+                        await self._record_exit(start, end)
+                await self._loop.wait(self._timings.interval)
 
     def _keeping(self) -> list[ElectionStarting]:
         """Return the holders with `--on-outage keep` that have a namespace. The result is empty on a follower."""
@@ -110,14 +110,14 @@ class PodWatches:
     async def _prepare_regularly(self) -> None:
         retries, timings = ControlLoop(log), self._timings
         while True:
-            delay_s = timings.round
+            delay_s = timings.interval
             try:
                 await self._permissions.check({_namespace(each) for each in self._keeping()})
                 await self._note_checkpoint()
                 retries.succeeded()
             except KubeError as error:
                 log.debug("cannot prepare to watch the pods of singletons (will retry): %s", error)
-                delay_s = max(retries.retry_delay(timings.round, timings.longest_retry), error.retry_after_s)
+                delay_s = max(retries.retry_delay(timings.interval, timings.longest_retry), error.retry_after_s)
             await asyncio.sleep(delay_s)
 
     async def _note_checkpoint(self) -> None:
@@ -166,7 +166,7 @@ class PodWatches:
             self._examine(namespace, event)
 
         while True:
-            delay_s = timings.round
+            delay_s = timings.interval
             try:
                 since = since or await client.get_version(PODS, any_pod)
                 await client.watch(PODS, since, on_event)
@@ -178,7 +178,7 @@ class PodWatches:
                 if isinstance(error, KubeExpired):
                     since = ""
                 log.debug("the watch of pods in namespace %s failed (will retry): %s", namespace, error)
-                delay_s = max(retries.retry_delay(timings.round, timings.longest_retry), error.retry_after_s)
+                delay_s = max(retries.retry_delay(timings.interval, timings.longest_retry), error.retry_after_s)
             await asyncio.sleep(delay_s)
 
     def _examine(self, namespace: str, event: WatchEvent) -> None:

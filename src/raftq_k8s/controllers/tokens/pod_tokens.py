@@ -137,7 +137,7 @@ class PodTokens:
         """Return the parsed public key with this ID. Raises `InvalidPodToken` if it is unknown."""
         if key_id not in self._parsed_keys:
             if key_id not in self._keys.by_id:
-                self._keys.refresh_soon()
+                self._keys.enqueue()
                 raise InvalidPodToken(
                     "the token's signing key is unknown or has not been fetched yet; check that this Kubernetes "
                     "cluster issued the token"

@@ -50,7 +50,7 @@ class SigningKeys:
         self.by_id = self._saved
         """The current keys by key ID. The dictionary is never modified, and is replaced only if the keys change."""
 
-    def refresh_soon(self) -> None:
+    def enqueue(self) -> None:
         """Fetch the keys again as soon as the last fetch is 10 seconds old."""
         self._loop.enqueue()
 
@@ -58,11 +58,11 @@ class SigningKeys:
         """Fetch and save the keys periodically, until cancelled."""
         while True:
             self._loop.dequeue()
-            delay_s = await self._refresh()
+            delay_s = await self.reconcile()
             await asyncio.sleep(min(delay_s, _MIN_REFRESH_S))
             await self._loop.wait(max(0.0, delay_s - _MIN_REFRESH_S))
 
-    async def _refresh(self) -> float:
+    async def reconcile(self) -> float:
         """Fetch and save the keys once. Return the seconds until the next fetch."""
         try:
             keys = _by_id(await self._client.get_token_keys())

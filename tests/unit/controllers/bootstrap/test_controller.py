@@ -29,7 +29,7 @@ NAMES = tuple(MemberId(f"raftq-{ordinal}") for ordinal in range(3))
 RULE = BootstrapRule(NAMES, NAMES[0], external_record=True)
 CONFIG_MAP = "raftq-bootstrap"
 REMOVE_CLUSTER = """--patch '{"data":{"cluster":null}}'"""
-LOGGER = "kube.bootstrap_controller"
+LOGGER = "controllers.bootstrap.controller"
 LEADERLESS_MS = 5000.0
 FAST = BootstrapTimings(poll=0.002, upkeep=0.002, lookup=0.01, check=60, retry=0.01)
 

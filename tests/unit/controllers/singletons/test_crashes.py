@@ -6,7 +6,7 @@ from hashlib import sha256
 import pytest
 
 from raftq_k8s.controllers.singletons import crashes
-from raftq_k8s.controllers.singletons.crashes import CrashedPrograms
+from raftq_k8s.controllers.singletons.crashes import SingletonCrashController
 from raftq_k8s.kube.errors import KubeForbidden, KubeNotFound, KubeUnreachable
 from raftq_k8s.programs.election_controller import NotServing
 from raftq_k8s.state.commands import ElectionStarting
@@ -71,86 +71,86 @@ def killed():
 
 @pytest.fixture
 def run(monkeypatch):
-    """Run the controller for some simulated seconds. Time passes only between its rounds."""
+    """Run the controller for some simulated seconds. Time passes only between its reconciliations."""
     now = [1000.0]
     monkeypatch.setattr(crashes, "loop_time", lambda: now[0])
 
-    async def run(programs, seconds):
+    async def run(controller, seconds):
         end = now[0] + seconds
         while now[0] < end:
-            now[0] += await programs._round()
+            now[0] += await controller.reconcile()
 
     return run
 
 
 async def test_program_is_ended_when_the_kubelet_has_recorded_its_end(run):
     kube, elections = FakeKube(living()), FakeElections(start(7), start(8))
-    programs = CrashedPrograms(kube, elections)
-    await run(programs, 1.0)
+    controller = SingletonCrashController(kube, elections)
+    await run(controller, 1.0)
     assert elections.ended == []
     kube.answer = killed()
-    await run(programs, 0.5)
+    await run(controller, 0.5)
     assert elections.ended == [7, 8]
 
 
 async def test_program_that_is_heard_of_again_is_not_ended(run):
     kube, elections = FakeKube(killed()), FakeElections(start(7))
     kube.before_answer = elections.silent.clear
-    await run(CrashedPrograms(kube, elections), 5.0)
+    await run(SingletonCrashController(kube, elections), 5.0)
     assert (len(kube.reads), elections.ended) == (1, [])
 
 
 async def test_pod_is_read_ever_more_rarely(run):
     """A pod on a lost node has no termination record for minutes."""
     kube = FakeKube(living())
-    programs = CrashedPrograms(kube, FakeElections(start(7)))
-    await run(programs, 3.0)
+    controller = SingletonCrashController(kube, FakeElections(start(7)))
+    await run(controller, 3.0)
     assert len(kube.reads) > 10
     kube.reads.clear()
-    await run(programs, 600.0)
+    await run(controller, 600.0)
     assert len(kube.reads) < 110
 
 
 async def test_few_pods_are_read_at_a_time(run):
     kube = FakeKube(living())
-    programs = CrashedPrograms(kube, FakeElections(*(start(token) for token in range(1, 301))))
-    await run(programs, 1.0)
+    controller = SingletonCrashController(kube, FakeElections(*(start(token) for token in range(1, 301))))
+    await run(controller, 1.0)
     assert len(kube.reads) <= 50
-    await run(programs, 10.0)
+    await run(controller, 10.0)
     assert len(kube.reads) >= 300
 
 
 async def test_namespace_whose_pods_may_not_be_read_is_left_alone(run, caplog):
     kube = FakeKube(KubeForbidden("403"))
-    programs = CrashedPrograms(kube, FakeElections(start(7), start(8, "mail")))
+    controller = SingletonCrashController(kube, FakeElections(start(7), start(8, "mail")))
     with caplog.at_level(logging.INFO, logger="raftq_k8s"):
-        await run(programs, 130.0)
+        await run(controller, 130.0)
     assert sorted(kube.reads) == 3 * ["mail"] + 3 * ["shop"]
-    assert sum("shop" in each for each in logged(caplog, "programs.crashed_programs", logging.INFO)) == 1
+    assert sum("shop" in each for each in logged(caplog, "controllers.singletons.crashes", logging.INFO)) == 1
 
 
 async def test_program_without_a_container_of_its_own_is_left_alone(run):
     kube = FakeKube(killed())
-    await run(CrashedPrograms(kube, FakeElections(start(7, container=""))), 5.0)
+    await run(SingletonCrashController(kube, FakeElections(start(7, container=""))), 5.0)
     assert kube.reads == []
 
 
 @pytest.mark.parametrize("error", [KubeNotFound("404"), KubeUnreachable("no response in time")])
 async def test_pod_is_read_again_after_an_error(run, error):
     kube, elections = FakeKube(error), FakeElections(start(7))
-    programs = CrashedPrograms(kube, elections)
-    await run(programs, 2.0)
+    controller = SingletonCrashController(kube, elections)
+    await run(controller, 2.0)
     assert elections.ended == []
     kube.answer = killed()
-    await run(programs, 10.0)
+    await run(controller, 10.0)
     assert elections.ended == [7]
 
 
 async def test_end_is_committed_again_after_a_failure(run):
     elections = FakeElections(start(7))
     elections.serves = False
-    programs = CrashedPrograms(FakeKube(killed()), elections)
-    await run(programs, 1.0)
+    controller = SingletonCrashController(FakeKube(killed()), elections)
+    await run(controller, 1.0)
     elections.serves = True
-    await run(programs, 0.5)
+    await run(controller, 0.5)
     assert elections.ended == [7]

@@ -10,12 +10,12 @@ import pytest
 
 from raftq_k8s.boottime import boottime
 from raftq_k8s.controllers.singletons import crashes, pod_watches
-from raftq_k8s.controllers.singletons.crashes import CrashedPrograms
+from raftq_k8s.controllers.singletons.crashes import SingletonCrashController
 from raftq_k8s.controllers.singletons.pod_watches import PodWatches, WatchTimings
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.programs.coordinator import USUAL_LEASE, Candidate
+from raftq_k8s.programs.coordinator import USUAL_LEASE, SingletonCandidate
 from raftq_k8s.programs.election_controller import Elections, NotServing
 from raftq_k8s.run.election_client import KEEPS_MS
 from raftq_k8s.state.commands import ElectionStarting
@@ -25,7 +25,7 @@ from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.recorded_pod import described_pod, running, stopped
 from tests.support.waiting import until
 
-FAST = WatchTimings(round=0.005, checkpoint=3600.0, longest_retry=0.01)
+FAST = WatchTimings(interval=0.005, checkpoint=3600.0, longest_retry=0.01)
 
 
 class Scene:
@@ -34,7 +34,7 @@ class Scene:
     def __init__(self, api):
         self.api = api
         self.may_watch_pods, self.starts, self.silent, self.ended = {}, {}, set(), []
-        self.serves, self.refused, self.looks = True, 0, 0
+        self.serves, self.refused, self.polls = True, 0, 0
         self.watched = []
         """The resourceVersion of each watch request."""
         api.allowed = {(verb, "pods", "") for verb in ("get", "list", "watch")}
@@ -45,7 +45,7 @@ class Scene:
             self.watched.append(request.query["resourceVersion"])
 
     def holders(self):
-        self.looks += 1
+        self.polls += 1
         return tuple(self.starts.values())
 
     def silent_starts(self):
@@ -74,10 +74,10 @@ class Scene:
     def set_status(self, pod, state):
         self.api.pods[pod] = described_pod({"main": state}, metadata=self.api.pods[pod]["metadata"])
 
-    async def rounds(self):
-        """Wait for several rounds of the controller."""
-        wanted = self.looks + 20
-        await until(lambda: self.looks >= wanted)
+    async def reconciliations(self):
+        """Wait for several reconciliations of the controller."""
+        wanted = self.polls + 20
+        await until(lambda: self.polls >= wanted)
 
     async def hold_silently(self, *tokens):
         for token in tokens:
@@ -96,8 +96,8 @@ async def scene(monkeypatch):
             return scene.watches
 
         monkeypatch.setattr(crashes, "PodWatches", create_watches)
-        task = asyncio.create_task(CrashedPrograms(client, scene).run())
-        await until(lambda: scene.looks)
+        task = asyncio.create_task(SingletonCrashController(client, scene).run())
+        await until(lambda: scene.polls)
         yield scene
         assert task.cancel()
         await asyncio.wait([task])
@@ -124,7 +124,7 @@ async def test_forced_deletion_proves_nothing(scene):
     scene.delete(7, is_forced=True)
     scene.delete(8)
     await until(lambda: scene.ended)
-    await scene.rounds()
+    await scene.reconciliations()
     assert (scene.ended, len(scene.watched)) == ([8], 1)
 
 
@@ -133,7 +133,7 @@ async def test_holder_that_renews_is_not_ended_until_it_is_silent(scene):
     await scene.hold_silently(7)
     scene.delete(8)
     await until(lambda: scene.watches._proofs)
-    await scene.rounds()
+    await scene.reconciliations()
     assert scene.ended == []
     scene.silent.add(8)
     await until(lambda: scene.ended == [8])
@@ -173,14 +173,14 @@ async def test_expired_watch_starts_from_the_current_version(scene):
 
 async def test_holder_with_a_lease_causes_no_requests(scene):
     scene.hold(7, lease=10_000)
-    await scene.rounds()
+    await scene.reconciliations()
     assert (scene.api.requests, scene.may_watch_pods) == ([], {})
 
 
 async def test_permission_is_checked_while_the_holder_is_healthy_and_nothing_is_watched(scene):
     scene.hold(7)
     await until(lambda: scene.watches._checkpoints)
-    await scene.rounds()
+    await scene.reconciliations()
     assert (scene.may_watch_pods, scene.watched, len(scene.api.requests)) == ({"test": True}, [], 4)
 
 
@@ -200,7 +200,7 @@ async def test_refused_watch_is_reported_and_not_repeated(scene):
     scene.api.refuse = lambda request: 403
     scene.silent.add(7)
     await until(lambda: scene.may_watch_pods == {"test": False})
-    await scene.rounds()
+    await scene.reconciliations()
     assert len(scene.watched) == 1
 
 
@@ -227,7 +227,7 @@ async def test_standby_takes_over_on_a_real_leader():
     ahead = USUAL_LEASE  # a new cluster waits this long
 
     async def join(start):
-        candidate = Candidate(start.key_digest, start.container, start.pod, KEEPS_MS)
+        candidate = SingletonCandidate(start.key_digest, start.container, start.pod, KEEPS_MS)
         return await elections.join("test/jobs", candidate, began_at=0.0, hold_s=timeouts.CONDITION_S)
 
     async with FakeKubeApi() as api:
@@ -236,7 +236,7 @@ async def test_standby_takes_over_on_a_real_leader():
         pods.hold(2)
         first = await join(pods.starts[1])
         await elections.renew("test/jobs", first.token, pods.starts[1].key_digest, 0.0)
-        task = asyncio.create_task(CrashedPrograms(client, elections).run())
+        task = asyncio.create_task(SingletonCrashController(client, elections).run())
         try:
             await api.until(lambda: api.watches and elections.list()[0].may_watch_pods)
             pods.delete(1)

@@ -107,7 +107,7 @@ async def test_token_without_a_pod_names_its_namespace(tokens):
 
 async def test_known_keys_remain_while_the_api_is_away(api, tokens):
     api.refuse = lambda request: 503
-    await tokens._keys._refresh()
+    await tokens._keys.reconcile()
     assert await tokens.verify(signed()) == ORDERS
 
 
@@ -145,7 +145,7 @@ async def test_cached_token_is_refused_once_its_key_is_removed(api, tokens):
     token = signed()
     await tokens.verify(token)
     api.token_keys = [public(CURVE, "curve")]
-    await tokens._keys._refresh()
+    await tokens._keys.reconcile()
     with pytest.raises(InvalidPodToken):
         await tokens.verify(token)
 

@@ -22,13 +22,13 @@ async def restart(api, tmp_path):
 
 
 async def test_file_is_written_only_when_the_keys_change(api, restart, tmp_path):
-    await restart()._refresh()
+    await restart().reconcile()
     os.utime(tmp_path / KEYS_FILE, (0, 0))
     keys = restart()
-    await keys._refresh()
+    await keys.reconcile()
     assert (tmp_path / KEYS_FILE).stat().st_mtime == 0
     api.token_keys = [B]
-    await keys._refresh()
+    await keys.reconcile()
     assert restart().by_id == {"b": B}
 
 
@@ -39,7 +39,7 @@ async def test_damaged_file_is_replaced(restart, tmp_path, content):
     (tmp_path / KEYS_FILE).write_bytes(content)
     keys = restart()
     assert keys.by_id == {}
-    await keys._refresh()
+    await keys.reconcile()
     assert restart().by_id == {"a": A}
 
 
@@ -49,20 +49,20 @@ async def test_keys_that_cannot_be_saved_are_used_and_saved_later(api, restart, 
         raise OSError(code, os.strerror(code))
 
     keys = restart()
-    await keys._refresh()
+    await keys.reconcile()
     api.token_keys = [B]
     with monkeypatch.context() as patch:
         patch.setattr(os, "fsync", fail)
-        await keys._refresh()
+        await keys.reconcile()
     assert (keys.by_id, restart().by_id) == ({"b": B}, {"a": A})
     assert [file.name for file in tmp_path.iterdir()] == [KEYS_FILE]
-    assert len(logged(caplog, "kube.signing_keys")) == 1
-    await keys._refresh()
+    assert len(logged(caplog, "controllers.tokens.signing_keys")) == 1
+    await keys.reconcile()
     assert restart().by_id == {"b": B}
 
 
 async def test_file_is_no_part_of_the_members_state(restart, tmp_path):
-    await restart()._refresh()
+    await restart().reconcile()
     report = inspect_volume(tmp_path)
     assert (report.blank, report.problems) == (True, [])
     archive_volume(tmp_path, "old")
