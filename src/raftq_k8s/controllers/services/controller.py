@@ -1,12 +1,8 @@
 """Manages all leader Services of an agent. Each namespace has a cache, and each leader Service has a controller."""
 
 import asyncio
-from collections.abc import Iterable
-from typing import Any, Final
+from typing import Any
 
-import msgspec
-
-from raftq_k8s.control_loop import run_with_restarts
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.services.definition import SOURCE_LABEL, followed_lease
 from raftq_k8s.controllers.services.namespace_cache import NamespaceCache
@@ -15,52 +11,39 @@ from raftq_k8s.controllers.services.rate_limiter import RateLimiter
 from raftq_k8s.controllers.services.reason import Reason
 from raftq_k8s.controllers.services.service_controller import ServiceController
 from raftq_k8s.controllers.services.status import ServiceList
-from raftq_k8s.kube import go_json
-from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.events import EventRecorder
-from raftq_k8s.kube.namespace_watch import NamespaceWatch, WatchedKind
-from raftq_k8s.kube.objects import EndpointSlice, Lease, Service
-from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.node.serving_role import watch_serving_role
-
-_SERVICES: Final = (
-    WatchedKind("", "v1", "services", lambda found: go_json.convert(found, Service)),
-    WatchedKind("discovery.k8s.io", "v1", "endpointslices", lambda found: go_json.convert(found, EndpointSlice)),
-)
-_LEASES: Final = (WatchedKind("coordination.k8s.io", "v1", "leases", lambda found: go_json.convert(found, Lease)),)
-"""The resource kinds for the watch of Kubernetes Leases.
-
-This watch starts only when a leader Service follows a Lease, because in some namespaces hundreds of Leases change every
-few seconds.
-"""
+from raftq_k8s.kube.namespace_watch import NamespaceWatch, forward_events
+from raftq_k8s.kube.resources import ENDPOINT_SLICES, LEASES, SERVICES, Resource
 
 
 def setup(context: Context) -> None:
     """Add the controllers of leader Services to the manager, if the agents manage them in any namespace."""
-    settings = context.settings
-    if settings.service_namespaces:
-        services = LeaderServices(context.client, context.node, settings.service_namespaces, settings.pods.statefulset)
-        context.manager.add("leader-services", services)
+    if context.settings.service_namespaces:
+        services = context.manager.add("leader-services", LeaderServices(context))
+        context.on_role_change(services.role_changed)
 
 
 class LeaderServices:
-    def __init__(self, client: KubeClient, node: Raftq, namespaces: Iterable[str], release: str) -> None:
-        """Manage the leader Services in `namespaces`. `release` is the name of the agents' StatefulSet."""
-        self._node = node
-        release = f"{client.config.namespace}/{release}"
-        limiter = RateLimiter(lambda: len(self.controllers))
-        self._namespaces = {
-            each: _NamespaceControllers(client.in_namespace(each), each, node, release, limiter) for each in namespaces
+    """The leader Services of all namespaces, as the HTTP API reads them."""
+
+    def __init__(self, context: Context) -> None:
+        """Add the cache, the watch and the other parts of each namespace to the manager."""
+        self._node = context.node
+        limiter = RateLimiter(lambda: sum(len(each.controllers) for each in self._namespaces.values()))
+        self._namespaces: dict[str, _NamespaceControllers] = {
+            each: _NamespaceControllers(context, each, limiter) for each in context.settings.service_namespaces
         }
 
     async def run(self) -> None:
-        """Run the controllers of all leader Services until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
-            for name, namespace in self._namespaces.items():
-                tasks.create_task(run_with_restarts(f"leader Service (namespace {name})", namespace.run))
-            tasks.create_task(watch_serving_role(self._node, None, self._role_changed))
+        """Wait until the manager stops. Then forget the controllers, so that the HTTP API shows no outdated status."""
+        try:
+            await asyncio.Event().wait()
+        finally:
+            for namespace in self._namespaces.values():
+                namespace.close()
 
-    def _role_changed(self) -> None:
+    def role_changed(self) -> None:
+        """Wake the controllers whose work depends on the Raft leader or on this agent's role."""
         for namespace in self._namespaces.values():
             namespace.orphaned_slices.enqueue()
         if self._node.leadership().established:  # only a new Raft leader has additional work to do
@@ -102,55 +85,51 @@ class LeaderServices:
 
 
 class _NamespaceControllers:
-    def __init__(self, client: KubeClient, name: str, node: Raftq, release: str, limiter: RateLimiter) -> None:
-        self.cache = NamespaceCache(client, name, self._changed)
-        self.controllers: dict[str, ServiceController] = {}
-        self._tasks: dict[str, asyncio.Task[None]] = {}
-        self._client = client
-        self._events = EventRecorder("a change of a leader Service")
-        self.orphaned_slices = OrphanedSliceCollector(client, node, release, limiter)
-        self._node = node
-        self._release = release
+    """Adds the parts of one namespace to the manager, and keeps one controller there for each leader Service."""
+
+    def __init__(self, context: Context, namespace: str, limiter: RateLimiter) -> None:
+        self._manager = manager = context.manager
+        self._client = client = context.client.in_namespace(namespace)
+        self._node = context.node
+        self._release = f"{context.client.namespace}/{context.settings.pods.statefulset}"
         self._limiter = limiter
-        config = msgspec.structs.replace(client.config, namespace=name)
-        self._watch = NamespaceWatch(config, _SERVICES, self._observed)
-        self._lease_watch = NamespaceWatch(config, _LEASES, self._observed)
-        self._follows_lease = asyncio.Event()
+        self._watches_leases = False
+        self._is_closed = False
+        self.controllers: dict[str, ServiceController] = {}
+        self.cache = manager.add("service-cache", NamespaceCache(client, self._service_changed))
+        self.orphaned_slices = manager.add(
+            "orphaned-slices", OrphanedSliceCollector(client, self._node, self._release, limiter)
+        )
+        self._events = manager.add("service-events", EventRecorder("a change of a leader Service"))
+        self._watch(SERVICES, ENDPOINT_SLICES)
 
-    async def run(self) -> None:
-        """Watch the namespace and run the controllers of its leader Services until cancelled."""
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self.cache.run())
-                tasks.create_task(self._events.run())
-                tasks.create_task(self.orphaned_slices.run())
-                tasks.create_task(self._watch.run())
-                await self._follows_lease.wait()
-                await self._lease_watch.run()
-        finally:
-            for task in self._tasks.values():
-                task.cancel()
-            self._tasks.clear()
-            self.controllers.clear()
+    def close(self) -> None:
+        """Remove the controllers of all leader Services, and add no more. The cache may still report late changes."""
+        self._is_closed = True
+        for name in list(self.controllers):
+            self._manager.remove(self.controllers.pop(name))
 
-    def _observed(self, found: Any, deleted: bool) -> None:
-        self.cache.update(found, deleted=deleted)
+    def _watch(self, *resources: Resource[Any]) -> None:
+        handlers = forward_events(resources, lambda observed, deleted: self.cache.update(observed, deleted=deleted))
+        self._manager.add("service-watch", NamespaceWatch(self._client, resources, handlers))
 
-    def _changed(self, name: str) -> None:
+    def _service_changed(self, name: str) -> None:
         """Start, wake or stop the controller of a leader Service that has been created, changed or deleted."""
+        if self._is_closed:
+            return
         service = self.cache.service(name)
         if service is None or SOURCE_LABEL not in service.metadata.labels:
             if name in self.controllers:
-                self._tasks.pop(name).cancel()
-                del self.controllers[name]
+                self._manager.remove(self.controllers.pop(name))
                 self.orphaned_slices.enqueue()
             return
-        if followed_lease(service) is not None:
-            self._follows_lease.set()
+        # Leases are watched only on demand, because in some namespaces hundreds of them change every few seconds.
+        if followed_lease(service) is not None and not self._watches_leases:
+            self._watches_leases = True
+            self._watch(LEASES)
         if name not in self.controllers:
             controller = ServiceController(
                 name, self.cache, self._client, self._events, self._node, self._release, self._limiter
             )
-            self.controllers[name] = controller
-            self._tasks[name] = asyncio.create_task(run_with_restarts(f"leader Service {name}", controller.run))
+            self.controllers[name] = self._manager.add("leader-service", controller)
         self.controllers[name].enqueue()

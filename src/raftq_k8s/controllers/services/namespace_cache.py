@@ -9,7 +9,6 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeAlias, TypeVar
 
-from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.controllers.services.decision import LatestRoute
 from raftq_k8s.controllers.services.definition import FOLLOW_ANNOTATION, SOURCE_LABEL, followed_lease
 from raftq_k8s.controllers.services.route import SOURCE_ANNOTATION, is_written_by, routed_pod, write_order
@@ -17,6 +16,8 @@ from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeRejected
 from raftq_k8s.kube.objects import MANAGER_LABEL, EndpointSlice, Lease, Service
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, LEASES, SERVICES, of_services
+from raftq_k8s.kube.retry_delays import RetryDelays
+from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.kube.slice_writes import MANAGER
 
 RELIST_S: Final = 30.0
@@ -32,15 +33,17 @@ _Object = TypeVar("_Object", Service, EndpointSlice, Lease)
 log = logging.getLogger(__name__)
 
 
-class NamespaceCache:
-    def __init__(self, client: KubeClient, namespace: str, on_change: Callable[[str], None]) -> None:
+class NamespaceCache(Reconciler):
+    """Caches the objects in the namespace of a client. Each reconciliation lists them again."""
+
+    def __init__(self, client: KubeClient, on_change: Callable[[str], None]) -> None:
         """Create an empty cache. `on_change` is called with the name of each leader Service that a change affects."""
-        self.namespace = namespace
+        super().__init__(log, RetryDelays.between(1.0, RELIST_S))
+        self.namespace = client.namespace
         self.problem: str | None = None
         """The reason why the namespace cannot be read, or `None` if it can."""
         self._client = client
         self._on_change = on_change
-        self._loop = ControlLoop(log)
         self._services: dict[str, Service] = {}
         self._slices: dict[str, EndpointSlice] = {}
         self._leases: dict[str, Lease] = {}
@@ -138,7 +141,7 @@ class NamespaceCache:
                 self._forget_index()
                 self._notify({name, *self._led_by(name)})
                 if needs_list:
-                    self._loop.enqueue()  # the cache does not have the new source's slices or the new Lease yet
+                    self.enqueue()  # the cache does not have the new source's slices or the new Lease yet
             case EndpointSlice():
                 name = observed.service or ""
                 concerned = self._led_by(name)
@@ -179,24 +182,21 @@ class NamespaceCache:
 
     # ------------------------------------------------------------------------------------------------------------ lists
 
-    async def run(self) -> None:
-        """Refresh the whole cache from the Kubernetes API every `RELIST_S` seconds, until cancelled."""
-        while True:
-            self._loop.dequeue()
-            delay_s = RELIST_S
-            try:
-                await self._relist()
-            except KubeError as error:
-                self.problem = describe(error, self.namespace)
-                self._loop.report(
-                    f"cannot read the leader Services in namespace {self.namespace}: {self.problem}", error
-                )
-                delay_s = max(self._loop.retry_delay(1.0, RELIST_S), error.retry_after_s)
-            else:
-                self.problem = None
-                self._loop.succeeded()
-                self._loop.resolved(f"the leader Services in namespace {self.namespace} can be read again")
-            await self._loop.wait(delay_s)
+    async def reconcile(self) -> Result:
+        """Refresh the whole cache from the Kubernetes API."""
+        try:
+            await self._relist()
+        except KubeError as error:
+            self.problem = describe(error, self.namespace)
+            raise
+        self.problem = None
+        return Result(requeue_after=RELIST_S)
+
+    def describe_failure(self, error: KubeError) -> str:
+        return f"cannot read the leader Services in namespace {self.namespace}: {self.problem}"
+
+    def describe_recovery(self) -> str:
+        return f"the leader Services in namespace {self.namespace} can be read again"
 
     async def _relist(self) -> None:
         before = {each.metadata.name for each in self.leader_services}
@@ -209,7 +209,7 @@ class NamespaceCache:
             for each in await self._replace(self._slices, slices, EndpointSlice):
                 self._note_route_source(each)
             if not wanted.issuperset(self._route_sources.values()):
-                self._loop.enqueue()  # list again to include the slices of the newly found source
+                self.enqueue()  # list again to include the slices of the newly found source
             if any(followed_lease(each) is not None for each in self.leader_services):
                 await self._replace(self._leases, self._client.list(LEASES), Lease)
         finally:  # notify even after an error, because a deleted Service will not be in `before` next time

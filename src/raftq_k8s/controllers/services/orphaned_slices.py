@@ -9,14 +9,16 @@ import logging
 import math
 from typing import Final
 
-from raftq_k8s.control_loop import ControlLoop, loop_time
+from raftq_k8s.control_loop import loop_time
 from raftq_k8s.controllers.services.decision import PATIENCE_S
 from raftq_k8s.controllers.services.definition import SOURCE_LABEL
 from raftq_k8s.controllers.services.rate_limiter import RateLimiter
 from raftq_k8s.controllers.services.route import RELEASE_ANNOTATION
 from raftq_k8s.kube.client import KubeClient
-from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeNotFound
+from raftq_k8s.kube.errors import KubeError, KubeNotFound
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, SERVICES, managed_by
+from raftq_k8s.kube.retry_delays import RetryDelays
+from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.kube.slice_writes import MANAGER, WriteSlice, send
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role
@@ -35,17 +37,20 @@ This gives Kubernetes time to add the endpoints for the new selector.
 log = logging.getLogger(__name__)
 
 
-class OrphanedSliceCollector:
-    def __init__(self, client: KubeClient, node: Raftq, release: str, limiter: RateLimiter) -> None:
-        """Set up the task that empties the EndpointSlices of former leader Services in the namespace of `client`.
+class OrphanedSliceCollector(Reconciler):
+    """Removes the endpoints that remain from former leader Services.
 
-        `release` is `NAMESPACE/NAME` of the agents' StatefulSet.
-        """
+    Call `enqueue` when a leader Service is deleted or loses its label. Also call it when this agent's role changes,
+    because a Service may have changed while there was no Raft leader.
+    """
+
+    def __init__(self, client: KubeClient, node: Raftq, release: str, limiter: RateLimiter) -> None:
+        """Create the collector for the namespace of `client`. `release` is `NAMESPACE/NAME` of the StatefulSet."""
+        super().__init__(log, RetryDelays.between(0.1, 30.0))
         self._client = client
         self._node = node
         self._release = release
         self._limiter = limiter
-        self._loop = ControlLoop(log)
         self._unlabelled: dict[str, float] = {}
         """For each former leader Service, the time at which the agent noticed that its `raftq.io/leader-of` label was
         gone.
@@ -53,37 +58,24 @@ class OrphanedSliceCollector:
         Only former leader Services that still have an endpoint are included.
         """
 
-    def enqueue(self) -> None:
-        """Trigger a check for endpoints that remain from former leader Services.
+    async def throttle(self) -> None:
+        await self._limiter.acquire()
 
-        Call this when a leader Service is deleted or loses its label. Also call it when this agent's role changes,
-        because a Service may have changed while there was no Raft leader.
-        """
-        self._loop.enqueue()
+    async def reconcile(self) -> Result:
+        """Empty the orphaned EndpointSlices, if this agent is the Raft leader or there has been none for 5 seconds."""
+        is_leaderless = self._node.leadership().leader is None
+        delay_s = SETTLE_S if is_leaderless else CHECK_S
+        if isinstance(serving_role(self._node, None), Leading) or (
+            is_leaderless and self._node.status().leaderless_ms >= PATIENCE_S * 1000
+        ):
+            try:
+                delay_s = min(delay_s, await self._empty())
+            except KubeNotFound:  # the slice was deleted together with its pod
+                return Result(requeue=True)
+        return Result(requeue_after=delay_s)
 
-    async def run(self) -> None:
-        """Remove the endpoints that remain from former leader Services. Run until cancelled."""
-        while True:
-            await self._limiter.acquire()
-            self._loop.dequeue()
-            delay_s = CHECK_S
-            is_leaderless = self._node.leadership().leader is None
-            if is_leaderless:
-                delay_s = SETTLE_S
-            if isinstance(serving_role(self._node, None), Leading) or (
-                is_leaderless and self._node.status().leaderless_ms >= PATIENCE_S * 1000
-            ):
-                try:
-                    delay_s = min(delay_s, await self._empty())
-                except (KubeConflict, KubeNotFound):  # the Service's controller was still writing, or the pod is gone
-                    delay_s = self._loop.retry_delay(0.01, 1.0)
-                except KubeError as error:
-                    self._loop.report("cannot remove the endpoints of former leader Services (will retry)", error)
-                    delay_s = max(self._loop.retry_delay(0.1, 30.0), error.retry_after_s)
-                else:
-                    self._loop.succeeded()
-                    self._loop.resolved()
-            await self._loop.wait(delay_s)
+    def describe_failure(self, error: KubeError) -> str:
+        return "cannot remove the endpoints of former leader Services (will retry)"
 
     async def _empty(self) -> float:
         """Empty the EndpointSlices of former leader Services.

@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from typing import Final
 
-from raftq_k8s.control_loop import ControlLoop, all_completed, loop_time
+from raftq_k8s.control_loop import all_completed, loop_time
 from raftq_k8s.controllers.label.protocol import LeaderAnnotations
 from raftq_k8s.controllers.services.candidates import SLICE_CONTROLLER, candidates
 from raftq_k8s.controllers.services.decision import (
@@ -68,10 +68,12 @@ from raftq_k8s.controllers.services.route import (
 )
 from raftq_k8s.controllers.services.status import ServiceStatus
 from raftq_k8s.kube.client import KubeClient
-from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeForbidden, KubeNotFound
+from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound
 from raftq_k8s.kube.events import EventRecorder
 from raftq_k8s.kube.objects import MANAGER_LABEL, EndpointSlice, Uid
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, managed_by
+from raftq_k8s.kube.retry_delays import RetryDelays
+from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.kube.slice_writes import MANAGER, SliceWrite, WriteSlice, send
 from raftq_k8s.node.errors import NoLeader, NotStarted, Overloaded
 from raftq_k8s.node.raftq import Raftq
@@ -83,6 +85,7 @@ UNCLEAR_AFTER_S: Final = 15.0
 
 A normal election can take this long, because a Kubernetes Lease usually lasts 15 seconds.
 """
+_RETRY_DELAYS: Final = RetryDelays(retry=0.1, retry_cap=5.0, rejected=0.1, rejected_cap=30.0)
 _QUORUM_S: Final = 1.0
 _MAX_ROUNDS: Final = 4
 """Maximum number of attempts to update the EndpointSlices for one routing decision.
@@ -104,7 +107,9 @@ class _Outdated(Exception):
     """A routing decision is no longer valid, because the EndpointSlices have changed since it was made."""
 
 
-class ServiceController:
+class ServiceController(Reconciler):
+    """Keeps one leader Service routed to a healthy pod."""
+
     def __init__(
         self,
         name: str,
@@ -119,6 +124,7 @@ class ServiceController:
 
         `client` must be for the namespace of `cache`. `release` is `NAMESPACE/NAME` of the agents' StatefulSet.
         """
+        super().__init__(log, _RETRY_DELAYS)
         self.namespace = cache.namespace
         self.name = name
         self.changes: Counter[Reason] = Counter()
@@ -129,7 +135,6 @@ class ServiceController:
         self._node = node
         self._release = release
         self._limiter = limiter
-        self._loop = ControlLoop(log)
         self._definition: LeaderService | None = None
         """The parsed leader Service, or `None` if it is invalid or has not been read yet."""
         self._is_changed = True
@@ -145,45 +150,42 @@ class ServiceController:
         self._unclear_since = math.inf
 
     def enqueue(self) -> None:
-        """Wake the controller, because an object in the namespace or this agent's role has changed."""
+        """Request a reconciliation that reads the cache again, because an object or this agent's role has changed."""
         self._is_changed = True
-        self._loop.enqueue()
+        super().enqueue()
 
-    async def run(self) -> None:
-        """Keep the leader Service routed to a healthy pod until cancelled."""
-        while True:
-            if self._is_changed:
-                await self._limiter.acquire()
-            self._loop.dequeue()
-            try:
-                delay_s = await self._reconcile()
-            except (KubeConflict, KubeNotFound, _Outdated):  # the next round decides again
-                self._is_changed = True
-                delay_s = self._loop.retry_delay(0.01, 1.0)
-            except KubeForbidden as error:
-                self._is_changed = True
+    async def throttle(self) -> None:
+        if self._is_changed:  # periodic probes are limited by `RateLimiter.min_probe_delay_s` instead
+            await self._limiter.acquire()
+
+    async def reconcile(self) -> Result:
+        is_changed, self._is_changed = self._is_changed, False
+        try:
+            return Result(requeue_after=await self._sync(is_changed=is_changed))
+        except Exception as error:
+            self._is_changed = True  # the state of this attempt is outdated or incomplete, so the next one must read it
+            if isinstance(error, KubeNotFound | _Outdated):
+                return Result(requeue=True)
+            if isinstance(error, KubeForbidden):
                 self._reporter.report(
                     f"cannot update the EndpointSlices of this leader Service: {error}. If an RBAC permission is "
                     "missing, apply the chart again"
                 )
-                delay_s = self._loop.retry_delay(0.1, 30.0)
-            except KubeError as error:
-                self._is_changed = True
-                self._loop.report(
-                    f"cannot update the EndpointSlices of the leader Service {self.name} (will retry)", error
-                )
-                delay_s = max(self._loop.retry_delay(0.1, 5.0), error.retry_after_s)
-            else:
-                self._loop.succeeded()
-                self._loop.resolved(f"the EndpointSlices of the leader Service {self.name} can be updated again")
-            await self._loop.wait(delay_s)
+            raise
 
-    async def _reconcile(self) -> float | None:
-        """Reconcile once. Return the seconds until the next reconciliation, or `None` to wait for a change.
+    def describe_failure(self, error: KubeError) -> str | None:
+        if isinstance(error, KubeForbidden):  # `reconcile` has reported it as a problem of the leader Service
+            return None
+        return f"cannot update the EndpointSlices of the leader Service {self.name} (will retry)"
 
-        May raise `KubeError`.
+    def describe_recovery(self) -> str:
+        return f"the EndpointSlices of the leader Service {self.name} can be updated again"
+
+    async def _sync(self, *, is_changed: bool) -> float | None:
+        """Read the cache if `is_changed`, and do the work of this agent's role.
+
+        Return the seconds until the next reconciliation, or `None` to wait for a change. May raise `KubeError`.
         """
-        is_changed, self._is_changed = self._is_changed, False
         try:
             if is_changed:
                 definition, self._definition = self._read_definition(), None

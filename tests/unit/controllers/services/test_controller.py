@@ -1,15 +1,19 @@
 import asyncio
-import contextlib
+import dataclasses
+from types import SimpleNamespace
 
 import msgspec
 import pytest
 
 from raftq_k8s.control_loop import ControlLoop
+from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.services import controller, orphaned_slices, port_probe
 from raftq_k8s.controllers.services.controller import LeaderServices
 from raftq_k8s.controllers.services.probe_state import CLOSED_PORT, Attempt
 from raftq_k8s.controllers.services.rate_limiter import RateLimiter
+from raftq_k8s.controllers.services.service_controller import ServiceController
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from raftq_k8s.kube.runtime import Manager
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.fake_leadership import FakeNode
 from tests.support.kube.workload import pod, service, slice_of
@@ -20,8 +24,8 @@ class SilentWatch:
 
     started = 0
 
-    def __init__(self, config, kinds, on_event):
-        self._plural = kinds[0].plural
+    def __init__(self, client, resources, handlers):
+        self._plural = resources[0].plural
 
     async def run(self):
         SilentWatch.started += self._plural == "leases"
@@ -37,8 +41,19 @@ async def api():
         yield fake
 
 
+def set_up(client, namespaces):
+    """Call `setup` with the parts of a context that leader Services use, and return the manager."""
+    settings = SimpleNamespace(service_namespaces=namespaces, pods=SimpleNamespace(statefulset="raftq"))
+    parts = {"settings": settings, "client": client, "manager": Manager(), "node": FakeNode()}
+    context = Context(**dict.fromkeys(each.name for each in dataclasses.fields(Context)) | parts)
+    controller.setup(context)
+    return context.manager
+
+
 @pytest.fixture
-async def services(api, monkeypatch):
+async def running(api, monkeypatch):
+    """The manager, and the task in which it runs."""
+
     async def attempt(address, port, timeout_s):
         """The pods have invented addresses, which may belong to real hosts."""
         return Attempt.REFUSED if port == CLOSED_PORT else Attempt.ANSWERED
@@ -48,13 +63,43 @@ async def services(api, monkeypatch):
     monkeypatch.setattr("raftq_k8s.controllers.services.namespace_cache.RELIST_S", 0.02)
     SilentWatch.started = 0
     client = KubeClient(KubeClientConfig(api.url, "infra"))
-    found = LeaderServices(client, FakeNode(), ["test", "missing"], "raftq")
-    task = asyncio.create_task(found.run())
-    yield found
+    manager = set_up(client, ("test", "missing"))
+    task = asyncio.create_task(manager.run())
+    yield SimpleNamespace(manager=manager, task=task)
     task.cancel()
-    with contextlib.suppress(asyncio.CancelledError):
-        await task
+    await asyncio.wait({task})
     await client.close()
+
+
+@pytest.fixture
+def services(running):
+    return running.manager.get(LeaderServices)
+
+
+def test_agent_without_namespaces_has_no_leader_services():
+    assert set_up(None, ()).find(LeaderServices) is None
+
+
+async def test_route_names_the_statefulset_in_the_namespace_of_the_agents(api, services):
+    await services._node.lead(5)
+    await api.until(lambda: api.slices.get("orders-leader-raftq-ipv4", {}).get("endpoints"))
+    assert api.slices["orders-leader-raftq-ipv4"]["metadata"]["annotations"]["raftq.io/release"] == "infra/raftq"
+
+
+async def test_reconciliations_are_counted_by_controller(api, running):
+    metrics = running.manager.metrics
+    await api.until(lambda: len(metrics) == 3 and all(each.count for each in metrics.values()))
+    assert metrics.keys() == {"leader-service", "service-cache", "orphaned-slices"}
+    await api.until(lambda: metrics["service-cache"].errors)  # the namespace `missing` cannot be read
+
+
+async def test_stopped_manager_leaves_no_controller_even_after_a_late_event(api, running, services):
+    await api.until(lambda: services.controllers)
+    running.task.cancel()
+    await asyncio.wait({running.task})
+    services._namespaces["test"].cache.update(service("web-leader", leader_of="orders"))
+    assert services.list().services == ()
+    assert running.manager.find(ServiceController) is None
 
 
 async def test_namespace_that_cannot_be_read_stops_no_other(api, services):
@@ -118,10 +163,11 @@ async def test_route_without_a_label_is_emptied_without_a_quorum(api, services, 
     await api.until(lambda: not api.slices["orders-leader-raftq-ipv4"]["endpoints"], 5)
 
 
-async def test_deleted_service_has_no_controller(api, services):
+async def test_deleted_service_has_no_controller(api, running, services):
     await api.until(lambda: services.controllers)
     del api.services["orders-leader"]
     await api.until(lambda: not services.controllers)
+    assert running.manager.find(ServiceController) is None
 
 
 async def test_deleted_service_has_no_controller_even_if_slices_cannot_be_read_meanwhile(api, services):
@@ -140,3 +186,10 @@ async def test_leases_are_watched_only_where_one_is_followed(api, services):
     followed = service("orders-leader", leader_of="orders", follow="lease/lock")
     api.services["orders-leader"] = msgspec.to_builtins(followed)
     await api.until(lambda: SilentWatch.started)
+
+
+async def test_leases_are_watched_once_in_a_namespace(api, services):
+    for name in ("orders-leader", "web-leader"):
+        api.services[name] = msgspec.to_builtins(service(name, leader_of="orders", follow="lease/lock"))
+    await api.until(lambda: len(services.controllers) == 2 and SilentWatch.started)
+    assert SilentWatch.started == 1

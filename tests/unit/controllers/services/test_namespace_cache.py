@@ -18,7 +18,7 @@ class Namespace:
     def __init__(self, api, client):
         self.api = api
         self.changed = []
-        self.cache = NamespaceCache(client, "test", self.changed.append)
+        self.cache = NamespaceCache(client, self.changed.append)
 
     def create(self, *objects):
         """Without an event of the watch."""
@@ -131,6 +131,7 @@ async def test_deleted_objects_are_forgotten(namespace):
 
 async def test_missing_right_is_named_until_it_is_granted(namespace, monkeypatch):
     monkeypatch.setattr("raftq_k8s.controllers.services.namespace_cache.RELIST_S", 0.01)
+    namespace = Namespace(namespace.api, namespace.cache._client)  # the constructor reads the longest retry delay
     namespace.api.refuse = lambda request: 403
     async with running(namespace.cache):
         await namespace.api.until(lambda: namespace.cache.problem)

@@ -31,7 +31,7 @@ class Shop:
     def __init__(self, api, client):
         self.api = api
         self.node = FakeNode()
-        self.cache = NamespaceCache(client, "test", lambda name: self.controller.enqueue())
+        self.cache = NamespaceCache(client, lambda name: self.controller.enqueue())
         self.events = EventRecorder("a change of a leader Service")
         self.controller = ServiceController(
             "orders-leader", self.cache, client, self.events, self.node, "infra/raftq", LIMITER
@@ -304,6 +304,38 @@ async def test_outage_of_the_api_delays_the_change(shop):
     await shop.api.until(lambda: shop.api.requests[-1][2] == 503)
     shop.api.refuse = lambda request: None
     await shop.leads_to("b")
+
+
+@pytest.mark.parametrize(("status", "is_error"), [(404, False), (409, False), (403, True), (503, True)])
+async def test_failed_correction_of_the_route_is_repeated_without_another_event(shop, status, is_error):
+    """The active pod stays the same, so only a reconciliation that reads the cache again finds the wrong port."""
+    await shop.start("a")
+    await shop.leads_to("a")
+    await shop.api.until(lambda: shop.api.events)
+    written = shop.api.slices["orders-leader-raftq-ipv4"]
+    written["ports"][0]["port"] = 1
+    refusals = [status]
+    shop.api.refuse = lambda request: refusals.pop() if refusals and request.method == "PATCH" else None
+    shop.cache.update(msgspec.convert(written, EndpointSlice))
+    await shop.api.until(lambda: shop.api.slices["orders-leader-raftq-ipv4"]["ports"][0]["port"] != 1, 5)
+    assert not refusals
+    assert shop.controller.metrics.errors == is_error
+
+
+async def test_only_reconciliations_after_a_change_wait_for_the_rate_limiter(shop, monkeypatch):
+    await shop.start("a")
+    await shop.leads_to("a")
+    monkeypatch.setattr(decision, "PROBE_S", 0.001)
+    controller, acquired = shop.controller, []
+    await shop.api.until(lambda: not controller._is_changed and controller.metrics.count > 3)
+
+    async def acquire():
+        acquired.append(controller.metrics.count)
+
+    monkeypatch.setattr(LIMITER, "acquire", acquire)
+    controller.enqueue()
+    await shop.api.until(lambda: acquired and controller.metrics.count > acquired[0] + 3)
+    assert len(acquired) == 1
 
 
 async def test_holder_of_a_lease_is_followed(shop):
