@@ -239,13 +239,14 @@ def _global_options(
 
 def _use_cluster(context: typer.Context, release: str | None) -> None:
     from raftq_k8s.cli.common import client_options
-    from raftq_k8s.kube.remote.kubeconfig import ClusterOptions, KubernetesError
+    from raftq_k8s.kube.errors import KubeError
+    from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
 
     context.call_on_close(client_options.leave_cluster)
     try:
         needs_pods = context.invoked_subcommand not in _WITHOUT_PODS
         client_options.use_cluster(ClusterOptions(**context.obj), release, needs_pods=needs_pods)
-    except KubernetesError as error:
+    except KubeError as error:
         raise typer.Exit(fail(str(error), Exit.UNAVAILABLE)) from None
 
 

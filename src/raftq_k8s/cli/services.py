@@ -117,20 +117,21 @@ def create(
     uses your kubeconfig, and does not contact the agents.
     """
     from raftq_k8s.controllers.services.definition import InvalidService, leader_service_for
+    from raftq_k8s.kube.errors import KubeError
     from raftq_k8s.kube.remote.client import RemoteClient
-    from raftq_k8s.kube.remote.kubeconfig import ClusterOptions, KubernetesError
+    from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
+    from raftq_k8s.kube.resources import SERVICES
 
     own = {name: value for name, value in (("namespace", namespace), ("context", context)) if value}
 
     async def define() -> dict[str, Any]:
         async with RemoteClient(ClusterOptions(**{**(chosen.obj or {}), **own})) as api:
-            path = f"/api/v1/namespaces/{api.namespace}/services"
-            defined = leader_service_for(await api.read(f"{path}/{source}"))
-            return await api.create(path, defined) if apply else defined
+            defined = leader_service_for(await api.get(SERVICES.raw, source))
+            return await api.create(SERVICES.raw, defined) if apply else defined
 
     try:
         created = asyncio.run(define())
-    except (KubernetesError, InvalidService) as error:
+    except (KubeError, InvalidService) as error:
         raise typer.Exit(fail(str(error), Exit.FAILURE)) from None
     if apply:
         text = (

@@ -12,6 +12,11 @@ class KubeError(Exception):
     The value is at most 10. It is 0 if the response has no such header.
     """
 
+    @property
+    def is_refusal(self) -> bool:
+        """Whether the Kubernetes API accepted the credentials, and then responded with an error status."""
+        return self.status not in (None, 401)
+
 
 class KubeUnreachable(KubeError):
     """The Kubernetes API did not respond in time or failed temporarily. A write may still have taken effect."""
@@ -38,11 +43,15 @@ class KubeRejected(KubeError):
 
 
 class KubeUnauthorized(KubeRejected):
-    """The service account token cannot be loaded, or the Kubernetes API rejected it (status 401)."""
+    """The service account token cannot be loaded, or the Kubernetes API rejected the credentials (status 401)."""
+
+
+class KubeconfigUnusable(KubeRejected):
+    """The kubeconfig is missing or invalid, or its credentials cannot be loaded. The request was not sent."""
 
 
 class KubeForbidden(KubeRejected):
-    """The ServiceAccount lacks an RBAC permission, or an admission policy rejected the request."""
+    """The account lacks an RBAC permission, or an admission policy rejected the request."""
 
 
 class KubeInvalid(KubeRejected):

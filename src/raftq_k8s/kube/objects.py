@@ -2,11 +2,14 @@
 
 Each model has only the fields that raftq reads, so never write a decoded object back to the API: use a patch, or the
 raw manifest. `tests/unit/kube/test_objects.py` checks the field names against the models of the `kubernetes` package.
+
+Give each new field a default, so that it cannot make a valid object undecodable. The agent's proofs that a container
+has exited decode the same models as the CLI does.
 """
 
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
-from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 import msgspec
 
@@ -34,6 +37,16 @@ class OwnerReference(msgspec.Struct, frozen=True, rename="camel"):
     kind: str
     name: str
     controller: bool = False
+    uid: Uid = ""
+
+
+class ObjectReference(msgspec.Struct, frozen=True, rename="camel"):
+    """The object that a Kubernetes Event is about."""
+
+    kind: str = ""
+    name: str = ""
+    uid: Uid = ""
+    api_version: str = "v1"
 
 
 class ObjectMeta(msgspec.Struct, frozen=True, rename="camel"):
@@ -48,6 +61,7 @@ class ObjectMeta(msgspec.Struct, frozen=True, rename="camel"):
     """The deletion timestamp, which is set as soon as the deletion of the object has been requested."""
     generate_name: str = ""
     """The prefix to which Kubernetes has added a suffix to form the name. It is empty if the name was given."""
+    namespace: str = ""
 
 
 class PartialObjectMetadata(msgspec.Struct, frozen=True, rename="camel"):
@@ -83,11 +97,19 @@ class Terminated(msgspec.Struct, frozen=True, rename="camel"):
         return f"exit code {self.exit_code} ({self.reason}) at {at}"
 
 
+class ContainerWaiting(msgspec.Struct, frozen=True):
+    """The state of a container that has not started yet, or that waits for a restart."""
+
+    reason: str = ""
+    message: str = ""
+
+
 class ContainerState(msgspec.Struct, frozen=True):
-    """The state of a container. If neither field is set, the container is waiting."""
+    """The state of a container. At most one field is set, and none is set until the kubelet has seen the pod."""
 
     running: Running | None = None
     terminated: Terminated | None = None
+    waiting: ContainerWaiting | None = None
 
 
 class ContainerStatus(msgspec.Struct, frozen=True, rename="camel"):
@@ -95,6 +117,9 @@ class ContainerStatus(msgspec.Struct, frozen=True, rename="camel"):
     container_id: str = msgspec.field(default="", name="containerID")
     state: ContainerState = ContainerState()
     last_state: ContainerState = ContainerState()
+    """The state in which the container's previous run finished, if the container has restarted."""
+    image: str = ""
+    ready: bool = False
 
     @property
     def instances(self) -> tuple[Running | Terminated, ...]:
@@ -103,10 +128,39 @@ class ContainerStatus(msgspec.Struct, frozen=True, rename="camel"):
         return tuple(each for each in found if each is not None)
 
 
+class EnvVar(msgspec.Struct, frozen=True):
+    name: str = ""
+    value: str | None = None
+    """The literal value. It is `None` if the value is empty or comes from another source, such as a Secret."""
+
+
+class EnvFromSource(msgspec.Struct, frozen=True):
+    """A ConfigMap or Secret whose keys all become environment variables. Only its presence matters to raftq."""
+
+
+class VolumeMount(msgspec.Struct, frozen=True, rename="camel"):
+    name: str = ""
+    mount_path: str = ""
+
+
 class Container(msgspec.Struct, frozen=True, rename="camel"):
     name: str
     restart_policy: str | None = None
     """The container's restart policy. `Always` makes an init container a sidecar."""
+    image: str = ""
+    image_pull_policy: str | None = None
+    env: tuple[EnvVar, ...] = ()
+    env_from: tuple[EnvFromSource, ...] = ()
+    volume_mounts: tuple[VolumeMount, ...] = ()
+
+
+class SecretVolumeSource(msgspec.Struct, frozen=True, rename="camel"):
+    secret_name: str = ""
+
+
+class PodVolume(msgspec.Struct, frozen=True):
+    name: str = ""
+    secret: SecretVolumeSource | None = None
 
 
 class PodSpec(msgspec.Struct, frozen=True, rename="camel"):
@@ -119,6 +173,9 @@ class PodSpec(msgspec.Struct, frozen=True, rename="camel"):
     runtime_class_name: str | None = None
     hostname: str | None = None
     hostname_override: str | None = None
+    node_name: str | None = None
+    service_account_name: str | None = None
+    volumes: tuple[PodVolume, ...] = ()
 
 
 class PodCondition(msgspec.Struct, frozen=True):
@@ -126,6 +183,7 @@ class PodCondition(msgspec.Struct, frozen=True):
     status: str = ""
     """The status of the condition: `True`, `False` or `Unknown`."""
     reason: str = ""
+    message: str = ""
 
 
 class PodStatus(msgspec.Struct, frozen=True, rename="camel"):
@@ -134,6 +192,7 @@ class PodStatus(msgspec.Struct, frozen=True, rename="camel"):
     container_statuses: tuple[ContainerStatus, ...] = ()
     init_container_statuses: tuple[ContainerStatus, ...] = ()
     ephemeral_container_statuses: tuple[ContainerStatus, ...] = ()
+    pod_ip: str | None = msgspec.field(default=None, name="podIP")
 
 
 class Pod(msgspec.Struct, frozen=True):
@@ -168,6 +227,16 @@ class Pod(msgspec.Struct, frozen=True):
         """The IDs of the running containers."""
         return frozenset(each.container_id for each in self._statuses if each.state.running is not None)
 
+    @property
+    def unready_containers(self) -> tuple[ContainerStatus, ...]:
+        """The containers that are not ready, in startup order. A completed init container counts as ready."""
+        statuses = *self.status.init_container_statuses, *self.status.container_statuses
+        return tuple(each for each in statuses if not each.ready)
+
+    def condition(self, kind: str) -> PodCondition | None:
+        """Return the condition of the type `kind`, such as `PodScheduled`, or `None` if the pod lacks it."""
+        return next((each for each in self.status.conditions if each.type == kind), None)
+
     def container(self, name: str) -> ContainerStatus:
         """Return the status of the container `name`, or an empty status if the kubelet has not reported on it."""
         return next((each for each in self._statuses if each.name == name), ContainerStatus(name))
@@ -187,6 +256,56 @@ class Secret(msgspec.Struct, frozen=True, rename="camel"):
     metadata: ObjectMeta
     data: dict[str, bytes] | None = None
     """The Secret's values, decoded from Base64."""
+
+
+class ClaimSpec(msgspec.Struct, frozen=True, rename="camel"):
+    storage_class_name: str | None = None
+    """Name of the requested StorageClass. An empty string requests no class, and `None` requests the default class."""
+
+
+class ClaimStatus(msgspec.Struct, frozen=True):
+    phase: str = ""
+    """The phase of the PVC: Pending, Bound or Lost."""
+
+
+class PersistentVolumeClaim(msgspec.Struct, frozen=True):
+    """A PersistentVolumeClaim (PVC), with the fields that show why it is not bound."""
+
+    metadata: ObjectMeta
+    spec: ClaimSpec = ClaimSpec()
+    status: ClaimStatus = ClaimStatus()
+
+
+class StorageClass(msgspec.Struct, frozen=True):
+    metadata: ObjectMeta
+
+    @property
+    def is_default(self) -> bool:
+        return self.metadata.annotations.get("storageclass.kubernetes.io/is-default-class") == "true"
+
+
+class EventSeries(msgspec.Struct, frozen=True, rename="camel"):
+    last_observed_time: str = ""
+
+
+class Event(msgspec.Struct, frozen=True, rename="camel"):
+    metadata: ObjectMeta
+    involved_object: ObjectReference = ObjectReference()
+    type: str = ""
+    """The type of the Event: Normal or Warning."""
+    reason: str = ""
+    message: str = ""
+    last_timestamp: str = ""
+    event_time: str = ""
+    series: EventSeries = EventSeries()
+
+    @property
+    def last_seen_at(self) -> str:
+        """The time at which the Event last occurred, as an RFC 3339 string.
+
+        Sorting these strings orders the Events to within one second.
+        """
+        return max(self.last_timestamp, self.series.last_observed_time, self.event_time)
 
 
 class PodOrdinals(msgspec.Struct, frozen=True):
@@ -336,14 +455,15 @@ class TokenReview(msgspec.Struct, frozen=True):
     status: TokenStatus
 
 
+class TokenRequestStatus(msgspec.Struct, frozen=True):
+    token: str
+
+
+class TokenRequest(msgspec.Struct, frozen=True):
+    """Response to a request for a service account token."""
+
+    status: TokenRequestStatus
+
+
 class TokenKeys(msgspec.Struct, frozen=True):
     keys: tuple[dict[str, Any], ...] = ()
-
-
-class ObjectReference(NamedTuple):
-    """The Pod, Service or Lease that a Kubernetes Event is about."""
-
-    kind: str
-    name: str
-    uid: Uid
-    api_version: str = "v1"

@@ -13,15 +13,19 @@ from raftq_k8s.kube.objects import (
     AccessReview,
     ConfigMap,
     EndpointSlice,
+    Event,
     Lease,
     ListMeta,
     ObjectList,
     ObjectMeta,
     PartialObjectMetadata,
+    PersistentVolumeClaim,
     Pod,
     Secret,
     Service,
     StatefulSet,
+    StorageClass,
+    TokenRequest,
     TokenReview,
 )
 
@@ -74,7 +78,7 @@ class Resource(Generic[_Model]):
         parts = ["namespaces", namespace] if self.is_namespaced and namespace else []
         parts += [self.plural, *([] if name is None else [name]), *([subresource] if subresource else [])]
         prefix = f"/apis/{self.api_version}/" if self.group else f"/api/{self.api_version}/"
-        return prefix + "/".join(quote(part, safe=":") for part in parts)
+        return prefix + "/".join(map(_path_segment, parts))
 
     def decode(self, encoded: bytes) -> _Model:
         """Decode one object. Raises `ValueError` if it is invalid."""
@@ -104,7 +108,14 @@ POD_METADATA: Final = PODS.metadata
 CONFIG_MAPS: Final = Resource("v1", "ConfigMap", "configmaps", ConfigMap)
 SECRETS: Final = Resource("v1", "Secret", "secrets", Secret)
 SERVICES: Final = Resource("v1", "Service", "services", Service)
-EVENTS: Final = Resource("v1", "Event", "events", ObjectMeta)
+EVENTS: Final = Resource("v1", "Event", "events", Event)
+NODE_METADATA: Final = Resource("v1", "Node", "nodes", ObjectMeta, is_namespaced=False)
+VOLUME_CLAIMS: Final = Resource("v1", "PersistentVolumeClaim", "persistentvolumeclaims", PersistentVolumeClaim)
+STORAGE_CLASSES: Final = Resource(
+    "storage.k8s.io/v1", "StorageClass", "storageclasses", StorageClass, is_namespaced=False
+)
+SERVICE_ACCOUNT_TOKENS: Final = Resource("v1", "ServiceAccount", "serviceaccounts", TokenRequest)
+"""Use this resource only to `create` the subresource `token`, because its model is that of the response."""
 STATEFUL_SETS: Final = Resource("apps/v1", "StatefulSet", "statefulsets", StatefulSet)
 ENDPOINT_SLICES: Final = Resource("discovery.k8s.io/v1", "EndpointSlice", "endpointslices", EndpointSlice)
 LEASES: Final = Resource("coordination.k8s.io/v1", "Lease", "leases", Lease)
@@ -114,6 +125,21 @@ ACCESS_REVIEWS: Final = Resource(
 TOKEN_REVIEWS: Final = Resource(
     "authentication.k8s.io/v1", "TokenReview", "tokenreviews", TokenReview, is_namespaced=False
 )
+
+# `raftq adopt` writes or compares the manifests of these kinds, so they have no model, which would drop fields.
+DEPLOYMENTS: Final[Resource[dict[str, Any]]] = Resource("apps/v1", "Deployment", "deployments", dict)
+REPLICA_SETS: Final[Resource[dict[str, Any]]] = Resource("apps/v1", "ReplicaSet", "replicasets", dict)
+AUTOSCALERS: Final[Resource[dict[str, Any]]] = Resource(
+    "autoscaling/v2", "HorizontalPodAutoscaler", "horizontalpodautoscalers", dict
+)
+DISRUPTION_BUDGETS: Final[Resource[dict[str, Any]]] = Resource(
+    "policy/v1", "PodDisruptionBudget", "poddisruptionbudgets", dict
+)
+
+
+def _path_segment(text: str) -> str:
+    """Percent-encode one segment of a path. `.` and `..` are encoded too, because a server would resolve them."""
+    return text.replace(".", "%2E") if text in (".", "..") else quote(text, safe=":")
 
 
 def of_services(*services: str) -> str:

@@ -9,10 +9,13 @@ import asyncio
 import pickle
 from http import HTTPStatus
 
+import msgspec
+
 from raftq_k8s.cli.adopt.injection import guard_of
-from raftq_k8s.kube.remote.client import RequestRefused
-from raftq_k8s.kube.remote.kubeconfig import KubernetesError
+from raftq_k8s.kube.errors import KubeUnreachable, error_for_status
+from raftq_k8s.kube.verbs import KubeApi
 from raftq_k8s.programs.election_status import ElectionList, ElectionStatus
+from tests.support.cli.fake_pods_api import identity
 
 STEP_S = 0.5
 READY_S = 2.0
@@ -21,8 +24,9 @@ PERIOD_STEPS = 3
 FOLDER = "/apis/apps/v1/namespaces/shop"
 
 
-class DeploymentWorld:
+class DeploymentWorld(KubeApi):
     def __init__(self, deployment):
+        super().__init__("shop")
         self.deployment = deployment
         self.replica_sets = {}
         self.pods = {}
@@ -101,26 +105,30 @@ class DeploymentWorld:
 
     # The API.
 
-    async def read(self, path, query=None):
-        return self._answer(lambda: self._read(path))
+    async def call(self, request, decode):
+        return decode(self._answer(lambda: msgspec.json.encode(self._carry_out(request))))
 
     async def read_log(self, pod, container, lines, *, previous):
         return self._answer(lambda: "" if previous else "raftq run: no answer from the agent\n")
 
-    async def replace(self, path, changed, *, only_check=False):
-        return self._answer(lambda: self._replace(changed, only_check))
-
-    async def delete(self, path, uid):
-        return self._answer(lambda: self._delete(path.rpartition("/")[2], uid))
-
-    async def allows(self, namespace, verb, *, resource, group):
-        return self._answer(lambda: (verb, resource, group) == ("delete", "replicasets", "apps") and self.may_delete)
+    def _carry_out(self, request):
+        if request.method == "GET":
+            return self._read(request.path)
+        body = msgspec.json.decode(request.body)
+        if request.method == "PUT":
+            assert (request.path, request.query["fieldManager"]) == (f"{FOLDER}/deployments/jobs", "raftq")
+            return self._replace(body, request.query.get("dryRun") == "All")
+        if request.method == "DELETE":
+            assert not request.query, "the API ignores options there if there is a body"
+            return self._delete(request.path.removeprefix(f"{FOLDER}/replicasets/"), body["preconditions"]["uid"])
+        asked = [body["spec"]["resourceAttributes"][each] for each in ("namespace", "verb", "resource", "group")]
+        return {"status": {"allowed": asked == ["shop", "delete", "replicasets", "apps"] and self.may_delete}}
 
     def _answer(self, carry_out):
         self.requests += 1
         self.before_request(self.requests)
         try:
-            return _copy(carry_out())
+            return carry_out()
         finally:
             self.after_request(self.requests)
 
@@ -130,9 +138,9 @@ class DeploymentWorld:
         kind = {f"{FOLDER}/replicasets": self.replica_sets, "/api/v1/namespaces/shop/pods": self.pods}[path]
         return {"items": [*kind.values()] or None}
 
-    def _replace(self, changed, only_check):
+    def _replace(self, changed, is_dry_run):
         if changed["metadata"]["resourceVersion"] != self.deployment["metadata"]["resourceVersion"]:
-            raise RequestRefused("the object has been modified", HTTPStatus.CONFLICT)
+            raise error_for_status(HTTPStatus.CONFLICT, "the object has been modified")
         stored = _copy(changed | {"status": self.deployment["status"]})
         before = self.deployment
         if (stored["spec"], stored["metadata"].get("annotations")) != (
@@ -141,13 +149,13 @@ class DeploymentWorld:
         ):
             stored["metadata"]["generation"] += 1
             self._touch(stored)
-        if not only_check:
+        if not is_dry_run:
             self.deployment = stored
         return stored
 
     def _delete(self, name, uid):
         if name not in self.replica_sets:
-            raise RequestRefused("not found", HTTPStatus.NOT_FOUND)
+            raise error_for_status(HTTPStatus.NOT_FOUND, "not found")
         assert self.replica_sets[name]["metadata"]["uid"] == uid
         return self.replica_sets.pop(name)
 
@@ -231,9 +239,13 @@ class DeploymentWorld:
         for _ in range(0 if is_refused else wanted - len(present)):
             self._version += 1
             name = f"{replica_set['metadata']['name']}-{self._version}"
-            owner = {"kind": "ReplicaSet", "uid": replica_set["metadata"]["uid"]}
+            owner = {
+                "kind": "ReplicaSet",
+                "name": replica_set["metadata"]["name"],
+                "uid": replica_set["metadata"]["uid"],
+            }
             self.pods[name] = {
-                "metadata": {"name": name, "namespace": "shop", "ownerReferences": [owner]},
+                "metadata": {**identity(name), "ownerReferences": [owner]},
                 "spec": {"nodeName": "worker-1"},
                 "status": {"phase": "Running", **_copy(self.container_status)},
                 "guard": guard_of(replica_set["spec"]["template"]),
@@ -268,7 +280,7 @@ def lose(numbers):
 
     def fail(number):
         if number in numbers:
-            raise KubernetesError("connection lost")
+            raise KubeUnreachable("connection lost")
 
     return fail
 

@@ -12,19 +12,24 @@ from aiohttp import web
 NAMESPACE = "/api/v1/namespaces/shop"
 
 
+def identity(name):
+    """Return the fields of `metadata` that the Kubernetes API sets on every object."""
+    return {"name": name, "namespace": "shop", "uid": f"uid-of-{name}", "resourceVersion": "1"}
+
+
 def pod(name, role="follower", release="raftq", ready=True, env=None):
     variables = [{"name": name, "value": value} for name, value in (env or {}).items()]
     return {
         "metadata": {
-            "name": name,
-            "uid": f"uid-of-{name}",
-            "resourceVersion": "1",
+            **identity(name),
             "labels": {"app.kubernetes.io/instance": release, "role": role},
             "annotations": {"raftq.io/term": "7", "raftq.io/cluster": "c1"},
         },
         "spec": {
             "nodeName": "worker-1",
-            "containers": [{"env": variables, "volumeMounts": [{"name": "auth", "mountPath": "/etc/raftq/auth"}]}],
+            "containers": [
+                {"name": "agent", "env": variables, "volumeMounts": [{"name": "auth", "mountPath": "/etc/raftq/auth"}]}
+            ],
             "volumes": [{"name": "data"}, {"name": "auth", "secret": {"secretName": "raftq-auth"}}],
         },
         "status": {"podIP": "10.0.0.1", "conditions": [{"type": "Ready", "status": str(ready)}]},
@@ -133,7 +138,7 @@ class FakePodsApi:
     async def _read_secret(self, request):
         if self.secret is None:
             return web.json_response({"message": "secrets is forbidden"}, status=403)
-        return web.json_response(self.secret)
+        return web.json_response({"metadata": identity("raftq-auth"), **self.secret})
 
     async def _review(self, request):
         wanted = (await request.json())["spec"]["resourceAttributes"]

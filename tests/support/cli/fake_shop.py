@@ -7,9 +7,10 @@ import msgspec
 from aiohttp import web
 
 from raftq_k8s.client.http import SERVICE_ACCOUNT_HEADER
-from raftq_k8s.kube.remote.client import RequestRefused
+from raftq_k8s.kube.errors import KubeError
+from raftq_k8s.kube.verbs import KubeRequest
 from tests.support.cli.deployment_world import FOLDER, DeploymentWorld
-from tests.support.cli.fake_pods_api import NAMESPACE, FakePodsApi
+from tests.support.cli.fake_pods_api import NAMESPACE, FakePodsApi, identity
 from tests.support.cli.listed_deployments import service
 
 AGENTS = {"app.kubernetes.io/name": "raftq", "app.kubernetes.io/instance": "raftq"}
@@ -26,6 +27,7 @@ class FakeShop(FakePodsApi):
         self.beside["persistentvolumeclaims"] = []
         self.agents = [service("raftq", AGENTS, AGENTS)]
         """Services of their releases, or `None` if the account may not list them."""
+        self.agents[0]["metadata"] |= identity("raftq")
         self.agents[0]["spec"]["ports"] = [{"name": "http", "port": 7480}]
         self.process = b"/bin/sh\0/start.sh\0serve\0"
         """Command line of process 1 in each pod."""
@@ -35,7 +37,7 @@ class FakeShop(FakePodsApi):
         super().__init__(None)
         self._http_port = self.port
         for pod in self.pods:
-            pod["spec"]["containers"][0] |= {"name": "agent", "image": "localhost/raftq:0.2.0"}
+            pod["spec"]["containers"][0]["image"] = "localhost/raftq:0.2.0"
 
     def harden(self, ca):
         """Make the agents require TLS and a token, and leave the account only the chart's Role for the CLI."""
@@ -70,17 +72,10 @@ class FakeShop(FakePodsApi):
 
     async def _ask_world(self, request):
         self.world.step()
-        only_check = request.query.get("dryRun") == "All"
+        sent = KubeRequest(request.method, request.path, request.query, await request.read())
         try:
-            if request.method == "PUT":
-                assert request.query["fieldManager"] == "raftq"
-                answer = await self.world.replace(request.path, await request.json(), only_check=only_check)
-            elif request.method == "DELETE":
-                assert not request.query, "the API ignores options there if there is a body"
-                answer = await self.world.delete(request.path, (await request.json())["preconditions"]["uid"])
-            else:
-                answer = await self.world.read(request.path)
-        except RequestRefused as error:
+            answer = await self.world.call(sent, json.loads)
+        except KubeError as error:
             return web.json_response({"message": str(error)}, status=error.status)
         return web.json_response(answer)
 
@@ -88,10 +83,8 @@ class FakeShop(FakePodsApi):
         asked = (await request.json())["spec"]["resourceAttributes"]
         if asked["resource"] == "pods":
             return await super()._review(request)
-        allowed = await self.world.allows(
-            asked["namespace"], asked["verb"], resource=asked["resource"], group=asked["group"]
-        )
-        return web.json_response({"status": {"allowed": allowed}}, status=201)
+        sent = KubeRequest("POST", request.path, body=await request.read())
+        return web.json_response(await self.world.call(sent, json.loads), status=201)
 
     async def _read_tls(self, request):
         return web.json_response({"enabled": True, "only": True, "server_name": "raftq.shop.svc", "ca": self.ca})
@@ -111,7 +104,7 @@ class FakeShop(FakePodsApi):
     async def _read_config_map(self, request):
         if (data := self.config_maps.get(request.match_info["name"])) is None:
             return await self._miss(request)
-        return web.json_response({"data": data})
+        return web.json_response({"metadata": identity(request.match_info["name"]), "data": data})
 
     async def _list_beside(self, request):
         if "labelSelector" in request.query:  # asks for the agents' Services

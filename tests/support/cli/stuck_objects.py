@@ -6,9 +6,9 @@ from base64 import b64encode
 
 from raftq_k8s.cli.doctor.release.diagnosis import diagnose
 from raftq_k8s.cli.doctor.release.issue import Place
-from raftq_k8s.cli.doctor.release.objects import Claim, Event, Events, Pod, ReleaseObjects, Seen, StorageClass
+from raftq_k8s.cli.doctor.release.objects import Events, ReleaseObjects, Seen
 from raftq_k8s.kube import go_json
-from raftq_k8s.kube.objects import StatefulSet
+from raftq_k8s.kube.objects import Event, PersistentVolumeClaim, Pod, StatefulSet, StorageClass
 
 IMAGE = "registry.example.org/raftq:0.2.0"
 SHOP = Place("shop")
@@ -117,8 +117,8 @@ def storage_class(name, is_default=False):
 
 
 def encode_record(record):
-    """As Helm writes it into a Secret."""
-    return b64encode(b64encode(gzip.compress(json.dumps(record).encode()))).decode()
+    """Encode a record as Helm does. The Kubernetes API adds a second layer of Base64."""
+    return b64encode(gzip.compress(json.dumps(record).encode()))
 
 
 def helm_record(status, description="", name="raftq"):
@@ -140,7 +140,7 @@ def seen(pods=(), claims=(), events=(), classes=None, logs={}, replicas=None, he
             statefulset(len(pods) if replicas is None else replicas, helm_release), StatefulSet
         ),
         pods=read(pods, Pod),
-        claims=read(claims, Claim),
+        claims=read(claims, PersistentVolumeClaim),
         events=Events(read(events, Event)),
         storage_classes=None if classes is None else read(classes, StorageClass),
         logs={(name, "agent"): log for name, log in logs.items()},

@@ -18,6 +18,9 @@ from raftq_k8s.cli.app import run
 from raftq_k8s.cli.remote import release_tls
 from raftq_k8s.cli.remote.release_tls import ReleaseTls, of_whole_release
 from raftq_k8s.cli.remote.release_tokens import ServiceAccountTokens, find_token_keys
+from raftq_k8s.kube import go_json
+from raftq_k8s.kube.objects import Pod
+from raftq_k8s.kube.verbs import KubeApi
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.programs.election_controller import Elections
@@ -208,15 +211,19 @@ def test_bench_explains_a_rejected_certificate(agent, capsys):
     assert "name localhost" in capsys.readouterr().err
 
 
+def decoded(*pods):
+    return [go_json.convert(each, Pod) for each in pods]
+
+
 def test_rollout_that_enables_tls_is_reached_without_it_unless_an_agent_requires_it():
-    pods = [pod("raftq-0"), pod("raftq-1", env=TLS)]
+    pods = decoded(pod("raftq-0"), pod("raftq-1", env=TLS))
     assert not of_whole_release(ReleaseTls(enabled=True), pods).enabled
     assert of_whole_release(ReleaseTls(enabled=True, only=True), pods).enabled
     assert of_whole_release(ReleaseTls(enabled=True), pods[1:]).enabled
 
 
 def test_admin_token_is_used_only_once_every_agent_accepts_it():
-    pods = [pod("raftq-0", env=ADMIN), pod("raftq-1")]
+    pods = decoded(pod("raftq-0", env=ADMIN), pod("raftq-1"))
     assert [each.key for each in find_token_keys(pods)] == ["token"]
     assert [each.key for each in find_token_keys(pods[:1])] == ["admin-token", "token"]
 
@@ -224,10 +231,11 @@ def test_admin_token_is_used_only_once_every_agent_accepts_it():
 async def test_service_account_token_is_renewed_before_it_expires():
     issued = iter(("first", "second"))
 
-    async def create(path, request):
-        return {"status": {"token": next(issued)}}
+    class Issuer(KubeApi):
+        async def call(self, request, decode):
+            return decode(b'{"status": {"token": "%s"}}' % next(issued).encode())
 
-    tokens = ServiceAccountTokens(SimpleNamespace(create=create))
+    tokens = ServiceAccountTokens(Issuer("shop"))
     assert [await tokens.get("team", now_s) for now_s in (0, 299, 301)] == ["first", "first", "second"]
 
 
@@ -271,4 +279,4 @@ def test_tls_is_used_only_if_every_responding_agent_serves_it(monkeypatch, delay
 
     monkeypatch.setattr(release_tls, "_ask", ask)
     pods = [pod(f"raftq-{number}", env={"RAFTQ_CONFIG": "/etc/raftq/settings"}) for number in range(2)]
-    assert fake_time.run(release_tls.read_release_tls(pods, None)).enabled == is_enabled
+    assert fake_time.run(release_tls.read_release_tls(decoded(*pods), None)).enabled == is_enabled

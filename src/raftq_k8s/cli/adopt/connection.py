@@ -32,7 +32,7 @@ async def connect(
     """Connect to the agents of the Helm release that `options` and `release_name` select.
 
     The namespace of `api` is that of the Deployment. If `config_map` is given, the wrapper takes the CA certificate
-    from there. Raises `KubernetesError` or `CannotAdopt`.
+    from there. Raises `KubeError` or `CannotAdopt`.
     """
     release = await find_release(api, options.namespace or None, release_name)
     chosen = msgspec.structs.replace(options, namespace=release.namespace)

@@ -26,8 +26,10 @@ import msgspec
 from raftq_k8s.cli.adopt.field_managers import find_last_writer
 from raftq_k8s.cli.adopt.injection import RECORD, Record, guard_of, read_record, with_record
 from raftq_k8s.cli.adopt.patches import Manifest
-from raftq_k8s.kube.remote.client import RemoteClient, RequestRefused
-from raftq_k8s.kube.remote.kubeconfig import KubernetesError
+from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeNotFound
+from raftq_k8s.kube.objects import Pod
+from raftq_k8s.kube.remote.client import RemoteClient
+from raftq_k8s.kube.resources import DEPLOYMENTS, PODS, REPLICA_SETS
 
 POLL_S: Final = 0.5
 _API_POLLS: Final = 60
@@ -64,7 +66,7 @@ class RecreateRollout:
         report: Callable[[str], None] = lambda text: None,
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
     ) -> None:
-        """Prepare to change `deployment`, as read from the Kubernetes API. `report` receives progress messages."""
+        """Prepare to change `deployment`, as read from the namespace of `api`. `report` receives progress messages."""
         self.current = deployment
         """The Deployment as it was last read or written."""
         self.has_begun = False
@@ -75,27 +77,25 @@ class RecreateRollout:
         self._report = report
         self._sleep = sleep
         self._names = (f"{secrets.token_hex(4)}-{number}" for number in count(1))
-        metadata = deployment["metadata"]
-        self._folder = f"/apis/apps/v1/namespaces/{metadata['namespace']}"
-        self._pods_folder = f"/api/v1/namespaces/{metadata['namespace']}/pods"
-        self._path = f"{self._folder}/deployments/{metadata['name']}"
+        self._name: str = deployment["metadata"]["name"]
         labels = deployment["spec"]["selector"].get("matchLabels") or {}
-        self._query = {"labelSelector": ",".join(f"{name}={value}" for name, value in labels.items())}
+        self._selector = ",".join(f"{name}={value}" for name, value in labels.items())
 
     async def check(self, target: Manifest) -> None:
         """Check that the user may delete ReplicaSets. Then submit the new Deployment manifest `target` as a dry run.
 
-        Nothing is changed. Raises `KubernetesError` if the permission is missing or the dry run fails. The HTTP
+        Nothing is changed. Raises `KubeError` if the permission is missing or the dry run fails. The HTTP
         statuses 400 and 409 are ignored.
         """
-        namespace = target["metadata"]["namespace"]
-        if not await self._api.allows(namespace, "delete", resource="replicasets", group="apps"):
-            raise KubernetesError(
-                f"your account needs the permission to delete ReplicaSets in the namespace {namespace}"
+        if not await self._api.is_allowed("delete", REPLICA_SETS):
+            raise KubeError(
+                f"your account needs the permission to delete ReplicaSets in the namespace {self._api.namespace}"
             )
         try:
-            await self._api.replace(self._path, self._written(target, 0, read_record(target)), only_check=True)
-        except RequestRefused as error:
+            await self._api.replace(
+                DEPLOYMENTS, self._name, self._written(target, 0, read_record(target)), dry_run=True
+            )
+        except KubeError as error:
             if error.status not in (HTTPStatus.BAD_REQUEST, HTTPStatus.CONFLICT):  # a webhook may reject dry runs
                 raise
 
@@ -103,7 +103,7 @@ class RecreateRollout:
         """Stop all pods of the Deployment, change it to the manifest `target`, and start it again.
 
         Until the last step, the annotation `raftq.io/adopted` holds `record`, so that an interrupted change can be
-        undone. Raises `StepFailed`, `PodsRemain`, `ChangedMeanwhile` or `KubernetesError`.
+        undone. Raises `StepFailed`, `PodsRemain`, `ChangedMeanwhile` or `KubeError`.
         """
         if not self.has_begun and self.current["spec"].get("replicas", 1):
             # Wait before stopping anything: a pod that is stuck terminating on a lost node would block the restart.
@@ -123,7 +123,7 @@ class RecreateRollout:
         """Change the Deployment to the manifest `target` by an ordinary rollout, and do not wait for it.
 
         The old and the new pods must use the same election. Raises `StepFailed`, `ChangedMeanwhile` or
-        `KubernetesError`.
+        `KubeError`.
         """
         await self._write(target, None, read_record(self.current), is_last=True)
 
@@ -133,7 +133,7 @@ class RecreateRollout:
         A rollback to one of them could start a second instance of the program.
 
         These ReplicaSets differ from `target` in whether they use `raftq run`, or in its `--election` or `--server`.
-        Raises `KubernetesError`.
+        Raises `KubeError`.
         """
         guard = guard_of(target["spec"]["template"])
         return [each for each in (await self._replica_sets())[0] if guard_of(each["spec"]["template"]) != guard]
@@ -142,18 +142,22 @@ class RecreateRollout:
         """Delete each of the Deployment's ReplicaSets that does not use its current singleton election.
 
         A rollback to such a ReplicaSet could start a second instance of the program. Waits until the ReplicaSets are
-        gone. Raises `StepFailed` or `KubernetesError`.
+        gone. Raises `StepFailed` or `KubeError`.
         """
 
         async def none_is_left() -> bool:
             strangers = await self.strangers(self.current)
             for each in strangers:
+                name, uid = each["metadata"]["name"], each["metadata"]["uid"]
                 try:
-                    await self._asked(partial(self._api.delete, self._path_of(each), each["metadata"]["uid"]))
-                    self.deleted.add(each["metadata"]["name"])
-                except RequestRefused as error:
-                    if error.status not in (HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT):
-                        raise StepFailed(f"cannot delete an old ReplicaSet: {error}") from error
+                    await self._asked(partial(self._api.delete, REPLICA_SETS, name, uid))
+                    self.deleted.add(name)
+                except (KubeNotFound, KubeConflict):
+                    pass
+                except KubeError as error:
+                    if not error.is_refusal:
+                        raise
+                    raise StepFailed(f"cannot delete an old ReplicaSet: {error}") from error
             return not strangers
 
         await self._until(none_is_left, "timed out waiting for the old ReplicaSets to be deleted")
@@ -164,23 +168,23 @@ class RecreateRollout:
         assert record is not None
         await self._write(self.current, None, msgspec.structs.replace(record, change=""), is_last=True)
 
-    async def pods(self) -> list[Manifest]:
-        """Return the Deployment's pods that are not in the phase Succeeded or Failed. Raises `KubernetesError`."""
+    async def pods(self) -> list[Pod]:
+        """Return the Deployment's pods that are not in the phase Succeeded or Failed. Raises `KubeError`."""
         _, others = await self._replica_sets()
-        found = (await self._asked(lambda: self._api.read(self._pods_folder, self._query))).get("items") or []
+        found = await self._asked(lambda: self._api.list(PODS, labels=self._selector))
         foreign = {each["metadata"]["uid"] for each in others}
         return [
             pod
             for pod in found
-            if (pod.get("status") or {}).get("phase") not in _ENDED
-            for owner in pod["metadata"].get("ownerReferences") or ()
-            if owner["kind"] == "ReplicaSet" and owner["uid"] not in foreign
+            if pod.status.phase not in _ENDED
+            for owner in pod.metadata.owner_references
+            if owner.kind == "ReplicaSet" and owner.uid not in foreign
         ]
 
     async def find_refusal(self) -> str | None:
         """Return the error that a ReplicaSet of the Deployment reports, for example that a quota forbids new pods.
 
-        Returns `None` if no ReplicaSet reports a failure. Raises `KubernetesError`.
+        Returns `None` if no ReplicaSet reports a failure. Raises `KubeError`.
         """
         for each in (await self._replica_sets())[0]:
             for condition in (each.get("status") or {}).get("conditions") or ():
@@ -194,7 +198,7 @@ class RecreateRollout:
         If the container has restarted, the log of its previous run is preferred.
         """
         for previous in (True, False):
-            with suppress(KubernetesError):
+            with suppress(KubeError):
                 if text := await self._api.read_log(pod, container, _LOG_LINES, previous=previous):
                     return " ".join(text.split())
         return ""
@@ -210,30 +214,31 @@ class RecreateRollout:
 
         `replicas` overrides the replica count unless it is `None`. Conflicts and transient errors are retried. Raises
         `StepFailed` if the Kubernetes API rejects the write, `ChangedMeanwhile` if another client changed the
-        Deployment, and `KubernetesError` if all attempts fail.
+        Deployment, and `KubeError` if all attempts fail.
         """
         if record is not None and not is_last:
             record = msgspec.structs.replace(record, change=next(self._names))
         for _ in range(_API_POLLS):
             wanted = self._written(target, replicas, record)
             try:
-                self.current = await self._api.replace(self._path, wanted)
+                self.current = await self._api.replace(DEPLOYMENTS, self._name, wanted)
                 self.has_begun = True
                 return
-            except RequestRefused as error:
-                if not _is_passing(error) and error.status != HTTPStatus.CONFLICT:
+            except KubeError as error:
+                if not error.is_refusal:
+                    self.has_begun = True
+                    await self._sleep(POLL_S)
+                elif _is_passing(error) or isinstance(error, KubeConflict):
+                    self.has_begun |= (error.status or 0) >= HTTPStatus.INTERNAL_SERVER_ERROR
+                else:
                     raise StepFailed(str(error)) from error
-                self.has_begun |= error.status >= HTTPStatus.INTERNAL_SERVER_ERROR
-            except KubernetesError:
-                self.has_begun = True
-                await self._sleep(POLL_S)
             found = await self._read()
             if self._is_written(found, wanted):
                 self.current = found
                 self.has_begun = True
                 return
             self._check_unchanged(found)
-        raise KubernetesError(
+        raise KubeError(
             "cannot update the Deployment: the Kubernetes API kept failing or reporting conflicts, although no "
             "other client has changed the Deployment"
         )
@@ -248,13 +253,13 @@ class RecreateRollout:
         spec = target["spec"] if replicas is None else target["spec"] | {"replicas": replicas}
         return with_record(self.current | {"spec": spec}, record)
 
-    async def _until_gone(self, find_pods: Callable[[], Awaitable[list[Manifest] | None]]) -> None:
+    async def _until_gone(self, find_pods: Callable[[], Awaitable[list[Pod] | None]]) -> None:
         """Wait until all pods that `find_pods` lists have terminated. Raises `PodsRemain` after a timeout.
 
         If `find_pods` returns `None`, more pods may still appear, so the wait continues.
         """
         grace_s = self.current["spec"]["template"]["spec"].get("terminationGracePeriodSeconds", 30)
-        pods: list[Manifest] | None = None
+        pods: list[Pod] | None = None
         reported = ""
         for _ in range(int((grace_s + _GRACE_S) / POLL_S)):
             if (pods := await find_pods()) == []:
@@ -267,17 +272,17 @@ class RecreateRollout:
             raise PodsRemain(
                 "the Kubernetes controllers have not processed the scale-down; check kube-controller-manager"
             )
-        names = " ".join(pod["metadata"]["name"] for pod in pods)
+        names = " ".join(pod.metadata.name for pod in pods)
         raise PodsRemain(
             f"timed out waiting for these pods to terminate: {_places(pods)}. If a pod's node is down, bring the node "
             "back. Force-delete a pod only if you are sure that its node is powered off (kubectl --namespace "
             f"{self.current['metadata']['namespace']} delete pod --force {names})"
         )
 
-    async def _ending_pods(self) -> list[Manifest]:
-        return [pod for pod in await self.pods() if pod["metadata"].get("deletionTimestamp")]
+    async def _ending_pods(self) -> list[Pod]:
+        return [pod for pod in await self.pods() if pod.metadata.deletion_timestamp]
 
-    async def _remaining_pods(self) -> list[Manifest] | None:
+    async def _remaining_pods(self) -> list[Pod] | None:
         """Return the pods that are left after the Deployment was scaled to 0.
 
         Returns `None` if no pod is left, but the Kubernetes controllers have not yet seen the scale-down and may still
@@ -304,31 +309,26 @@ class RecreateRollout:
     # ---------------------------------------------------------------------------------------------------------- objects
 
     async def _read(self) -> Manifest:
-        return await self._asked(lambda: self._api.read(self._path))
+        return await self._asked(lambda: self._api.get(DEPLOYMENTS, self._name))
 
     async def _replica_sets(self) -> tuple[list[Manifest], list[Manifest]]:
         """List the ReplicaSets that have the Deployment's labels.
 
         Return two lists: the ReplicaSets that the Deployment owns, and all others.
         """
-        path, uid = f"{self._folder}/replicasets", self.current["metadata"]["uid"]
-        found = (await self._asked(lambda: self._api.read(path, self._query))).get("items") or []
+        uid = self.current["metadata"]["uid"]
+        found = await self._asked(lambda: self._api.list(REPLICA_SETS, labels=self._selector))
         own = [each for each in found if uid in _owners(each)]
         return own, [each for each in found if uid not in _owners(each)]
 
-    def _path_of(self, replica_set: Manifest) -> str:
-        return f"{self._folder}/replicasets/{replica_set['metadata']['name']}"
-
     async def _asked(self, request: Callable[[], Awaitable[T]]) -> T:
-        """Send a request that is safe to repeat, and retry it after transient errors. Raises `KubernetesError`."""
+        """Send a request that is safe to repeat, and retry it after transient errors. Raises `KubeError`."""
         for _ in range(_API_POLLS):
             try:
                 return await request()
-            except RequestRefused as error:
+            except KubeError as error:
                 if not _is_passing(error):
                     raise
-            except KubernetesError:
-                pass
             await self._sleep(POLL_S)
         return await request()
 
@@ -359,17 +359,18 @@ def _record_text(deployment: Manifest) -> str | None:
     return text
 
 
-def _places(pods: list[Manifest]) -> str:
-    return ", ".join(f"{pod['metadata']['name']} on {pod['spec'].get('nodeName', 'no node yet')}" for pod in pods)
+def _places(pods: list[Pod]) -> str:
+    return ", ".join(f"{pod.metadata.name} on {pod.spec.node_name or 'no node yet'}" for pod in pods)
 
 
 def _owners(replica_set: Manifest) -> list[str]:
     return [each["uid"] for each in replica_set["metadata"].get("ownerReferences") or ()]
 
 
-def _is_passing(error: RequestRefused) -> bool:
+def _is_passing(error: KubeError) -> bool:
     """Return whether an error is transient, so that the same request may succeed later."""
-    return error.status >= HTTPStatus.INTERNAL_SERVER_ERROR or error.status == HTTPStatus.TOO_MANY_REQUESTS
+    status = error.status or 0
+    return not error.is_refusal or status >= HTTPStatus.INTERNAL_SERVER_ERROR or status == HTTPStatus.TOO_MANY_REQUESTS
 
 
 def _is_observed(found: Manifest) -> bool:

@@ -6,18 +6,19 @@ adopted Deployment is confirmed or undone in the same way.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
 from raftq_k8s.cli.adopt.decision import Adoption
 from raftq_k8s.cli.adopt.injection import find_container, read_record, with_record
-from raftq_k8s.cli.adopt.patches import Manifest, merge
+from raftq_k8s.cli.adopt.patches import merge
 from raftq_k8s.cli.adopt.recreate import POLL_S, RecreateRollout, StepFailed
 from raftq_k8s.cli.adopt.update import Update
 from raftq_k8s.cli.common.pod_shutdown import DEFAULT_GRACE_S
 from raftq_k8s.cli.common.wrapper_options import read_options
 from raftq_k8s.client import ClientError
+from raftq_k8s.kube.objects import Pod
 from raftq_k8s.programs.election_status import ElectionList, ElectionStatus
 
 _STARTS: Final = "starts"
@@ -67,7 +68,7 @@ async def guard_program(
 
     If a step fails or the program does not start, the original Deployment is restored and `GuardRemoved` is raised.
     `StepFailed` is raised instead if nothing was changed yet, or if restoring fails. May also raise `PodsRemain`,
-    `ChangedMeanwhile` or `KubernetesError`.
+    `ChangedMeanwhile` or `KubeError`.
     """
     record = read_record(adoption.guarded)
     assert record is not None
@@ -93,9 +94,9 @@ async def update_program(
 
     A pod is ready even if its wrapper cannot connect to the agents, so a finished rollout proves nothing. If the
     program does not start, the previous pod template is restored and `UpdateUndone` is raised. May also raise
-    `StepFailed`, `ChangedMeanwhile` or `KubernetesError`.
+    `StepFailed`, `ChangedMeanwhile` or `KubeError`.
     """
-    old_pods = [pod["metadata"]["name"] for pod in await changeover.pods()]
+    old_pods = [pod.metadata.name for pod in await changeover.pods()]
     before = changeover.current
     await changeover.roll_out(merge(before, update.patch))
     if not before["spec"].get("replicas", 1):
@@ -116,14 +117,14 @@ async def _until_it_runs(
 ) -> ElectionStatus:
     """Wait until the Deployment's program runs in one of its pods, other than the `old_pods` that a rollout replaces.
 
-    Raises `StepFailed` or `KubernetesError`.
+    Raises `StepFailed` or `KubeError`.
     """
     metadata, template = changeover.current["metadata"], changeover.current["spec"]["template"]
     election = dict(read_options(find_container(changeover.current, container))).get("--election", metadata["name"])
     grace_s = template["spec"].get("terminationGracePeriodSeconds", DEFAULT_GRACE_S)
     steady, idle, token = 0, 0, None
     for _ in range(_POLLS + int(len(old_pods) * grace_s / POLL_S)):
-        present = {pod["metadata"]["name"]: pod for pod in await changeover.pods()}
+        present = {pod.metadata.name: pod for pod in await changeover.pods()}
         pods = {name: pod for name, pod in present.items() if name not in old_pods}
         found, problem = await _find(elections, metadata["namespace"], election)
         if found is not None and found.runs and found.holder in pods:
@@ -162,20 +163,15 @@ async def _find(
     return None, "none of the Deployment's pods has connected to the agents"
 
 
-def _describe_start(pod: Manifest, container: str) -> str | None:
+def _describe_start(pod: Pod, container: str) -> str | None:
     """Return why the pod's container `container`, or one of its init containers, cannot start.
 
     Returns an empty string if the container is running, and `None` if it may still start.
     """
-    status: dict[str, Any] = pod.get("status") or {}
-    of_container = [each for each in status.get("containerStatuses") or () if each["name"] == container]
-    for each in [*(status.get("initContainerStatuses") or ()), *of_container]:
-        waiting = (each.get("state") or {}).get("waiting") or {}
-        if waiting.get("reason") in _HOPELESS:
-            ended = (each.get("lastState") or {}).get("terminated") or {}
-            detail = f"exit code {ended['exitCode']}" if ended else waiting.get("message", "")
-            return (
-                f"the container {each['name']} in the pod {pod['metadata']['name']} cannot start: "
-                f"{waiting['reason']}, {detail}"
-            )
-    return "" if any("running" in (each.get("state") or {}) for each in of_container) else None
+    of_container = [each for each in pod.status.container_statuses if each.name == container]
+    for each in [*pod.status.init_container_statuses, *of_container]:
+        waiting, ended = each.state.waiting, each.last_state.terminated
+        if waiting is not None and waiting.reason in _HOPELESS:
+            detail = waiting.message if ended is None else f"exit code {ended.exit_code}"
+            return f"the container {each.name} in the pod {pod.metadata.name} cannot start: {waiting.reason}, {detail}"
+    return "" if any(each.state.running is not None for each in of_container) else None

@@ -39,8 +39,9 @@ from raftq_k8s.cli.adopt.verify import GuardRemoved, UpdateUndone, guard_program
 from raftq_k8s.cli.common.output import Exit, confirm, fail, print_result, show
 from raftq_k8s.cli.doctor.singletons import describe_permission
 from raftq_k8s.client import ClientError
+from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.remote.client import RemoteClient
-from raftq_k8s.kube.remote.kubeconfig import ClusterOptions, KubernetesError
+from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
 
 _SHORT = 80
 """Maximum number of characters of a value, or of a script in a command line, in the table of planned changes."""
@@ -77,17 +78,17 @@ class Choices(NamedTuple):
 class AdoptWorkflow:
     """Runs `raftq adopt`, `raftq adopt --print` or `raftq adopt --remove` for one Deployment, and prints the output."""
 
-    def __init__(self, api: RemoteClient, namespace: str, name: str, *, is_confirmed: bool, as_json: bool) -> None:
+    def __init__(self, api: RemoteClient, name: str, *, is_confirmed: bool, as_json: bool) -> None:
         self._api = api
-        self._namespace = namespace
+        self._namespace = api.namespace
         self._name = name
-        self._title = f"{namespace}/{name}"
+        self._title = f"{api.namespace}/{name}"
         self._is_confirmed = is_confirmed
         self._as_json = as_json
 
     async def adopt(self, choices: Choices) -> int:
         """Adopt the Deployment, or update it if it is already adopted. Return the exit code."""
-        found = await read_surroundings(self._api, self._namespace, self._name)
+        found = await read_surroundings(self._api, self._name)
         changeover = RecreateRollout(self._api, found.deployment, self._report)
         async with connect(self._api, choices.cluster, choices.release, choices.ca_config_map) as connection:
             async with self._hinted(changeover):
@@ -97,7 +98,7 @@ class AdoptWorkflow:
                     return await self._revisit(found, changeover, connection, choices)
             if isinstance(plan, Advice):
                 return self._advise(plan)
-            pods = {pod["metadata"]["name"] for pod in await changeover.pods()}
+            pods = {pod.metadata.name for pod in await changeover.pods()}
             for each in (await connection.elections()).elections:
                 if each.full_name == self._title and each.runs and each.holder not in pods:
                     raise CannotAdopt(
@@ -132,7 +133,7 @@ class AdoptWorkflow:
 
     async def print_manifest(self, choices: Choices) -> int:
         """Print the Deployment's manifest with the `raftq run` wrapper added (`--print`), and return the exit code."""
-        found = await read_surroundings(self._api, self._namespace, self._name)
+        found = await read_surroundings(self._api, self._name)
         async with (
             connect(self._api, choices.cluster, choices.release, choices.ca_config_map) as connection,
             self._hinted(RecreateRollout(self._api, found.deployment)),
@@ -165,7 +166,7 @@ class AdoptWorkflow:
 
         Changes made since the adoption, such as a new image, are kept.
         """
-        found = await read_surroundings(self._api, self._namespace, self._name)
+        found = await read_surroundings(self._api, self._name)
         plan = decide_removal(found)
         changeover = RecreateRollout(self._api, found.deployment, self._report)
         await changeover.check(plan.original)
@@ -298,7 +299,7 @@ class AdoptWorkflow:
         """Wrap a change of the Deployment. If the change stops partway, tell the user how to recover with `advice`."""
         try:
             yield
-        except (KubernetesError, PodsRemain, ChangedMeanwhile, StepFailed) as error:
+        except (KubeError, PodsRemain, ChangedMeanwhile, StepFailed) as error:
             if not changeover.has_begun:
                 raise
             raise Unfinished(f"{error}. {advice}") from error
@@ -345,7 +346,7 @@ def _mentioning_deletions(changeover: RecreateRollout) -> Iterator[None]:
     """Turn an error into `OnlyCleanedUp` if ReplicaSets have already been deleted."""
     try:
         yield
-    except (KubernetesError, ChangedMeanwhile, StepFailed, ClientError) as error:
+    except (KubeError, ChangedMeanwhile, StepFailed, ClientError) as error:
         if not changeover.deleted:
             raise
         raise OnlyCleanedUp(
@@ -412,8 +413,8 @@ async def converse(
     """
     try:
         async with RemoteClient(msgspec.structs.replace(options, namespace=namespace)) as api:
-            return await work(AdoptWorkflow(api, api.namespace, name, is_confirmed=is_confirmed, as_json=as_json))
-    except (CannotAdopt, InvalidRecord, KubernetesError, PodsRemain, ChangedMeanwhile, StepFailed) as error:
+            return await work(AdoptWorkflow(api, name, is_confirmed=is_confirmed, as_json=as_json))
+    except (CannotAdopt, InvalidRecord, KubeError, PodsRemain, ChangedMeanwhile, StepFailed) as error:
         return fail(f"adopt failed for {name}, and nothing was changed: {error}", Exit.FAILURE)
     except OnlyCleanedUp as error:
         return fail(f"adopt failed for {name}: {error}", Exit.FAILURE)

@@ -85,7 +85,7 @@ _remote: "RemoteCluster | None" = None
 def use_cluster(options: "ClusterOptions", release: str | None, *, needs_pods: bool = True) -> None:
     """Make the commands in this process reach the agents through the Kubernetes API, using the kubeconfig.
 
-    Raises `KubernetesError`. If `needs_pods` is true, a namespace without agent pods is an error.
+    Raises `KubeError`. If `needs_pods` is true, a namespace without agent pods is an error.
     """
     global _remote
     from raftq_k8s.cli.remote.cluster import RemoteCluster  # imported late because it loads slowly
@@ -195,13 +195,13 @@ async def read_elections(
         if _remote is None:
             raise
         refusal = error
-    from raftq_k8s.kube.remote.kubeconfig import KubernetesError
+    from raftq_k8s.kube.errors import KubeError
 
     is_given = namespace is not None
     try:
         namespace = namespace or _remote.context_namespace()
         token = await _remote.service_account_token(namespace)
-    except KubernetesError as error:
+    except KubeError as error:
         message = (
             "the agents require a token to list singletons, and no service account token could be created in the "
             f"namespace {namespace} ({error}); your Kubernetes account needs permission to create "

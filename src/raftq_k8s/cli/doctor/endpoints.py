@@ -6,21 +6,18 @@ they cannot detect a wrong selector, a wrong target port, or a lagging EndpointS
 
 import asyncio
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.doctor.release.issue import NO_KUBECONFIG, Place, with_commands
 from raftq_k8s.controllers.label.protocol import FOLLOWER, LEADER
 from raftq_k8s.controllers.services.definition import SOURCE_LABEL
-from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig, NotInCluster
 from raftq_k8s.kube.errors import KubeError
-from raftq_k8s.kube.objects import EndpointSlice, Service
-from raftq_k8s.kube.resources import ENDPOINT_SLICES, of_services
+from raftq_k8s.kube.objects import EndpointSlice
+from raftq_k8s.kube.resources import ENDPOINT_SLICES, PODS, SERVICES, of_services
+from raftq_k8s.kube.verbs import KubeApi
 from raftq_k8s.raft.types import MemberId
-
-if TYPE_CHECKING:
-    from raftq_k8s.kube.remote.client import RemoteClient
 
 CHECK = "endpoints"
 _NAME = "app.kubernetes.io/name"
@@ -83,21 +80,17 @@ async def read_in_pod(service: str) -> list[ServiceEndpoints]:
 
 
 async def read_selecting_services(
-    api: "RemoteClient", label_key: str, pod_labels: Sequence[Mapping[str, str]]
+    api: KubeApi, label_key: str, pod_labels: Sequence[Mapping[str, str]]
 ) -> list[ServiceEndpoints]:
     """Read the Services that are meant to route to the leader, together with their EndpointSlices.
 
     This includes Services that have no endpoint because of one wrong value in their selector. `pod_labels` contains the
-    labels of each agent pod. Raises `KubernetesError`.
+    labels of each agent pod. Raises `KubeError`.
     """
-    listed_services, listed_slices, listed_pods = await asyncio.gather(
-        api.read(f"/api/v1/namespaces/{api.namespace}/services"),
-        api.read(f"/apis/discovery.k8s.io/v1/namespaces/{api.namespace}/endpointslices"),
-        api.read(f"/api/v1/namespaces/{api.namespace}/pods", {"labelSelector": f"{_NAME}=raftq"}),
+    services, slices, pods = await asyncio.gather(
+        api.list(SERVICES), api.list(ENDPOINT_SLICES), api.list(PODS, labels=f"{_NAME}=raftq")
     )
-    services = [go_json.convert(each, Service) for each in listed_services.get("items") or ()]
-    slices = [go_json.convert(each, EndpointSlice) for each in listed_slices.get("items") or ()]
-    in_use = [each["metadata"]["labels"] for each in listed_pods.get("items") or ()]
+    in_use = [each.metadata.labels for each in pods]
     # A release that is scaled to 0 has no pods, but still has its headless Service.
     headless = [each.spec.selector or {} for each in services if each.metadata.name.endswith("-headless")]
     in_use += [each for each in headless if each.get(_NAME) == "raftq"]

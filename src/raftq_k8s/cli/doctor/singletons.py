@@ -12,14 +12,13 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
-import msgspec
-
 from raftq_k8s.api.cluster_view import ClusterView
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.pod_shutdown import DEFAULT_GRACE_S, find_early_proxy, pre_stop_s, time_to_stop_s
 from raftq_k8s.cli.common.wrapper_options import find_wrapped, read_options
 from raftq_k8s.cli.doctor.release.issue import Place, with_commands
 from raftq_k8s.cli.doctor.workloads import check_feature
+from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Pod
 from raftq_k8s.kube.termination import Unproven, check_isolation
 from raftq_k8s.programs.election_status import ElectionList, ElectionStatus, full_name
@@ -137,7 +136,7 @@ def _keeps(election: ElectionStatus) -> bool:
 def _check_pod(election: ElectionStatus, pod: Manifest) -> Iterator[Finding]:
     """Report what keeps the wrapper from reporting the program's exit, unless the pod's status can prove the exit."""
     try:
-        check_isolation(msgspec.convert(pod, Pod))
+        check_isolation(go_json.convert(pod, Pod))
     except Unproven as error:
         for obstacle, remedy in _obstacles(pod["spec"]):
             yield Finding.warning(

@@ -28,11 +28,15 @@ from raftq_k8s.cli.common.output import fail
 from raftq_k8s.cli.remote import port_forward
 from raftq_k8s.cli.remote.release_tls import ReleaseTls, may_serve_tls, read_release_tls
 from raftq_k8s.cli.remote.release_tokens import ServiceAccountTokens, read_agent_token
-from raftq_k8s.client.http import DEFAULT_ENDPOINT, normalize_endpoint, path_segment
+from raftq_k8s.client.http import DEFAULT_ENDPOINT, normalize_endpoint
 from raftq_k8s.controllers.label.protocol import CLUSTER_ANNOTATION, TERM_ANNOTATION
-from raftq_k8s.kube.remote.client import AccessDenied, RemoteClient
-from raftq_k8s.kube.remote.kubeconfig import ClusterOptions, KubernetesError, read_kubeconfig
+from raftq_k8s.kube.errors import KubeError, KubeForbidden
+from raftq_k8s.kube.objects import Pod
+from raftq_k8s.kube.remote.client import RemoteClient
+from raftq_k8s.kube.remote.kubeconfig import ClusterOptions, read_kubeconfig
+from raftq_k8s.kube.resources import PODS
 from raftq_k8s.raft.quorum import tolerable_failures
+from raftq_k8s.raft.types import ClusterId
 from raftq_k8s.run.agent_address import SET_TOKEN
 
 if TYPE_CHECKING:
@@ -43,13 +47,12 @@ _NAME = "app.kubernetes.io/name"
 _RELEASE = "app.kubernetes.io/instance"
 _AGENT_CONTAINER = "agent"
 
-Pod = dict[str, Any]
 Listen: TypeAlias = Callable[[str, int], Coroutine[Any, Any, int]]
 """Type of a function that exposes a port of a pod on this machine. The function returns the local port number."""
 T = TypeVar("T")
 
 
-class NoPods(KubernetesError):
+class NoPods(KubeError):
     """No agent pods were found in the namespace."""
 
 
@@ -69,7 +72,7 @@ class _ApiThread:
     """
 
     def __init__(self, options: ClusterOptions) -> None:
-        """Read the kubeconfig and start the thread. Raises `KubernetesError`."""
+        """Read the kubeconfig and start the thread. Raises `KubeError`."""
         self.api = RemoteClient(options)
         self._loop = asyncio.new_event_loop()
         self._is_open = threading.Event()
@@ -106,7 +109,7 @@ class RemoteCluster(AbstractResolver):
     """
 
     def __init__(self, options: ClusterOptions, release: str | None, *, needs_pods: bool = True) -> None:
-        """Connect to the Kubernetes API and find the agent pods. Raises `KubernetesError`.
+        """Connect to the Kubernetes API and find the agent pods. Raises `KubeError`.
 
         If `needs_pods` is false, finding no pods is accepted, and so is a missing permission to list them, or
         that no agent reports its TLS settings.
@@ -119,11 +122,11 @@ class RemoteCluster(AbstractResolver):
         self._ports: dict[tuple[str, int], int] = {}
         try:
             self._found = self._run(self._pods() if needs_pods else self._pods_if_any())
-            self._found.sort(key=_is_ready, reverse=True)
-            self._names = [pod["metadata"]["name"] for pod in self._found]
+            self._found.sort(key=lambda pod: pod.is_ready, reverse=True)
+            self._names = [pod.metadata.name for pod in self._found]
             self._way = self._run(self._choose_way())
             self._tls = self._run(self._read_tls(is_required=needs_pods))
-        except KubernetesError:
+        except KubeError:
             self.disconnect()
             raise
         self._listen = self._listener(uses_tls=self._tls.enabled)
@@ -134,17 +137,17 @@ class RemoteCluster(AbstractResolver):
 
     async def _pods(self) -> list[Pod]:
         pods = await self._list_pods(self._release)
-        releases = {pod["metadata"]["labels"][_RELEASE] for pod in pods}
+        releases = {pod.metadata.labels[_RELEASE] for pod in pods}
         if not releases:
             what = f"the Helm release {self._release}" if self._release else "raftq"
             advice = "select another namespace with --namespace, or run raftq doctor with the same connection options"
             if self._release and (others := await self._list_pods(None)):
-                found = ", ".join(sorted({pod["metadata"]["labels"][_RELEASE] for pod in others}))
+                found = ", ".join(sorted({pod.metadata.labels[_RELEASE] for pod in others}))
                 advice = f"use --release to select one of: {found}"
             raise NoPods(f"found no pods of {what} in the namespace {self._namespace}; {advice}")
         if len(releases) > 1:
             found = ", ".join(sorted(releases))
-            raise KubernetesError(
+            raise KubeError(
                 f"the namespace has several Helm releases of raftq; use --release to select one of: {found}"
             )
         return pods
@@ -152,13 +155,12 @@ class RemoteCluster(AbstractResolver):
     async def _list_pods(self, release: str | None) -> list[Pod]:
         """List the agent pods of a Helm release, or of all Helm releases in the namespace if `release` is `None`."""
         selector = f"{_NAME}=raftq" + (f",{_RELEASE}={release}" if release else "")
-        path = f"/api/v1/namespaces/{self._namespace}/pods"
-        return (await self._api.read(path, {"labelSelector": selector})).get("items") or []
+        return list(await self._api.list(PODS, labels=selector))
 
     async def _pods_if_any(self) -> list[Pod]:
         try:
             return await self._pods()
-        except (NoPods, AccessDenied):
+        except (NoPods, KubeForbidden):
             return []
 
     def diagnose(self) -> "Diagnosis":
@@ -170,7 +172,7 @@ class RemoteCluster(AbstractResolver):
 
         try:
             seen = self._run(ReleaseReader(self._api, self._release).read())
-        except KubernetesError as error:
+        except KubeError as error:
             return Diagnosis((Finding(Severity.ERROR, "kubernetes", str(error), "try again"),), bool(self._found))
         return diagnose(seen, Place(self._namespace, self._options.context), self._release)
 
@@ -183,29 +185,28 @@ class RemoteCluster(AbstractResolver):
 
         if not self._found:
             return None
-        labels = [pod["metadata"]["labels"] for pod in self._found]
+        labels = [pod.metadata.labels for pod in self._found]
         try:
             return await self._wait_for(read_selecting_services(self._api, _label_key(self._found[0]), labels))
-        except AccessDenied as error:
+        except KubeForbidden as error:
             raise EndpointsUnreadable("your account needs permission to list services and endpointslices") from error
-        except KubernetesError as error:
+        except KubeError as error:
             raise EndpointsUnreadable(str(error)) from error
 
-    async def read_pod(self, namespace: str, name: str) -> Pod | None:
-        """Read a pod of any namespace. Return `None` if it does not exist or cannot be read."""
-        path = f"/api/v1/namespaces/{path_segment(namespace)}/pods/{path_segment(name)}"
+    async def read_pod(self, namespace: str, name: str) -> dict[str, Any] | None:
+        """Read the manifest of a pod in any namespace. Return `None` if it does not exist or cannot be read."""
         try:
-            return await self._wait_for(self._api.read(path))
-        except KubernetesError:
+            return await self._wait_for(self._api.in_namespace(namespace).get(PODS.raw, name))
+        except KubeError:
             return None
 
     async def _choose_way(self) -> _Way:
-        may = partial(self._api.allows, self._namespace)
-        if await may("get", "portforward") and await may("create", "portforward"):
+        may_forward = partial(self._api.is_allowed, resource=PODS, subresource="portforward")
+        if await may_forward("get") and await may_forward("create"):
             return _Way.PORT_FORWARD
         # The chart's Role allows the proxy only for certain names, and RBAC counts the port as part of the name.
         name = f"{self._names[0]}:{port_forward.HTTP_PORT}" if self._names else ""
-        return _Way.PROXY if await may("get", "proxy", name=name) else _Way.NONE
+        return _Way.PROXY if await self._api.is_allowed("get", PODS, name, subresource="proxy") else _Way.NONE
 
     async def _read_tls(self, *, is_required: bool) -> ReleaseTls:
         if self._way is _Way.NONE:
@@ -213,15 +214,15 @@ class RemoteCluster(AbstractResolver):
         listen = self._listener(uses_tls=False)
         try:
             return await read_release_tls(self._found, lambda pod: listen(pod, port_forward.HTTP_PORT))
-        except KubernetesError:
+        except KubeError:
             if is_required:
                 raise
             return ReleaseTls(enabled=True)  # an agent that starts in a moment must not get the token without TLS
 
     def agent_tls(self) -> ReleaseTls:
-        """Return the TLS settings of the agents. Raises `KubernetesError` if the account may not read them."""
+        """Return the TLS settings of the agents. Raises `KubeError` if the account may not read them."""
         if self._way is _Way.NONE and any(map(may_serve_tls, self._found)):
-            raise KubernetesError(
+            raise KubeError(
                 "to read the agents' TLS settings, your Kubernetes account needs permission to get pods/proxy in the "
                 f"namespace {self._namespace}"
             )
@@ -244,11 +245,11 @@ class RemoteCluster(AbstractResolver):
 
     def _listener(self, *, uses_tls: bool) -> Listen:
         if self._way is _Way.PORT_FORWARD:
-            return partial(port_forward.forward, self._api, self._namespace)
+            return partial(port_forward.forward, self._api)
         from raftq_k8s.cli.remote import pod_proxy  # imported late because it loads aiohttp's web server
 
         if self._way is _Way.PROXY:
-            return partial(pod_proxy.read, self._api, self._namespace, uses_tls=uses_tls)
+            return partial(pod_proxy.read, self._api, uses_tls=uses_tls)
 
         @cache
         def explain_once() -> None:
@@ -297,11 +298,11 @@ class RemoteCluster(AbstractResolver):
         return message
 
     def context_namespace(self) -> str:
-        """Return the namespace of the kubeconfig context, whatever `--namespace` says. Raises `KubernetesError`."""
+        """Return the namespace of the kubeconfig context, whatever `--namespace` says. Raises `KubeError`."""
         return read_kubeconfig(msgspec.structs.replace(self._options, namespace="")).namespace
 
     async def service_account_token(self, namespace: str) -> str:
-        """Return a token that allows listing the elections of `namespace`. Raises `KubernetesError`."""
+        """Return a token that allows listing the elections of `namespace`. Raises `KubeError`."""
         return await self._wait_for(self._account_tokens.get(namespace, time.time()))
 
     def has_pod(self, host: str) -> bool:
@@ -310,8 +311,8 @@ class RemoteCluster(AbstractResolver):
         if rest[1:2] not in ([], [self._namespace]):
             return False
         if pod not in self._names:  # the pod may have been created since the last listing
-            with suppress(KubernetesError):
-                self._names = [each["metadata"]["name"] for each in self._run(self._pods())]
+            with suppress(KubeError):
+                self._names = [each.metadata.name for each in self._run(self._pods())]
         return pod in self._names
 
     def local_address(self, host: str, port: int) -> tuple[str, int]:
@@ -345,32 +346,26 @@ class RemoteCluster(AbstractResolver):
 # ---------------------------------------------------------------------------------------- cluster view from pod objects
 
 
-def _is_ready(pod: Pod) -> bool:
-    conditions = pod["status"].get("conditions") or ()
-    return any((each["type"], each["status"]) == ("Ready", "True") for each in conditions)
-
-
 def _is_agent_ready(pod: Pod) -> bool:
     """Return whether the pod's agent container is ready, even if another container keeps the pod unready."""
-    containers = pod["status"].get("containerStatuses") or ()
-    conditions = {each["type"]: each["status"] for each in pod["status"].get("conditions") or ()}
+    conditions = {each.type: each.status for each in pod.status.conditions}
     # When a node is lost, Kubernetes changes only the pod's Ready condition, and the containers still look ready.
     has_unready_container = conditions.get("ContainersReady") == "False"
-    is_agent_ready = any(each["name"] == _AGENT_CONTAINER and each.get("ready") for each in containers)
-    return _is_ready(pod) or (has_unready_container and is_agent_ready)
+    is_agent_ready = any(each.name == _AGENT_CONTAINER and each.ready for each in pod.status.container_statuses)
+    return pod.is_ready or (has_unready_container and is_agent_ready)
 
 
 def _label_key(pod: Pod) -> str:
     """Return the key of the leader label that this pod's agent uses (Helm value `roleLabel`, by default `role`)."""
-    variables = (each for container in pod["spec"]["containers"] for each in container.get("env") or ())
-    return next((each["value"] for each in variables if each["name"] == "RAFTQ_LABEL_KEY" and "value" in each), "role")
+    variables = (each for container in pod.spec.containers for each in container.env)
+    return next((each.value for each in variables if each.name == "RAFTQ_LABEL_KEY" and each.value is not None), "role")
 
 
 def _describe(pods: list[Pod]) -> ClusterView:
     """Build a view of the cluster from the Kubernetes Pod objects. No agent is contacted."""
     members = tuple(map(_describe_pod, pods))
     leaders = tuple(member.name for member in members if member.label == "leader")
-    annotations = [pod["metadata"].get("annotations") or {} for pod in pods]
+    annotations = [pod.metadata.annotations for pod in pods]
     ready = [_is_agent_ready(pod) for pod in pods]
     endpoints = [member.name for member in members if member.label == "leader" and member.pod_ready]
     leader = next(iter(endpoints or leaders), None)
@@ -380,7 +375,9 @@ def _describe(pods: list[Pod]) -> ClusterView:
         asked=members[0].name,
         version=None,
         commit=None,
-        cluster=next((each[CLUSTER_ANNOTATION] for each in annotations if each.get(CLUSTER_ANNOTATION)), None),
+        cluster=next(
+            (ClusterId(each[CLUSTER_ANNOTATION]) for each in annotations if each.get(CLUSTER_ANNOTATION)), None
+        ),
         waiting_for=None,
         term=max((int(each.get(TERM_ANNOTATION) or 0) for each in annotations), default=0),
         leader=leader,
@@ -398,17 +395,17 @@ def _describe(pods: list[Pod]) -> ClusterView:
 
 
 def _describe_pod(pod: Pod) -> MemberView:
-    labels = pod["metadata"]["labels"].values()  # search the values, because the label's key is configurable
+    labels = pod.metadata.labels.values()  # search the values, because the label's key is configurable
     label = next((role for role in ("leader", "follower") if role in labels), None)
     unknown = dict.fromkeys(MemberView.__struct_fields__)
     known = {
-        "name": pod["metadata"]["name"],
+        "name": pod.metadata.name,
         "role": (label or "follower") if _is_agent_ready(pod) else "away",
-        "pod_ready": _is_ready(pod),
+        "pod_ready": pod.is_ready,
         "kind": "voter",
         "label": label,
-        "node": pod["spec"].get("nodeName"),
-        "address": pod["status"].get("podIP"),
+        "node": pod.spec.node_name,
+        "address": pod.status.pod_ip,
         "slow_sync_ms": 0.0,
         "volume_full": False,
         "other_clusters": {},

@@ -12,8 +12,10 @@ from aiohttp import web
 
 from raftq_k8s.cli.remote.port_forward import describe_problem
 from raftq_k8s.client.http import SERVICE_ACCOUNT_HEADER
+from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.remote.client import RemoteClient
-from raftq_k8s.kube.remote.kubeconfig import KubernetesError
+from raftq_k8s.kube.resources import PODS
+from raftq_k8s.kube.verbs import KubeRequest
 
 _COPIED_HEADERS = (
     *("Content-Type", "Date", "ETag", "Location", "Retry-After"),
@@ -28,7 +30,7 @@ FOR_ADMINISTRATORS = (
 _NOT_READABLE = "to read from the agents, your Kubernetes account needs permission to get pods/proxy"
 
 
-async def read(api: RemoteClient, namespace: str, pod: str, port: int, *, uses_tls: bool = False) -> int:
+async def read(api: RemoteClient, pod: str, port: int, *, uses_tls: bool = False) -> int:
     """Start a loopback HTTP server, and return its port. The server relays GET requests to a pod via `pods/proxy`.
 
     If `uses_tls` is true, the API server connects to the pod with TLS. It does not verify the pod's certificate.
@@ -39,8 +41,8 @@ async def read(api: RemoteClient, namespace: str, pod: str, port: int, *, uses_t
         if ".." in request.raw_path.partition("?")[0].split("/"):  # `..` would escape the pod's proxy path
             return _refuse(HTTPStatus.METHOD_NOT_ALLOWED, FOR_ADMINISTRATORS)
         relayed = {name: request.headers[name] for name in _RELAYED_HEADERS if name in request.headers}
-        path = f"/api/v1/namespaces/{namespace}/pods/{target}/proxy{request.raw_path}"
-        async with api.open(path, headers=relayed) as response:
+        path = PODS.path(api.namespace, target, "proxy") + request.raw_path
+        async with api.open(KubeRequest("GET", path), relayed) as response:
             if response.status == HTTPStatus.FORBIDDEN and response.content_type == "application/json":
                 # This response is the API server's, because an agent's errors have another content type.
                 return _refuse(HTTPStatus.METHOD_NOT_ALLOWED, f"{_NOT_READABLE} for the name {target}")
@@ -83,7 +85,7 @@ async def _listen(answer: Callable[[web.BaseRequest], Awaitable[web.StreamRespon
             return _refuse(HTTPStatus.METHOD_NOT_ALLOWED, FOR_ADMINISTRATORS)
         try:
             return await answer(request)
-        except KubernetesError as error:
+        except KubeError as error:
             return _refuse(HTTPStatus.BAD_GATEWAY, str(error))
 
     runner = web.ServerRunner(web.Server(answer_get, handler_cancellation=True, access_log=None))

@@ -10,8 +10,8 @@ from contextlib import suppress
 import aiohttp
 
 from raftq_k8s.client.errors import PROBLEM_TYPE_PREFIX
+from raftq_k8s.kube.errors import KubeError, KubeUnreachable
 from raftq_k8s.kube.remote.client import RemoteClient
-from raftq_k8s.kube.remote.kubeconfig import KubernetesError
 
 _CHUNK_BYTES = 1 << 16
 HTTP_PORT = 7480
@@ -20,7 +20,7 @@ _TLS_HANDSHAKE = b"\x16"
 """The first byte that a TLS client sends."""
 
 
-async def forward(api: RemoteClient, namespace: str, pod: str, port: int) -> int:
+async def forward(api: RemoteClient, pod: str, port: int) -> int:
     """Start forwarding a free loopback port to `port` of the pod, and return the local port number.
 
     Forwarding continues until the event loop stops.
@@ -31,14 +31,14 @@ async def forward(api: RemoteClient, namespace: str, pod: str, port: int) -> int
         try:
             # In HTTP the client sends first, so wait for its request before connecting to the pod.
             request = await reader.read(_CHUNK_BYTES) if port == HTTP_PORT else b""
-            async with api.forward_port(namespace, pod, port) as channels:
+            async with api.forward_port(pod, port) as channels:
                 sending = asyncio.create_task(_send(request, reader, channels))
                 try:
                     await _receive(channels, writer)
                 finally:
                     sending.cancel()
                     await asyncio.wait([sending])
-        except KubernetesError as error:
+        except KubeError as error:
             # A TLS client would conclude from a plain response that the agent does not serve TLS.
             if port == HTTP_PORT and not request.startswith(_TLS_HANDSHAKE):
                 await _refuse(reader, writer, f"{pod}: {error}")
@@ -63,7 +63,7 @@ async def _send(first: bytes, reader: asyncio.StreamReader, channels: aiohttp.Cl
 
 
 async def _receive(channels: aiohttp.ClientWebSocketResponse, writer: asyncio.StreamWriter) -> None:
-    """Copy the pod's data to the local client. Raises `KubernetesError` if the pod cannot be reached."""
+    """Copy the pod's data to the local client. Raises `KubeError` if the pod cannot be reached."""
     begun: set[bytes] = set()
     has_answered = False
     async for message in channels:
@@ -77,7 +77,7 @@ async def _receive(channels: aiohttp.ClientWebSocketResponse, writer: asyncio.St
             await writer.drain()
             has_answered = True
         elif not has_answered:
-            raise KubernetesError(content.decode(errors="replace"))
+            raise KubeUnreachable(content.decode(errors="replace"))
         else:
             return
 

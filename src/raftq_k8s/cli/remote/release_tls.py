@@ -5,10 +5,9 @@ to the pod. Pods whose specification cannot enable TLS are not asked, which save
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from http import HTTPStatus
-from typing import Any
 
 import msgspec
 
@@ -16,7 +15,8 @@ from raftq_k8s.client import ClientError
 from raftq_k8s.client.http import HttpRequest, HttpTransport, NoResponse, RequestNotSent
 from raftq_k8s.client.models import decode
 from raftq_k8s.client.retries import parse_problem
-from raftq_k8s.kube.remote.kubeconfig import KubernetesError
+from raftq_k8s.kube.errors import KubeError
+from raftq_k8s.kube.objects import Pod
 
 _TIMEOUT_S = 9.0
 _OTHERS_TIMEOUT_S = 1.0
@@ -36,15 +36,15 @@ class ReleaseTls(msgspec.Struct, frozen=True):
     """The CA certificates in PEM format, or `None` if the system's CAs verify the agents."""
 
 
-def may_serve_tls(pod: Mapping[str, Any]) -> bool:
+def may_serve_tls(pod: Pod) -> bool:
     """Return whether the pod's specification can enable TLS on the HTTP API of its agent."""
     return any(
-        container.get("envFrom") or any(each["name"] in _VARIABLES for each in container.get("env") or ())
-        for container in pod["spec"]["containers"]
+        container.env_from or any(each.name in _VARIABLES for each in container.env)
+        for container in pod.spec.containers
     )
 
 
-def of_whole_release(reported: ReleaseTls, pods: Sequence[Mapping[str, Any]]) -> ReleaseTls:
+def of_whole_release(reported: ReleaseTls, pods: Sequence[Pod]) -> ReleaseTls:
     """Return the settings with which a client reaches all `pods`, given those that one of their agents has reported.
 
     During the rollout that enables TLS, only plain HTTP reaches every agent.
@@ -52,12 +52,12 @@ def of_whole_release(reported: ReleaseTls, pods: Sequence[Mapping[str, Any]]) ->
     return reported if reported.only or all(map(may_serve_tls, pods)) else ReleaseTls()
 
 
-async def read_release_tls(pods: Sequence[Mapping[str, Any]], listen: Callable[[str], Awaitable[int]]) -> ReleaseTls:
+async def read_release_tls(pods: Sequence[Pod], listen: Callable[[str], Awaitable[int]]) -> ReleaseTls:
     """Ask the agents in `pods` for their TLS settings. Use TLS if all that respond serve it, or one requires it.
 
-    `listen` returns a loopback port that leads to the HTTP API of a pod. Raises `KubernetesError` if no agent responds.
+    `listen` returns a loopback port that leads to the HTTP API of a pod. Raises `KubeError` if no agent responds.
     """
-    names = [pod["metadata"]["name"] for pod in pods if may_serve_tls(pod)]
+    names = [pod.metadata.name for pod in pods if may_serve_tls(pod)]
     if not names:
         return ReleaseTls()
     async with HttpTransport() as http:
@@ -69,7 +69,7 @@ async def read_release_tls(pods: Sequence[Mapping[str, Any]], listen: Callable[[
             for task in asking:
                 task.cancel()
             await asyncio.wait(asking)
-    raise KubernetesError(
+    raise KubeError(
         f"no agent reported its TLS settings ({names[0]}: {asking[0].result()}); to find the cause, run raftq doctor "
         "with the same connection options"
     )

@@ -1,13 +1,13 @@
 """Gets tokens for the agents from the Kubernetes API: those of the Helm release, or one for a service account."""
 
-from base64 import b64decode
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import PurePosixPath
-from typing import Any, NamedTuple
-from urllib.parse import quote
+from typing import NamedTuple
 
-from raftq_k8s.kube.remote.client import RemoteClient
-from raftq_k8s.kube.remote.kubeconfig import KubernetesError
+from raftq_k8s.kube.errors import KubeError
+from raftq_k8s.kube.objects import Pod
+from raftq_k8s.kube.resources import SECRETS, SERVICE_ACCOUNT_TOKENS
+from raftq_k8s.kube.verbs import KubeApi
 from raftq_k8s.run.agent_address import current_token
 from raftq_k8s.text_input import to_utf8
 
@@ -25,40 +25,40 @@ class SecretKey(NamedTuple):
     key: str
 
 
-def find_token_keys(pods: Sequence[Mapping[str, Any]]) -> Iterator[SecretKey]:
+def find_token_keys(pods: Sequence[Pod]) -> Iterator[SecretKey]:
     """Yield the places where the token for the agents in `pods` may be stored, starting with the admin token.
 
     The admin token is used only if every agent accepts it. A Secret may contain one that no agent uses.
     """
     if not pods:
         return
-    spec = pods[0]["spec"]
-    mounts = {each["mountPath"]: each["name"] for one in spec["containers"] for each in one.get("volumeMounts", ())}
-    secrets = {each["name"]: each["secret"]["secretName"] for each in spec["volumes"] if "secret" in each}
+    spec = pods[0].spec
+    mounts = {each.mount_path: each.name for container in spec.containers for each in container.volume_mounts}
+    secrets = {each.name: each.secret.secret_name for each in spec.volumes if each.secret is not None}
     files = [f"{_USERS_FOLDER}/token", f"{_GENERATED_FOLDER}/token"]
     if all(map(_admin_token_file, pods)):
         admin = _admin_token_file(pods[0])
         files.insert(0, f"{_GENERATED_FOLDER}/admin-token" if admin == _GENERATED_ADMIN_TOKEN else admin)
     for file in map(PurePosixPath, files):
-        if secret := secrets.get(mounts.get(str(file.parent))):
+        if secret := secrets.get(mounts.get(str(file.parent), "")):
             yield SecretKey(secret, file.name)
 
 
-def _admin_token_file(pod: Mapping[str, Any]) -> str:
-    variables = (each for container in pod["spec"]["containers"] for each in container.get("env") or ())
-    return next((each.get("value", "") for each in variables if each["name"] == "RAFTQ_ADMIN_TOKEN_FILE"), "")
+def _admin_token_file(pod: Pod) -> str:
+    variables = (each for container in pod.spec.containers for each in container.env)
+    return next((each.value or "" for each in variables if each.name == "RAFTQ_ADMIN_TOKEN_FILE"), "")
 
 
-async def read_agent_token(api: RemoteClient, pods: Sequence[Mapping[str, Any]]) -> str | None:
+async def read_agent_token(api: KubeApi, pods: Sequence[Pod]) -> str | None:
     """Read the token for the agents in `pods` from its Secret. Return `None` if there is none or it cannot be read."""
     for secret, key in find_token_keys(pods):
         try:
-            data = (await api.read(f"/api/v1/namespaces/{api.namespace}/secrets/{secret}")).get("data") or {}
-        except KubernetesError:
+            data = (await api.get(SECRETS, secret)).data or {}
+        except KubeError:
             if key == "token":
                 return None
             continue  # the account may be allowed to read only the Secret with the API token
-        if token := current_token(to_utf8(b64decode(data.get(key, ""))).decode(errors="replace")):
+        if token := current_token(to_utf8(data.get(key, b"")).decode(errors="replace")):
             return token
     return None
 
@@ -69,18 +69,19 @@ class ServiceAccountTokens:
     The tokens have the audience `raftq`, so the Kubernetes API does not accept them.
     """
 
-    def __init__(self, api: RemoteClient) -> None:
+    def __init__(self, api: KubeApi) -> None:
         self._api = api
         self._tokens: dict[str, tuple[str, float]] = {}
         """For each namespace, the token and the time at which it was requested."""
 
     async def get(self, namespace: str, now_s: float) -> str:
-        """Return a token that is valid for at least five more minutes. Raises `KubernetesError`."""
+        """Return a token that is valid for at least five more minutes. Raises `KubeError`."""
         token, requested_s = self._tokens.get(namespace, ("", now_s))
         if not token or abs(now_s - requested_s) > _VALID_S / 2:
-            path = f"/api/v1/namespaces/{quote(namespace, safe='')}/serviceaccounts/default/token"
-            request = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest"}
             spec = {"audiences": [_AUDIENCE], "expirationSeconds": _VALID_S}
-            token = (await self._api.create(path, {**request, "spec": spec}))["status"]["token"]
+            request = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec}
+            api = self._api.in_namespace(namespace)
+            created = await api.create(SERVICE_ACCOUNT_TOKENS, request, name="default", subresource="token")
+            token = created.status.token
             self._tokens[namespace] = token, now_s
         return token

@@ -1,4 +1,8 @@
-"""A Kubernetes API client for the CLI. Like kubectl, it takes its server, credentials and proxy from a kubeconfig."""
+"""Sends the requests of `verbs.py` for the CLI, and adds logs, port forwarding and commands in containers.
+
+Like kubectl, the client takes its server, credentials and proxy from a kubeconfig. It retries nothing. Each method
+raises a `KubeError` on failure, whose message is written for the user.
+"""
 
 import asyncio
 import socket
@@ -6,7 +10,7 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from http import HTTPStatus
-from typing import Any
+from typing import Any, Self, TypeVar
 
 import aiohttp
 import msgspec
@@ -14,12 +18,14 @@ from yarl import URL
 
 from raftq_k8s.connection_errors import describe_error
 from raftq_k8s.kube.client import KEEP_IDLE, create_api_socket
+from raftq_k8s.kube.errors import KubeconfigUnusable, KubeError, KubeUnreachable, error_for_status
 from raftq_k8s.kube.remote.credentials import Credentials
-from raftq_k8s.kube.remote.kubeconfig import Cluster, ClusterOptions, KubernetesError, User, read_kubeconfig
+from raftq_k8s.kube.remote.kubeconfig import Cluster, ClusterOptions, User, read_kubeconfig
 from raftq_k8s.kube.remote.proxy_variables import find_proxy, is_loopback, parse_proxy
+from raftq_k8s.kube.resources import PODS, Resource
+from raftq_k8s.kube.verbs import KubeApi, KubeRequest
 
 _TIMEOUT_S = 10.0
-_ACCESS_REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
 _PROBES = {KEEP_IDLE: 30, socket.TCP_KEEPINTVL: 30}
 """TCP keepalive options: the idle time before the first probe and the interval between probes, in seconds.
 
@@ -28,32 +34,19 @@ Without keepalives, many load balancers drop idle connections. The values are th
 _CHANNEL_PROTOCOL = "v4.channel.k8s.io"
 _STANDARD_OUTPUT = b"\1"
 
-
-class RequestRefused(KubernetesError):
-    """The Kubernetes API server responded with an error status, which is stored in `status`."""
-
-    def __init__(self, message: str, status: int) -> None:
-        super().__init__(message)
-        self.status = status
+_Decoded = TypeVar("_Decoded")
 
 
-class AccessDenied(RequestRefused):
-    """The Kubernetes account lacks a required RBAC permission."""
-
-    def __init__(self, message: str) -> None:
-        super().__init__(message, HTTPStatus.FORBIDDEN)
-
-
-class RemoteClient:
-    """A client for the Kubernetes API. Use it as an async context manager, in one event loop.
+class RemoteClient(KubeApi):
+    """The client of a kubeconfig user. Use it as an async context manager, in one event loop.
 
     It sends credentials only over HTTPS or to a loopback address.
     """
 
     def __init__(self, options: ClusterOptions) -> None:
-        """Read the kubeconfig, without connecting yet. Raises `KubernetesError`."""
+        """Read the kubeconfig, without connecting yet. Raises `KubeconfigUnusable`."""
         access = read_kubeconfig(options)
-        self.namespace = access.namespace
+        super().__init__(access.namespace)
         self._server = _server_url(access.cluster)
         self._tls_server_name = access.cluster.tls_server_name or None
         self._proxy = _choose_proxy(access.cluster, self._server)
@@ -63,7 +56,7 @@ class RemoteClient:
         self._socks_errors: tuple[type[Exception], ...] = ()
         if self._proxy is not None and self._proxy.scheme.startswith("socks"):
             if self._tls_server_name:
-                raise KubernetesError(
+                raise KubeconfigUnusable(
                     "the kubeconfig's tls-server-name is not supported with a SOCKS proxy; instead, run kubectl "
                     "port-forward to an agent pod, and pass the local address to --server"
                 )
@@ -78,121 +71,83 @@ class RemoteClient:
         is_private = self._server.scheme == "https" or is_loopback(self._server.host or "")
         self._credentials = Credentials(access if is_private else msgspec.structs.replace(access, user=User()))
 
-    async def __aenter__(self) -> "RemoteClient":
+    async def __aenter__(self) -> Self:
         self._http = aiohttp.ClientSession(connector=self._connector(), middlewares=(self._notice_rejection,))
         return self
 
     async def __aexit__(self, *_: object) -> None:
         await self._http.close()
 
+    async def call(self, request: KubeRequest, decode: Callable[[bytes], _Decoded]) -> _Decoded:
+        async with self.open(request, timeout_s=_TIMEOUT_S) as response:
+            content = await response.read()
+        status = response.status
+        if status == HTTPStatus.UNAUTHORIZED:
+            raise error_for_status(
+                status, f"the Kubernetes API {self._server} rejected the credentials in the kubeconfig"
+            )
+        try:
+            if status in (HTTPStatus.OK, HTTPStatus.CREATED, HTTPStatus.ACCEPTED):
+                return decode(content)
+            message = msgspec.json.decode(content, type=dict[str, Any]).get("message")
+        except ValueError as error:  # the response may come from a proxy, so its status says nothing about the request
+            raise KubeUnreachable(f"{self._server} did not return a Kubernetes API response") from error
+        raise error_for_status(status, message or f"the Kubernetes API returned status {status} for {request.path}")
+
+    async def is_allowed(self, verb: str, resource: Resource[Any], name: str = "", *, subresource: str = "") -> bool:
+        """Return whether the user may perform `verb`. If the API refuses to review the access, the answer is no."""
+        try:
+            return await super().is_allowed(verb, resource, name, subresource=subresource)
+        except KubeError as error:
+            if not error.is_refusal:
+                raise
+            return False
+
     @asynccontextmanager
     async def open(
-        self,
-        path: str,
-        query: Mapping[str, str] | None = None,
-        body: object = None,
-        headers: Mapping[str, str] | None = None,
-        timeout_s: float | None = None,
-        method: str | None = None,
+        self, request: KubeRequest, headers: Mapping[str, str] | None = None, timeout_s: float | None = None
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """Send a request and yield the response with its body unread. Raises `KubernetesError`.
-
-        The default method is GET, or POST if `body` is given.
-        """
+        """Send a request with additional `headers`. Yield the response with its body unread, whatever its status."""
+        content_type = {} if request.body is None else {"Content-Type": request.content_type}
         async with self._explained():
-            request = self._http.request(
-                method or ("GET" if body is None else "POST"),
-                self._url(path, query),
-                json=body,
+            sending = self._http.request(
+                request.method,
+                self._url(request.path, request.query),
+                data=request.body,
                 allow_redirects=False,
                 timeout=aiohttp.ClientTimeout(timeout_s, sock_connect=_TIMEOUT_S),
-                **await self._options({"Accept": "application/json", **(headers or {})}),
+                **await self._options({"Accept": request.accept, **content_type, **(headers or {})}),
             )
-            async with request as response:
+            async with sending as response:
                 yield response
 
-    async def read(
-        self, path: str, query: Mapping[str, str] | None = None, headers: Mapping[str, str] | None = None
-    ) -> dict[str, Any]:
-        """Fetch an object or a list of objects. Raises `KubernetesError`."""
-        return await self._ask(path, HTTPStatus.OK, query, headers=headers)
-
     async def read_log(self, pod: str, container: str, lines: int, *, previous: bool = False) -> str:
-        """Return the last `lines` lines of a container's log. Raises `KubernetesError`.
+        """Return the last `lines` lines of a container's log.
 
         If `previous` is true, the log is from before the container's last restart.
         """
-        path = f"/api/v1/namespaces/{self.namespace}/pods/{pod}/log"
         query = {"container": container, "tailLines": str(lines), **({"previous": "true"} if previous else {})}
-        async with self.open(path, query, headers={"Accept": "*/*"}, timeout_s=_TIMEOUT_S) as response:
+        request = KubeRequest("GET", PODS.path(self.namespace, pod, "log"), query, accept="*/*")
+        async with self.open(request, timeout_s=_TIMEOUT_S) as response:
             text = await response.text(errors="replace")
         if response.status != HTTPStatus.OK:
-            raise _error(response.status, f"cannot read the log of the pod {pod}: {text}")
+            raise error_for_status(response.status, f"cannot read the log of the pod {pod}: {text}")
         return text
 
-    async def create(self, path: str, created: Mapping[str, Any]) -> dict[str, Any]:
-        """Create an object, and return it as the API has stored it. Raises `KubernetesError`."""
-        return await self._ask(path, HTTPStatus.CREATED, body=created)
-
-    async def replace(self, path: str, changed: Mapping[str, Any], *, only_check: bool = False) -> dict[str, Any]:
-        """Update an object with a PUT request, and return the stored result. Raises `KubernetesError`.
-
-        The request fails if the object has changed since `changed` was read. If `only_check` is true, it is a dry run.
-        """
-        query = {"fieldManager": "raftq", **({"dryRun": "All"} if only_check else {})}
-        return await self._ask(path, HTTPStatus.OK, query, changed, method="PUT")
-
-    async def delete(self, path: str, uid: str) -> None:
-        """Delete the object at `path` if its UID is `uid`. Raises `KubernetesError` if the UID differs or the call
-        fails.
-
-        Kubernetes deletes the object's dependents in the background.
-        """
-        options = {"propagationPolicy": "Background", "preconditions": {"uid": uid}}
-        await self._ask(path, HTTPStatus.OK, body=options, method="DELETE")
-
-    async def allows(
-        self,
-        namespace: str,
-        verb: str,
-        subresource: str = "",
-        *,
-        resource: str = "pods",
-        group: str = "",
-        name: str = "",
-    ) -> bool:
-        """Ask the API server whether the current user may perform `verb` on a resource. Raises `KubernetesError`.
-
-        The question concerns the object `name`, or all objects of the namespace if `name` is empty.
-        """
-        attributes = {
-            "namespace": namespace,
-            "verb": verb,
-            "group": group,
-            "resource": resource,
-            "subresource": subresource,
-            **({"name": name} if name else {}),
-        }
-        review = {"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview"}
-        answer = await self._ask(_ACCESS_REVIEWS, None, body=review | {"spec": {"resourceAttributes": attributes}})
-        return bool(answer.get("status", {}).get("allowed"))
-
     @asynccontextmanager
-    async def forward_port(self, namespace: str, pod: str, port: int) -> AsyncIterator[aiohttp.ClientWebSocketResponse]:
-        """Open a port-forwarding WebSocket to a pod's port. Raises `KubernetesError`.
+    async def forward_port(self, pod: str, port: int) -> AsyncIterator[aiohttp.ClientWebSocketResponse]:
+        """Open a port-forwarding WebSocket to a pod's port.
 
         Channel 0 carries data, and channel 1 carries errors. The first message on each channel is the port number.
         """
-        async with self._channels(
-            f"/api/v1/namespaces/{namespace}/pods/{pod}/portforward", {"ports": str(port)}
-        ) as each:
+        async with self._channels(PODS.path(self.namespace, pod, "portforward"), {"ports": str(port)}) as each:
             yield each
 
-    async def execute(self, namespace: str, pod: str, container: str, command: Sequence[str]) -> bytes:
-        """Run a command in a container and return its standard output. Raises `KubernetesError`."""
+    async def execute(self, pod: str, container: str, command: Sequence[str]) -> bytes:
+        """Run a command in a container and return its standard output."""
         query = {"container": container, "stdout": "true", "command": command}
         printed = b""
-        async with self._channels(f"/api/v1/namespaces/{namespace}/pods/{pod}/exec", query) as channels:
+        async with self._channels(PODS.path(self.namespace, pod, "exec"), query) as channels:
             async with asyncio.timeout(_TIMEOUT_S):
                 async for message in channels:
                     if message.type is aiohttp.WSMsgType.BINARY and message.data[:1] == _STANDARD_OUTPUT:
@@ -210,36 +165,12 @@ class RemoteClient:
             async with connection as channels:
                 yield channels
 
-    async def _ask(
-        self,
-        path: str,
-        expected: HTTPStatus | None,
-        query: Mapping[str, str] | None = None,
-        body: object = None,
-        headers: Mapping[str, str] | None = None,
-        method: str | None = None,
-    ) -> dict[str, Any]:
-        async with self.open(path, query, body, headers, timeout_s=_TIMEOUT_S, method=method) as response:
-            content = await response.read()
-        if response.status == HTTPStatus.UNAUTHORIZED:
-            raise KubernetesError(f"the Kubernetes API {self._server} rejected the credentials in the kubeconfig")
-        try:
-            answer = msgspec.json.decode(content, type=dict[str, Any])
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise KubernetesError(f"{self._server} did not return a Kubernetes API response") from error
-        if expected is not None and response.status != expected:
-            raise _error(
-                response.status,
-                answer.get("message") or f"the Kubernetes API returned status {response.status} for {path}",
-            )
-        return answer
-
     def _url(self, path: str, query: Mapping[str, str | Sequence[str]] | None) -> URL:
         url = URL(str(self._server).rstrip("/") + path, encoded=True)
         return url.with_query(query) if query else url
 
     async def _options(self, headers: Mapping[str, str]) -> dict[str, Any]:
-        """Return aiohttp's request options for authentication, TLS and the proxy. Raises `KubernetesError`."""
+        """Return aiohttp's request options for authentication, TLS and the proxy. Raises `KubeconfigUnusable`."""
         identity = await self._credentials.identify()
         return {
             "headers": [*headers.items(), *identity.headers],
@@ -258,49 +189,45 @@ class RemoteClient:
 
     @asynccontextmanager
     async def _explained(self) -> AsyncIterator[None]:
-        """Convert connection errors into `KubernetesError`."""
+        """Convert connection errors into `KubeUnreachable`."""
         proxy = "" if self._proxy is None else f"the proxy {self._proxy.with_user(None)}"
         try:
             yield
         except aiohttp.WSServerHandshakeError as error:
-            raise KubernetesError(
+            raise KubeUnreachable(
                 f"cannot connect to the pod through the Kubernetes API: status {error.status} {error.message}"
             ) from error
         except aiohttp.ClientHttpProxyError as error:
-            raise KubernetesError(
+            raise KubeUnreachable(
                 f"{proxy} refused to connect to {self._server}: {error.status} {error.message}"
             ) from error
         except self._socks_errors as error:
-            raise KubernetesError(f"cannot connect through {proxy} to {self._server}: {error}") from error
+            raise KubeUnreachable(f"cannot connect through {proxy} to {self._server}: {error}") from error
         except aiohttp.ClientProxyConnectionError as error:
-            raise KubernetesError(describe_error(proxy, error)) from error
+            raise KubeUnreachable(describe_error(proxy, error)) from error
         except (aiohttp.ClientError, OSError) as error:  # includes TimeoutError
-            raise KubernetesError(describe_error(f"the Kubernetes API {self._server}", error)) from error
-
-
-def _error(status: int, message: str) -> KubernetesError:
-    return AccessDenied(message) if status == HTTPStatus.FORBIDDEN else RequestRefused(message, status)
+            raise KubeUnreachable(describe_error(f"the Kubernetes API {self._server}", error)) from error
 
 
 def _choose_proxy(cluster: Cluster, server: URL) -> URL | None:
     """Return the proxy for the API server, or `None` to connect directly.
 
-    Raises `KubernetesError` if the proxy URL is invalid. The message omits the URL, which may contain a password.
+    Raises `KubeconfigUnusable` if the proxy URL is invalid. The message omits the URL, which may contain a password.
     """
     try:
         return parse_proxy(cluster.proxy_url) if cluster.proxy_url else find_proxy(server)
     except ValueError:
         source = "kubeconfig's proxy-url" if cluster.proxy_url else f"variable {server.scheme.upper()}_PROXY"
-        raise KubernetesError(f"the {source} is not a valid http, https or socks5 URL") from None
+        raise KubeconfigUnusable(f"the {source} is not a valid http, https or socks5 URL") from None
 
 
 def _server_url(cluster: Cluster) -> URL:
-    """Return the URL of the cluster's API server. Raises `KubernetesError` if it is invalid."""
+    """Return the URL of the cluster's API server. Raises `KubeconfigUnusable` if it is invalid."""
     server = cluster.server.rstrip("/")
     try:
         url = URL(server if "://" in server else f"http://{server}")
     except ValueError:
         url = URL()
     if url.scheme not in ("http", "https") or not url.host:
-        raise KubernetesError(f"the server {server!r} in the kubeconfig is not a valid http or https URL")
+        raise KubeconfigUnusable(f"the server {server!r} in the kubeconfig is not a valid http or https URL")
     return url

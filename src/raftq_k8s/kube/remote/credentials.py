@@ -23,7 +23,8 @@ from aiohttp import encode_basic_auth
 
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.api_certificate import create_context
-from raftq_k8s.kube.remote.kubeconfig import Cluster, ClusterAccess, KubernetesError, Plugin, User
+from raftq_k8s.kube.errors import KubeconfigUnusable
+from raftq_k8s.kube.remote.kubeconfig import Cluster, ClusterAccess, Plugin, User
 
 _PLUGIN_EXTENSION = "client.authentication.k8s.io/exec"
 """Name of the kubeconfig cluster extension that holds configuration for the credential plugin."""
@@ -59,7 +60,7 @@ class Credentials:
     async def identify(self) -> Identity:
         """Return the headers and the TLS context that authenticate a request to the Kubernetes API.
 
-        Runs the kubeconfig's credential plugin if needed. Raises `KubernetesError`.
+        Runs the kubeconfig's credential plugin if needed. Raises `KubeconfigUnusable`.
         """
         user = self._access.user
         async with self._asking:
@@ -76,7 +77,9 @@ class Credentials:
         if authorization:
             headers.append(("Authorization", authorization))
         if not all(value.isprintable() for _, value in headers):
-            raise KubernetesError("the credentials in the kubeconfig contain a line break or another control character")
+            raise KubeconfigUnusable(
+                "the credentials in the kubeconfig contain a line break or another control character"
+            )
         return Identity(headers, self._tls)
 
     def reject(self) -> None:
@@ -98,7 +101,7 @@ class Credentials:
         try:
             token = Path(user.token_file).read_text().strip() if user.token_file else user.token
         except OSError as error:
-            raise KubernetesError(
+            raise KubeconfigUnusable(
                 f"cannot read the Kubernetes token file {user.token_file}: {error.strerror}"
             ) from error
         if not token and self._issued is not None:
@@ -126,7 +129,7 @@ def _impersonation(user: User) -> list[tuple[str, str]]:
 
 
 def _create_tls(cluster: Cluster, user: User, issued: _Issued) -> ssl.SSLContext:
-    """Create a TLS context with the cluster's CA and the user's client certificate. Raises `KubernetesError`."""
+    """Create a TLS context with the cluster's CA and the user's client certificate. Raises `KubeconfigUnusable`."""
     try:
         authorities = _read(cluster.certificate_authority, cluster.certificate_authority_data)
         context = create_context(data=authorities.decode("ascii", "ignore"))
@@ -145,13 +148,13 @@ def _create_tls(cluster: Cluster, user: User, issued: _Issued) -> ssl.SSLContext
                 file.write_bytes(certificate + b"\n" + key)
                 context.load_cert_chain(file, password="")  # stops OpenSSL from prompting for a password
     except ssl.SSLError as error:
-        raise KubernetesError(f"cannot load the certificates in the kubeconfig: {error.reason}") from error
+        raise KubeconfigUnusable(f"cannot load the certificates in the kubeconfig: {error.reason}") from error
     except OSError as error:
-        raise KubernetesError(
+        raise KubeconfigUnusable(
             f"cannot read {error.filename}, which the kubeconfig refers to: {error.strerror}"
         ) from error
     except ValueError as error:
-        raise KubernetesError("the certificate data in the kubeconfig is not valid base64") from error
+        raise KubeconfigUnusable("the certificate data in the kubeconfig is not valid base64") from error
     return context
 
 
@@ -165,10 +168,10 @@ def _read(path: str, data: str) -> bytes:
 
 
 def _run_plugin(plugin: Plugin, cluster: Cluster) -> _Issued:
-    """Run a credential plugin and return its credentials. Raises `KubernetesError`."""
+    """Run a credential plugin and return its credentials. Raises `KubeconfigUnusable`."""
     is_interactive = plugin.interactive_mode != "Never" and sys.stdin is not None and sys.stdin.isatty()
     if plugin.interactive_mode == "Always" and not is_interactive:
-        raise KubernetesError(f"the credential plugin {plugin.command} requires an interactive terminal")
+        raise KubeconfigUnusable(f"the credential plugin {plugin.command} requires an interactive terminal")
     request: dict[str, Any] = {"interactive": is_interactive}
     if plugin.provide_cluster_info:
         request["cluster"] = _describe_cluster(cluster)
@@ -183,21 +186,23 @@ def _run_plugin(plugin: Plugin, cluster: Cluster) -> _Issued:
         )
     except OSError as error:
         hint = f". {plugin.install_hint}" if plugin.install_hint else ""
-        raise KubernetesError(
+        raise KubeconfigUnusable(
             f"cannot start the kubeconfig's credential plugin {plugin.command}: {error.strerror}{hint}"
         ) from error
     if done.returncode:
-        raise KubernetesError(f"the kubeconfig's credential plugin {plugin.command} exited with code {done.returncode}")
+        raise KubeconfigUnusable(
+            f"the kubeconfig's credential plugin {plugin.command} exited with code {done.returncode}"
+        )
     try:
         output = go_json.decode(done.stdout, _PluginOutput)
     except ValueError:
         output = None
     if output is None or output.api_version != plugin.api_version:
-        raise KubernetesError(
+        raise KubeconfigUnusable(
             f"the credential plugin {plugin.command} did not print a valid ExecCredential ({plugin.api_version})"
         )
     if not output.status.token and not output.status.client_certificate_data:
-        raise KubernetesError(f"the kubeconfig's credential plugin {plugin.command} returned no credentials")
+        raise KubeconfigUnusable(f"the kubeconfig's credential plugin {plugin.command} returned no credentials")
     return output.status
 
 
@@ -221,7 +226,7 @@ def _load_auth_provider(access: ClusterAccess) -> Callable[[], str]:
     """Load the kubeconfig user's `auth-provider`. Return a function that produces the current Authorization header.
 
     The `kubernetes` package refreshes OpenID Connect tokens and stores them in the kubeconfig. Raises
-    `KubernetesError`.
+    `KubeconfigUnusable`.
     """
     from kubernetes.client import Configuration
     from kubernetes.config import load_kube_config
@@ -231,9 +236,9 @@ def _load_auth_provider(access: ClusterAccess) -> Callable[[], str]:
     try:
         load_kube_config(os.pathsep.join(access.files), access.context, configuration)
     except Exception as error:  # several libraries raise errors here, and some of them quote the user's secrets
-        raise KubernetesError(f"the kubeconfig's auth-provider {name} failed: {type(error).__name__}") from None
+        raise KubeconfigUnusable(f"the kubeconfig's auth-provider {name} failed: {type(error).__name__}") from None
     if "BearerToken" not in configuration.api_key:
-        raise KubernetesError(
+        raise KubeconfigUnusable(
             f"the kubeconfig's auth-provider {name} returned no token; use an exec credential plugin instead"
         )
     return lambda: str(configuration.get_api_key_with_prefix("BearerToken"))

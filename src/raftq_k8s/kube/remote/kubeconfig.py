@@ -15,14 +15,11 @@ import yaml
 
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import SERVICE_ACCOUNT, KubeClientConfig, NotInCluster
+from raftq_k8s.kube.errors import KubeconfigUnusable
 
 _DEFAULT_FILE = "~/.kube/config"
 
 T = TypeVar("T")
-
-
-class KubernetesError(Exception):
-    """An error in reading the kubeconfig or calling the Kubernetes API. The message is written for the user."""
 
 
 class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
@@ -124,7 +121,7 @@ class ClusterAccess(msgspec.Struct, frozen=True):
 
 
 def read_kubeconfig(options: ClusterOptions) -> ClusterAccess:
-    """Return the cluster, user and namespace that the kubeconfig and `options` select. Raises `KubernetesError`."""
+    """Return the cluster, user and namespace that the kubeconfig and `options` select. Raises `KubeconfigUnusable`."""
     account = _service_account(options)
     files = _read_files(options.kubeconfig, is_needed=account is None)
     contexts = _first_of_each_name((each.name, each.context) for file in files.values() for each in file.contexts)
@@ -132,7 +129,7 @@ def read_kubeconfig(options: ClusterOptions) -> ClusterAccess:
     if not name and not options.cluster and account is not None:
         return account
     if name not in contexts and (name or not options.cluster):
-        raise KubernetesError(_describe_missing_context(name, contexts, files))
+        raise KubeconfigUnusable(_describe_missing_context(name, contexts, files))
 
     context = contexts.get(name, _Context())
     clusters = _first_of_each_name((each.name, each.cluster) for file in files.values() for each in file.clusters)
@@ -148,7 +145,7 @@ def read_kubeconfig(options: ClusterOptions) -> ClusterAccess:
 
 
 def _read_files(only: str, *, is_needed: bool) -> dict[Path, _File]:
-    """Read the kubeconfig files, and skip missing or empty ones. Raises `KubernetesError`.
+    """Read the kubeconfig files, and skip missing or empty ones. Raises `KubeconfigUnusable`.
 
     If `only` is set, only that file is read. If no file exists, that is an error when `only` or `is_needed` is set.
     """
@@ -156,26 +153,26 @@ def _read_files(only: str, *, is_needed: bool) -> dict[Path, _File]:
     paths = [Path(path).expanduser().absolute() for path in listed if path] or [Path(_DEFAULT_FILE).expanduser()]
     found = [path for path in paths if path.exists()]
     if not found and (only or is_needed):
-        raise KubernetesError(f"no usable kubeconfig: cannot find {', '.join(map(str, paths))}")
+        raise KubeconfigUnusable(f"no usable kubeconfig: cannot find {', '.join(map(str, paths))}")
     return {path: file for path in found if (file := _read_file(path)) is not None}
 
 
 def _read_file(path: Path) -> _File | None:
     """Parse a kubeconfig file, or return `None` if it is empty.
 
-    Raises `KubernetesError`. The message never quotes the file's contents, which include secrets.
+    Raises `KubeconfigUnusable`. The message never quotes the file's contents, which include secrets.
     """
     try:
         contents = yaml.load(path.read_bytes(), _Loader)
         file = None if contents is None else go_json.convert(contents, _File)
     except OSError as error:
-        raise KubernetesError(f"no usable kubeconfig: {path}: {error.strerror}") from error
+        raise KubeconfigUnusable(f"no usable kubeconfig: {path}: {error.strerror}") from error
     except yaml.YAMLError as error:
         mark = getattr(error, "problem_mark", None)
         line = "" if mark is None else f", line {mark.line + 1}"
-        raise KubernetesError(f"no usable kubeconfig: {path}{line}: invalid YAML") from None
+        raise KubeconfigUnusable(f"no usable kubeconfig: {path}{line}: invalid YAML") from None
     except ValueError as error:  # includes msgspec errors, which show only the location and the types
-        raise KubernetesError(f"no usable kubeconfig: {path}: {error}") from None
+        raise KubeconfigUnusable(f"no usable kubeconfig: {path}: {error}") from None
     return None if file is None else _with_absolute_paths(file, path.parent)
 
 
@@ -228,9 +225,9 @@ def _first_of_each_name(entries: Iterable[tuple[str, T]]) -> dict[str, T]:
 
 
 def _choose(kind: str, name: str, entries: Mapping[str, T]) -> T:
-    """Return the kubeconfig's cluster or user entry with the given name. Raises `KubernetesError` if it is missing."""
+    """Return the cluster or user entry with the given name. Raises `KubeconfigUnusable` if it is missing."""
     if name not in entries:
-        raise KubernetesError(f"the kubeconfig has no {kind} named {name}")
+        raise KubeconfigUnusable(f"the kubeconfig has no {kind} named {name}")
     return entries[name]
 
 

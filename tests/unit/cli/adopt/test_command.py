@@ -14,7 +14,7 @@ from raftq_k8s.cli.adopt.agents_ca import CA_ANNOTATION
 from raftq_k8s.cli.adopt.injection import find_container, guard_of
 from raftq_k8s.cli.adopt.patches import merge
 from raftq_k8s.cli.app import run
-from raftq_k8s.kube.remote.client import RequestRefused
+from raftq_k8s.kube.errors import error_for_status
 from tests.support.agents.http_tls import HttpCertificate
 from tests.support.cli.fake_pods_api import kubeconfig
 from tests.support.cli.fake_shop import FakeShop
@@ -399,10 +399,10 @@ def test_refused_update_names_the_replica_sets_that_were_deleted(shop, capsys, m
     name = unguarded["metadata"]["name"]
     shop.world.replica_sets[name] = unguarded
 
-    async def refuse(*_, **__):
-        raise RequestRefused("denied by a policy", 403)
+    def refuse(*_):
+        raise error_for_status(403, "denied by a policy")
 
-    monkeypatch.setattr(shop.world, "replace", refuse)
+    monkeypatch.setattr(shop.world, "_replace", refuse)
     assert run(["adopt", "shop/jobs", "--yes", "--json", "--stop-signal", "QUIT"]) == 1
     assert re.search(f"{name}.*denied by a policy", capsys.readouterr().err)
     assert name not in shop.world.replica_sets

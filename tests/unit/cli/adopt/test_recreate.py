@@ -10,8 +10,8 @@ from raftq_k8s.cli.adopt.injection import Agents, guard_of, read_record
 from raftq_k8s.cli.adopt.patches import merge
 from raftq_k8s.cli.adopt.recreate import ChangedMeanwhile, PodsRemain, RecreateRollout, StepFailed
 from raftq_k8s.cli.adopt.verify import GuardRemoved, guard_program
-from raftq_k8s.kube.remote.client import RequestRefused
-from raftq_k8s.kube.remote.kubeconfig import KubernetesError
+from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeUnreachable, error_for_status
+from raftq_k8s.kube.resources import DEPLOYMENTS
 from tests.support.cli.deployment_world import DeploymentWorld, interrupt, lose
 from tests.support.cli.listed_deployments import deployment
 
@@ -72,7 +72,9 @@ async def test_program_is_guarded_and_released_again(world):
 async def test_plain_rollout_runs_the_program_several_times():
     """So the controllers of these tests do what those of Kubernetes do."""
     world = DeploymentWorld(deployment())
-    world.deployment = await world.replace("", decide(WorkloadSnapshot(deployment=world.deployment), AGENTS).guarded)
+    world.deployment = await world.replace(
+        DEPLOYMENTS, "jobs", decide(WorkloadSnapshot(deployment=world.deployment), AGENTS).guarded
+    )
     world.settle()
     assert world.most_programs > 1
 
@@ -129,7 +131,7 @@ async def test_lost_connection_ends_the_command_and_the_next_one_finishes(step):
     for number in range(1, requests + 1, step):
         world = DeploymentWorld(deployment())
         world.before_request = lose(range(world.requests + number, world.requests + 10_000))
-        with pytest.raises(KubernetesError, match="connection lost"):
+        with pytest.raises(KubeError, match="connection lost"):
             await adopt(world)
         world.before_request = lose(())
         await adopt(world)
@@ -148,7 +150,7 @@ async def test_refused_request_restores_the_deployment():
 
         def refuse(current, first=first):
             if current == first:
-                raise RequestRefused("forbidden", 403)
+                raise error_for_status(403, "forbidden")
 
         world.before_request = refuse
         try:
@@ -160,7 +162,7 @@ async def test_refused_request_restores_the_deployment():
             restored += 1
         except StepFailed:
             assert is_as_before(world), "nothing was written"
-        except RequestRefused:  # a read: the account has lost its rights
+        except KubeForbidden:  # a read: the account has lost its rights
             await adopt(world)
         world.settle()
         assert world.most_programs == 1, number
@@ -214,14 +216,30 @@ async def test_pod_that_ends_already_is_waited_for():
 async def test_write_without_an_answer_counts_as_a_change(world):
     def lose_all_since_the_stop(number):
         if world.deployment["spec"]["replicas"] == 0:
-            raise KubernetesError("connection lost")
+            raise KubeUnreachable("connection lost")
 
     plan = decide(WorkloadSnapshot(deployment=world.deployment), AGENTS)
     changeover = RecreateRollout(world, world.deployment, sleep=world.sleep)
     world.after_request = lose_all_since_the_stop
-    with pytest.raises(KubernetesError):
+    with pytest.raises(KubeError):
         await guard_program(changeover, plan, world.elections, world.sleep)
     assert changeover.has_begun
+
+
+@pytest.mark.parametrize(
+    ("status", "is_retried", "may_have_begun"),
+    [(401, True, True), (429, True, False), (500, True, True), (408, False, False), (422, False, False)],
+)
+async def test_status_of_a_failed_write_decides_whether_it_is_retried(world, status, is_retried, may_have_begun):
+    def refuse(*_):
+        attempts.append(status)
+        raise error_for_status(status, "refused")
+
+    attempts, world._replace = [], refuse
+    rollout = RecreateRollout(world, world.deployment, sleep=world.sleep)
+    with pytest.raises(KubeError if is_retried else StepFailed):
+        await rollout.roll_out(merge(world.deployment, {"spec": {"template": {"spec": {"hostname": "jobs"}}}}))
+    assert (len(attempts) > 1, rollout.has_begun) == (is_retried, may_have_begun)
 
 
 async def test_pod_that_is_just_being_replaced_is_waited_for(world):
@@ -273,13 +291,13 @@ async def test_check_finds_a_refusal_before_anything_changes(world):
     await changeover.check(plan.guarded)
     assert (world.deployment, world.replica_sets) == before
     world.may_delete = False
-    with pytest.raises(KubernetesError, match=r"ReplicaSets.*shop"):
+    with pytest.raises(KubeError, match=r"ReplicaSets.*shop"):
         await changeover.check(plan.guarded)
     world.may_delete = True
 
     def refuse(number):
-        raise RequestRefused("forbidden", 403)
+        raise error_for_status(403, "forbidden")
 
     world.before_request = refuse
-    with pytest.raises(RequestRefused, match="forbidden"):
+    with pytest.raises(KubeForbidden, match="forbidden"):
         await changeover.check(plan.guarded)

@@ -1,5 +1,6 @@
 """The real EndpointSlices are compared with the leader."""
 
+import msgspec
 import pytest
 
 from raftq_k8s.cli.common.findings import Severity
@@ -11,6 +12,7 @@ from raftq_k8s.cli.doctor.endpoints import (
     selects_leader,
 )
 from raftq_k8s.kube.client import KubeClientConfig
+from raftq_k8s.kube.verbs import KubeApi
 from tests.support.cli.cluster_views import endpoint_slice, routed
 from tests.support.cli.stuck_objects import LABELS, metadata
 from tests.support.kube.fake_kube_api import FakeKubeApi
@@ -88,23 +90,25 @@ SELECTOR = LABELS | {"role": "leader"}
 OWN_POD = SELECTOR | {"app": "shop"}
 
 
-class Namespace:
+class Namespace(KubeApi):
     """A Kubernetes API with the Service `web`, the leaderless release `mail`, and the release `idle` without pods."""
 
-    namespace = "shop"
-
     def __init__(self, selector, selected=(), labels=None):
+        super().__init__("shop")
         self.lists = {
             "services": [
                 {"metadata": metadata("web", labels=labels or {}), "spec": {"selector": selector}},
                 {"metadata": metadata("idle-headless"), "spec": {"selector": LABELS | {INSTANCE: "idle"}}},
             ],
             "endpointslices": [endpoint_slice("web", *selected, ready=False)],
-            "pods": [{"metadata": {"labels": each}} for each in (OWN_POD, LABELS | {INSTANCE: "mail", "app": "mail"})],
+            "pods": [
+                {"metadata": metadata("pod", labels=each)}
+                for each in (OWN_POD, LABELS | {INSTANCE: "mail", "app": "mail"})
+            ],
         }
 
-    async def read(self, path, query=None):
-        return {"items": self.lists[path.rpartition("/")[2]]}
+    async def call(self, request, decode):
+        return decode(msgspec.json.encode({"items": self.lists[request.path.rpartition("/")[2]]}))
 
 
 @pytest.mark.parametrize(

@@ -22,6 +22,7 @@ from raftq_k8s.cli.doctor.environment import (
 from raftq_k8s.controllers.direct_route import own_route
 from raftq_k8s.kube.errors import KubeNotFound, KubeUnreachable
 from raftq_k8s.kube.objects import ConfigMap, ObjectMeta, PodReference
+from raftq_k8s.kube.resources import CONFIG_MAPS
 
 DAY_S = 86_400
 
@@ -41,7 +42,7 @@ class Api:
     async def is_allowed(self, verb, resource, name=""):
         if isinstance(self.granted, Exception):
             raise self.granted
-        return (verb, resource, name) not in self.granted
+        return (verb, resource.full_name, name) not in self.granted
 
 
 class ConfigMaps:
@@ -50,7 +51,8 @@ class ConfigMaps:
     def __init__(self, found):
         self._found = found
 
-    async def get_config_map(self, name):
+    async def get(self, resource, name):
+        assert resource == CONFIG_MAPS
         if isinstance(self._found, Exception):
             raise self._found
         return ConfigMap(ObjectMeta(name, "uid", "1"), self._found)
@@ -76,7 +78,7 @@ class Rights:
     """A Kubernetes API that grants the rights to patch, and to create this slice."""
 
     async def is_allowed(self, verb, resource, name):
-        assert resource == "endpointslices.discovery.k8s.io"
+        assert resource.full_name == "endpointslices.discovery.k8s.io"
         return verb == "patch" or name.endswith("ipv4")
 
 

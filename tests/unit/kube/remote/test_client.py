@@ -1,22 +1,25 @@
-"""Tests of certificates and proxies for API server connections. `test_remote_cluster.py` tests the requests."""
+"""Tests of certificates, proxies and errors. `tests/unit/cli/remote/test_cluster.py` tests the requests."""
 
 import asyncio
 import json
 import socket
 import ssl
 from base64 import b64encode
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import aiohttp
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 
+from raftq_k8s.kube.errors import KubeconfigUnusable, KubeForbidden, KubeNotFound, KubeUnauthorized, KubeUnreachable
 from raftq_k8s.kube.remote.client import RemoteClient
-from raftq_k8s.kube.remote.kubeconfig import ClusterOptions, KubernetesError
+from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
+from raftq_k8s.kube.resources import PODS
 from tests.support.cli.fake_pods_api import FakePodsApi
 from tests.support.kube.cluster_authority import ClusterAuthority
 
-PODS = "/api/v1/namespaces/shop/pods"
-SELECTOR = {"labelSelector": "app.kubernetes.io/name=raftq"}
+SELECTOR = "app.kubernetes.io/name=raftq"
 
 
 @pytest.fixture
@@ -54,7 +57,7 @@ def connect(api, tmp_path, monkeypatch):
         }
         kubeconfig = {
             "current-context": "here",
-            "contexts": [{"name": "here", "context": {"cluster": "here", "user": "me"}}],
+            "contexts": [{"name": "here", "context": {"cluster": "here", "user": "me", "namespace": "shop"}}],
             "clusters": [{"name": "here", "cluster": known | cluster}],
             "users": [{"name": "me", "user": user or {"token": "mine"}}],
         }
@@ -102,8 +105,8 @@ async def proxy(api):
 async def exchange(kubernetes):
     """Make one API request, then send a message through a forwarded port and return the echo."""
     async with kubernetes:
-        assert len((await kubernetes.read(PODS, SELECTOR))["items"]) == 3
-        async with kubernetes.forward_port("shop", "raftq-0", 5432) as channels:
+        assert len(await kubernetes.list(PODS, labels=SELECTOR)) == 3
+        async with kubernetes.forward_port("raftq-0", 5432) as channels:
             await channels.send_bytes(b"\0hello")
             return [(await channels.receive()).data for _ in range(3)][-1]
 
@@ -117,8 +120,8 @@ async def test_tls_server_name_is_the_name_in_the_certificate(connect, api):
     named = {"server": f"https://localhost:{api.port}"}
     assert await exchange(connect(**named, **{"tls-server-name": "127.0.0.1"})) == b"\0hello"
     async with connect(**named) as kubernetes:
-        with pytest.raises(KubernetesError) as raised:
-            await kubernetes.read(PODS, SELECTOR)
+        with pytest.raises(KubeUnreachable) as raised:
+            await kubernetes.list(PODS, labels=SELECTOR)
         assert isinstance(raised.value.__cause__, aiohttp.ClientConnectorCertificateError)
 
 
@@ -132,12 +135,12 @@ async def test_requests_and_forwarded_ports_take_the_proxy_of_the_cluster(connec
 async def test_any_number_of_ports_is_forwarded_at_once(connect):
     async with connect() as kubernetes, AsyncExitStack() as opened, asyncio.timeout(30):
         for _ in range(101):  # one more than aiohttp allows
-            await opened.enter_async_context(kubernetes.forward_port("shop", "raftq-0", 5432))
+            await opened.enter_async_context(kubernetes.forward_port("raftq-0", 5432))
 
 
 async def test_idle_connections_are_probed(connect):
     """Without TCP keepalives, firewalls drop idle connections."""
-    async with connect() as kubernetes, kubernetes.forward_port("shop", "raftq-0", 5432) as channels:
+    async with connect() as kubernetes, kubernetes.forward_port("raftq-0", 5432) as channels:
         connection = channels.get_extra_info("socket")
         assert connection.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
         assert connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) < 60
@@ -145,20 +148,20 @@ async def test_idle_connections_are_probed(connect):
 
 async def test_absent_server_and_proxy_are_named_without_password(connect, snapshot, closed_address):
     async with connect(server=f"https://{closed_address}") as kubernetes:
-        with pytest.raises(KubernetesError, match=f"https://{closed_address}: connection refused") as raised:
-            await kubernetes.read(PODS)
+        with pytest.raises(KubeUnreachable, match=f"https://{closed_address}: connection refused") as raised:
+            await kubernetes.list(PODS)
         snapshot(str(raised.value), {closed_address: "ADDRESS"})
     async with connect(**{"proxy-url": f"http://me:secret@{closed_address}"}) as kubernetes:
-        with pytest.raises(KubernetesError, match=f"http://{closed_address}: connection refused") as raised:
-            await kubernetes.read(PODS)
+        with pytest.raises(KubeUnreachable, match=f"http://{closed_address}: connection refused") as raised:
+            await kubernetes.list(PODS)
         snapshot(str(raised.value), {closed_address: "ADDRESS"})
 
 
 def test_unusable_proxy_is_named_without_password(connect, monkeypatch):
-    with pytest.raises(KubernetesError, match="proxy-url") as raised:
+    with pytest.raises(KubeconfigUnusable, match="proxy-url") as raised:
         connect(**{"proxy-url": "http://me:secret@proxy:x"})
     monkeypatch.setenv("HTTPS_PROXY", "http://me:secret@proxy:x")
-    with pytest.raises(KubernetesError, match="HTTPS_PROXY") as raised_for_variable:
+    with pytest.raises(KubeconfigUnusable, match="HTTPS_PROXY") as raised_for_variable:
         connect(server="https://api.example")
     assert "secret" not in f"{raised.value} {raised_for_variable.value}"
 
@@ -170,10 +173,10 @@ async def test_plugin_is_asked_again_when_a_port_was_refused(connect, api, tmp_p
     plugin = {"apiVersion": version, "command": "sh", "args": ["-c", f"echo '{output}'"]}
     api.rejected = {"Bearer old"}
     async with connect(user={"exec": plugin}) as kubernetes:
-        with pytest.raises(KubernetesError, match=r"\b401\b"):
-            await kubernetes.forward_port("shop", "raftq-0", 5432).__aenter__()
+        with pytest.raises(KubeUnreachable, match=r"\b401\b"):
+            await kubernetes.forward_port("raftq-0", 5432).__aenter__()
         (tmp_path / "token").write_text("fresh")
-        async with kubernetes.forward_port("shop", "raftq-0", 5432):
+        async with kubernetes.forward_port("raftq-0", 5432):
             pass
 
 
@@ -187,7 +190,49 @@ async def test_credentials_never_cross_a_network_in_plain_text(connect):
     async with await asyncio.start_server(answer, "127.0.0.1", 0) as server:
         port = server.sockets[0].getsockname()[1]
         async with connect(server="http://api.example", **{"proxy-url": f"http://127.0.0.1:{port}"}) as kubernetes:
-            await kubernetes.read(PODS)
+            await kubernetes.list(PODS)
         async with connect(server=f"http://127.0.0.1:{port}") as kubernetes:
-            await kubernetes.read(PODS)
+            await kubernetes.list(PODS)
     assert [b"Bearer mine" in each for each in asked] == [False, True]
+
+
+@pytest.fixture
+def responding(connect):
+    """Return a context manager that yields a client whose server responds to every request in the same way."""
+
+    @asynccontextmanager
+    async def open_client(status, body):
+        async def respond(request):
+            return web.Response(status=status, body=body)
+
+        async with RawTestServer(respond) as server, connect(server=f"http://127.0.0.1:{server.port}") as kubernetes:
+            yield kubernetes
+
+    return open_client
+
+
+@pytest.mark.parametrize(
+    ("status", "body", "expected", "is_refusal"),
+    [
+        (403, b'{"message": "forbidden"}', KubeForbidden, True),
+        (404, b"{}", KubeNotFound, True),
+        (503, b"{}", KubeUnreachable, True),
+        (401, b"Unauthorized", KubeUnauthorized, False),
+        (403, b"<html>Blocked by the proxy</html>", KubeUnreachable, False),
+        (200, b"<html>Please log in</html>", KubeUnreachable, False),
+        (200, b"\xff", KubeUnreachable, False),
+    ],
+)
+async def test_only_an_error_from_the_api_for_a_known_user_is_a_refusal(responding, status, body, expected, is_refusal):
+    async with responding(status, body) as kubernetes:
+        with pytest.raises(expected) as raised:
+            await kubernetes.list(PODS)
+    assert raised.value.is_refusal is is_refusal
+
+
+async def test_refused_access_review_denies_the_access_but_rejected_credentials_are_an_error(responding):
+    async with responding(403, b'{"kind": "Status", "status": "Failure", "message": "forbidden"}') as kubernetes:
+        assert not await kubernetes.is_allowed("get", PODS)
+    async with responding(401, b"{}") as kubernetes:
+        with pytest.raises(KubeUnauthorized):
+            await kubernetes.is_allowed("get", PODS)

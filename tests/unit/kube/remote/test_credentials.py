@@ -9,8 +9,9 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from raftq_k8s.cli.certs import issue_certificate, load_or_create_authority
+from raftq_k8s.kube.errors import KubeconfigUnusable
 from raftq_k8s.kube.remote.credentials import Credentials
-from raftq_k8s.kube.remote.kubeconfig import Cluster, ClusterAccess, KubernetesError, Plugin, User
+from raftq_k8s.kube.remote.kubeconfig import Cluster, ClusterAccess, Plugin, User
 from tests.support.kube.cluster_authority import ClusterAuthority
 
 VERSION = "client.authentication.k8s.io/v1"
@@ -80,16 +81,16 @@ async def test_plugin_learns_about_the_cluster(plugin):
 
 
 async def test_failing_plugin_is_named(plugin, tmp_path, snapshot):
-    with pytest.raises(KubernetesError, match=r"No such file or directory.*Install it with krew"):
+    with pytest.raises(KubeconfigUnusable, match=r"No such file or directory.*Install it with krew"):
         await authorization(credentials_of(plugin.user(install_hint="Install it with krew")))
     plugin.issue()
-    with pytest.raises(KubernetesError) as raised:
+    with pytest.raises(KubeconfigUnusable) as raised:
         await authorization(credentials_of(plugin.user()))
     snapshot(str(raised.value), {str(tmp_path): "TMP"})
     plugin.issue(token="fresh", expirationTimestamp="2030-01-01T00:00:00")  # invalid: no time zone
-    with pytest.raises(KubernetesError, match="ExecCredential"):
+    with pytest.raises(KubeconfigUnusable, match="ExecCredential"):
         await authorization(credentials_of(plugin.user()))
-    with pytest.raises(KubernetesError, match=r"false.*\b1\b"):
+    with pytest.raises(KubeconfigUnusable, match=r"false.*\b1\b"):
         await authorization(credentials_of(User(exec=Plugin(command="false", api_version=VERSION))))
 
 
@@ -113,7 +114,7 @@ async def test_password_and_impersonation_are_sent():
 
 
 async def test_line_break_in_a_token_is_explained(snapshot):
-    with pytest.raises(KubernetesError) as raised:
+    with pytest.raises(KubeconfigUnusable) as raised:
         await authorization(credentials_of(User(token="geheim\n")))
     snapshot(str(raised.value))
     assert "geheim" not in str(raised.value)
@@ -142,9 +143,9 @@ async def test_verification_can_be_switched_off():
 
 
 async def test_unusable_certificates_are_explained():
-    with pytest.raises(KubernetesError, match=r"/nonexistent.*No such file or directory"):
+    with pytest.raises(KubeconfigUnusable, match=r"/nonexistent.*No such file or directory"):
         await credentials_of(User(), Cluster(certificate_authority="/nonexistent")).identify()
-    with pytest.raises(KubernetesError) as raised:
+    with pytest.raises(KubeconfigUnusable) as raised:
         await credentials_of(User(client_certificate_data=b64encode(b"none").decode())).identify()
     assert isinstance(raised.value.__cause__, ssl.SSLError)
 
@@ -171,6 +172,6 @@ async def test_encrypted_key_is_an_error_and_no_question(tmp_path):
     key = ec.generate_private_key(ec.SECP256R1())
     encrypted = key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, password)
     data = {"client_certificate_data": authority.pem, "client_key_data": encrypted}
-    with pytest.raises(KubernetesError) as raised:
+    with pytest.raises(KubeconfigUnusable) as raised:
         await credentials_of(User(**{name: b64encode(pem).decode() for name, pem in data.items()})).identify()
     assert isinstance(raised.value.__cause__, ssl.SSLError)

@@ -2,8 +2,9 @@ import json
 
 import pytest
 
+from raftq_k8s.kube.errors import KubeconfigUnusable
 from raftq_k8s.kube.remote import kubeconfig
-from raftq_k8s.kube.remote.kubeconfig import ClusterOptions, KubernetesError, read_kubeconfig
+from raftq_k8s.kube.remote.kubeconfig import ClusterOptions, read_kubeconfig
 
 
 def contents(name, **more):
@@ -103,7 +104,7 @@ def test_pod_without_a_kubeconfig_uses_its_service_account(tmp_path):
 def test_kubeconfig_comes_before_the_service_account(write):
     write(".kube/config", contents("here", **{"current-context": "here"}))
     assert read_kubeconfig(ClusterOptions()).cluster.server == "https://here"
-    with pytest.raises(KubernetesError, match="/nonexistent"):
+    with pytest.raises(KubeconfigUnusable, match="/nonexistent"):
         read_kubeconfig(ClusterOptions(kubeconfig="/nonexistent"))
 
 
@@ -120,7 +121,7 @@ def test_kubeconfig_comes_before_the_service_account(write):
     ids=["empty", "not YAML", "not a list", "not a string", "no context", "no user"],
 )
 def test_error_names_the_place_and_no_secret(write, tmp_path, text, place, snapshot):
-    with pytest.raises(KubernetesError, match=place) as raised:
+    with pytest.raises(KubeconfigUnusable, match=place) as raised:
         read_kubeconfig(ClusterOptions(kubeconfig=write("file", text)))
     assert "geheim" not in str(raised.value)
     snapshot(str(raised.value), {str(tmp_path): "TMP"})
@@ -128,6 +129,6 @@ def test_error_names_the_place_and_no_secret(write, tmp_path, text, place, snaps
 
 def test_missing_file_is_named(write, monkeypatch, snapshot):
     monkeypatch.setenv("KUBECONFIG", "/nonexistent")
-    with pytest.raises(KubernetesError, match="/nonexistent") as raised:
+    with pytest.raises(KubeconfigUnusable, match="/nonexistent") as raised:
         read_kubeconfig(ClusterOptions())
     snapshot(str(raised.value))

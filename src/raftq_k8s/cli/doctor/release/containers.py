@@ -13,7 +13,8 @@ import msgspec
 from raftq_k8s import log_markers
 from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.doctor.release.issue import WAITS, Issue, quote
-from raftq_k8s.cli.doctor.release.objects import AGENT, ContainerStatus, Event, Terminated, Waiting
+from raftq_k8s.cli.doctor.release.objects import AGENT
+from raftq_k8s.kube.objects import ContainerStatus, ContainerWaiting, Event, Terminated
 
 _EXIT_UNUSABLE = 2
 """Exit code of an agent that cannot start because a setting, a port or its volume is unusable.
@@ -51,10 +52,10 @@ def check_container(container: ContainerStatus, events: Sequence[Event], log: st
         return _describe_crash(name, before, read_message(log))
     if state.running is not None:
         return _describe_running(name, events, read_message(log))
-    return _describe_waiting(name, state.waiting or Waiting(), events)
+    return _describe_waiting(name, state.waiting or ContainerWaiting(), events)
 
 
-def _describe_waiting(name: str, waiting: Waiting, events: Sequence[Event]) -> Issue:
+def _describe_waiting(name: str, waiting: ContainerWaiting, events: Sequence[Event]) -> Issue:
     """Diagnose a container that has never started."""
     if waiting.reason == "CreateContainerConfigError":
         return Issue("container", f"the {name} container cannot start: {_without_names(waiting.message)}", _MISSING)

@@ -14,8 +14,9 @@ from raftq_k8s.cli.doctor.release.containers import check_container
 from raftq_k8s.cli.doctor.release.helm_record import CHART, HelmRecord, check_record
 from raftq_k8s.cli.doctor.release.images import check_image
 from raftq_k8s.cli.doctor.release.issue import CHART_HINT, NO_KUBECONFIG, WAITS, Issue, Place, PodFinding, with_commands
-from raftq_k8s.cli.doctor.release.objects import Pod, ReleaseObjects, Seen
+from raftq_k8s.cli.doctor.release.objects import ReleaseObjects, Seen, runs_agent
 from raftq_k8s.cli.doctor.release.placement import check_claim, check_creation, check_scheduling
+from raftq_k8s.kube.objects import Pod
 
 _MAX_NAMES = 5
 
@@ -190,7 +191,7 @@ def _cure(release: ReleaseObjects, place: Place, names: Sequence[str], values: S
     pods = [
         f"pod/{pod.metadata.name}"
         for pod in release.pods
-        if not pod.runs_agent and (not needs_claims or any(name.endswith(pod.metadata.name) for name in names))
+        if not runs_agent(pod) and (not needs_claims or any(name.endswith(pod.metadata.name) for name in names))
     ]
     delete = [place.kubectl(f"delete --ignore-not-found {' '.join([*pods, *claims])}")] if pods or claims else []
     upgrade = place.upgrade(release.helm_release, values)

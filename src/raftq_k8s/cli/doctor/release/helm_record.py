@@ -45,10 +45,10 @@ class HelmRecord(msgspec.Struct, frozen=True):
         return self.info.status.startswith("pending")
 
 
-def decode_record(data: str) -> HelmRecord:
-    """Decode the value of the key `release` in a Helm Secret. Raises `ValueError` if it has an unknown format."""
+def decode_record(data: bytes) -> HelmRecord:
+    """Decode `Secret.data["release"]` of a Helm Secret. Raises `ValueError` if it has an unknown format."""
     try:
-        return go_json.decode(gzip.decompress(b64decode(b64decode(data))), HelmRecord)
+        return go_json.decode(gzip.decompress(b64decode(data)), HelmRecord)
     except (OSError, EOFError, zlib.error) as error:
         raise ValueError(str(error)) from error
 

@@ -1,146 +1,20 @@
-"""The Kubernetes objects of a Helm release. Only the fields that are needed to diagnose its pods are declared.
+"""What `raftq doctor` has read about the Helm releases in a namespace, in order to diagnose their pods."""
 
-https://kubernetes.io/docs/reference/kubernetes-api/
-"""
-
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 import msgspec
 
 from raftq_k8s.cli.doctor.release.helm_record import HelmRecord
-from raftq_k8s.kube.objects import ObjectMeta, StatefulSet
+from raftq_k8s.kube.objects import Event, ObjectMeta, PersistentVolumeClaim, Pod, StatefulSet, StorageClass
 
 AGENT = "agent"
 """Name of the agent's container in the chart's pods. All other containers belong to the user."""
 _HELM_RELEASE = "meta.helm.sh/release-name"
 
 
-class Waiting(msgspec.Struct, frozen=True):
-    reason: str = ""
-    message: str = ""
-
-
-class Running(msgspec.Struct, frozen=True, rename="camel"):
-    started_at: str = ""
-
-
-class Terminated(msgspec.Struct, frozen=True, rename="camel"):
-    exit_code: int = 0
-    reason: str = ""
-    message: str = ""
-
-
-class ContainerState(msgspec.Struct, frozen=True):
-    """The state of a container. At most one field is set, and none is set until the kubelet has seen the pod."""
-
-    waiting: Waiting | None = None
-    running: Running | None = None
-    terminated: Terminated | None = None
-
-
-class ContainerStatus(msgspec.Struct, frozen=True, rename="camel"):
-    name: str
-    image: str = ""
-    ready: bool = False
-    state: ContainerState = ContainerState()
-    last_state: ContainerState = ContainerState()
-    """The state in which the container's previous run finished, if the container has restarted."""
-
-    @property
-    def has_run(self) -> bool:
-        return bool(self.state.running or self.state.terminated or self.last_state.terminated)
-
-
-class PodCondition(msgspec.Struct, frozen=True):
-    type: str
-    status: str
-    reason: str = ""
-    message: str = ""
-
-
-class PodStatus(msgspec.Struct, frozen=True, rename="camel"):
-    phase: str = ""
-    conditions: tuple[PodCondition, ...] = ()
-    container_statuses: tuple[ContainerStatus, ...] = ()
-    init_container_statuses: tuple[ContainerStatus, ...] = ()
-
-
-class Pod(msgspec.Struct, frozen=True):
-    metadata: ObjectMeta
-    status: PodStatus = PodStatus()
-
-    def condition(self, kind: str) -> PodCondition | None:
-        return next((each for each in self.status.conditions if each.type == kind), None)
-
-    @property
-    def is_ready(self) -> bool:
-        ready = self.condition("Ready")
-        return ready is not None and ready.status == "True"
-
-    @property
-    def runs_agent(self) -> bool:
-        return any(each.name == AGENT and each.state.running for each in self.status.container_statuses)
-
-    @property
-    def unready_containers(self) -> Iterator[ContainerStatus]:
-        """The containers that are not ready, in startup order. A completed init container counts as ready."""
-        for each in (*self.status.init_container_statuses, *self.status.container_statuses):
-            if not each.ready:
-                yield each
-
-
-class ClaimSpec(msgspec.Struct, frozen=True, rename="camel"):
-    storage_class_name: str | None = None
-    """Name of the requested StorageClass. An empty string requests no class, and `None` requests the default class."""
-
-
-class ClaimStatus(msgspec.Struct, frozen=True):
-    phase: str = ""
-    """The phase of the PVC: Pending, Bound or Lost."""
-
-
-class Claim(msgspec.Struct, frozen=True):
-    """A PersistentVolumeClaim (PVC), with the fields that show why it is not bound."""
-
-    metadata: ObjectMeta
-    spec: ClaimSpec = ClaimSpec()
-    status: ClaimStatus = ClaimStatus()
-
-
-class ObjectReference(msgspec.Struct, frozen=True):
-    uid: str = ""
-
-
-class EventSeries(msgspec.Struct, frozen=True, rename="camel"):
-    last_observed_time: str = ""
-
-
-class Event(msgspec.Struct, frozen=True, rename="camel"):
-    metadata: ObjectMeta
-    involved_object: ObjectReference = ObjectReference()
-    type: str = ""
-    """The type of the Event: Normal or Warning."""
-    reason: str = ""
-    message: str = ""
-    last_timestamp: str = ""
-    event_time: str = ""
-    series: EventSeries = EventSeries()
-
-    @property
-    def last_seen_at(self) -> str:
-        """The time at which the Event last occurred, as an RFC 3339 string.
-
-        Sorting these strings orders the Events to within one second.
-        """
-        return max(self.last_timestamp, self.series.last_observed_time, self.event_time)
-
-
-class StorageClass(msgspec.Struct, frozen=True):
-    metadata: ObjectMeta
-
-    @property
-    def is_default(self) -> bool:
-        return self.metadata.annotations.get("storageclass.kubernetes.io/is-default-class") == "true"
+def runs_agent(pod: Pod) -> bool:
+    """Return whether the agent's container in `pod` is running."""
+    return any(each.name == AGENT and each.state.running for each in pod.status.container_statuses)
 
 
 class Events:
@@ -161,7 +35,7 @@ class ReleaseObjects(msgspec.Struct, frozen=True, kw_only=True):
     """Value of the label `app.kubernetes.io/instance` that the objects of the Helm release share."""
     statefulset: StatefulSet | None = None
     pods: tuple[Pod, ...] = ()
-    claims: tuple[Claim, ...] = ()
+    claims: tuple[PersistentVolumeClaim, ...] = ()
     events: Events = Events(())
     storage_classes: tuple[StorageClass, ...] | None = None
     """The StorageClasses of the Kubernetes cluster. `None` if they were not needed, or the user may not list them."""
@@ -209,4 +83,4 @@ class Seen(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def has_agents(self) -> bool:
         """Whether at least one agent container is running."""
-        return any(pod.runs_agent for release in self.releases for pod in release.pods)
+        return any(runs_agent(pod) for release in self.releases for pod in release.pods)

@@ -16,7 +16,7 @@ import re
 from collections.abc import Sequence
 
 from raftq_k8s.cli.doctor.release.issue import WAITS, Issue, quote
-from raftq_k8s.cli.doctor.release.objects import Claim, Event, Pod, StorageClass
+from raftq_k8s.kube.objects import Event, PersistentVolumeClaim, Pod, StorageClass
 
 _REJECTED = re.compile(
     r'^(?:failed to create PVC \S+: )?(?:pods|persistentvolumeclaims) "[^"]*" is forbidden: ', re.IGNORECASE
@@ -79,7 +79,9 @@ def check_creation(events: Sequence[Event]) -> Issue:
     )
 
 
-def check_claim(claim: Claim, events: Sequence[Event], classes: Sequence[StorageClass] | None) -> Issue | None:
+def check_claim(
+    claim: PersistentVolumeClaim, events: Sequence[Event], classes: Sequence[StorageClass] | None
+) -> Issue | None:
     """Return why a PVC has no volume. Return `None` if the PVC is bound, or if no problem is known.
 
     `events` are the PVC's Events, newest first. `classes` is `None` if the StorageClasses could not be read.
@@ -94,7 +96,9 @@ def check_claim(claim: Claim, events: Sequence[Event], classes: Sequence[Storage
     return Issue(trouble.check, trouble.found, advice, replaces_claim=True)
 
 
-def _check_binding(claim: Claim, events: Sequence[Event], classes: Sequence[StorageClass] | None) -> Issue | None:
+def _check_binding(
+    claim: PersistentVolumeClaim, events: Sequence[Event], classes: Sequence[StorageClass] | None
+) -> Issue | None:
     if claim.status.phase == "Bound":
         return None
     if claim.status.phase == "Lost":

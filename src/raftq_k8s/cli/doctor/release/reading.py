@@ -11,16 +11,14 @@ from typing import TypeVar
 import msgspec
 
 from raftq_k8s.cli.doctor.release.helm_record import HelmRecord, decode_record, unfinished_secrets
-from raftq_k8s.cli.doctor.release.objects import Claim, Event, Events, Pod, ReleaseObjects, Seen, StorageClass
-from raftq_k8s.kube import go_json
-from raftq_k8s.kube.objects import ObjectMeta, PartialObjectMetadata, StatefulSet
-from raftq_k8s.kube.remote.client import AccessDenied, RemoteClient
-from raftq_k8s.kube.remote.kubeconfig import KubernetesError
+from raftq_k8s.cli.doctor.release.objects import Events, ReleaseObjects, Seen
+from raftq_k8s.kube.errors import KubeError, KubeForbidden
+from raftq_k8s.kube.objects import ObjectMeta, Pod, StorageClass
+from raftq_k8s.kube.remote.client import RemoteClient
+from raftq_k8s.kube.resources import EVENTS, PODS, SECRETS, STATEFUL_SETS, STORAGE_CLASSES, VOLUME_CLAIMS, Resource
 
 _RELEASE = "app.kubernetes.io/instance"
-_STATEFULSETS = "/apis/apps/v1/statefulsets"
 _LOG_LINES = 50
-_METADATA = {"Accept": "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"}
 
 T = TypeVar("T")
 
@@ -37,14 +35,10 @@ class ReleaseReader:
         self._denied: list[str] = []
 
     async def read(self) -> Seen:
-        """Read the objects that the diagnosis needs. Raises `KubernetesError` if the Kubernetes API is unavailable."""
-        selector = {"labelSelector": "app.kubernetes.io/name=raftq"}
-        if self._release:
-            selector["labelSelector"] += f",{_RELEASE}={self._release}"
+        """Read the objects that the diagnosis needs. Raises `KubeError` if the Kubernetes API is unavailable."""
+        selector = "app.kubernetes.io/name=raftq" + (f",{_RELEASE}={self._release}" if self._release else "")
         sets, pods, helm = await asyncio.gather(
-            self._list("/apis/apps/v1", StatefulSet, "statefulsets", selector),
-            self._list("/api/v1", Pod, "pods", selector),
-            self._read_helm_records(),
+            self._list(STATEFUL_SETS, selector), self._list(PODS, selector), self._read_helm_records()
         )
         names = {_release_of(each.metadata) for each in sets} | {_release_of(each.metadata) for each in pods}
         releases = [
@@ -64,12 +58,10 @@ class ReleaseReader:
             self._denied.clear()  # all pods are ready, so missing permissions do not matter
         return Seen(releases=tuple(releases), helm=helm, elsewhere=elsewhere, denied=tuple(dict.fromkeys(self._denied)))
 
-    async def _look_closer(self, releases: list[ReleaseObjects], selector: dict[str, str]) -> list[ReleaseObjects]:
+    async def _look_closer(self, releases: list[ReleaseObjects], selector: str) -> list[ReleaseObjects]:
         """Return copies of `releases` with their PVCs, Events, StorageClasses and container logs filled in."""
         claims, events, classes = await asyncio.gather(
-            self._list("/api/v1", Claim, "persistentvolumeclaims", selector),
-            self._list("/api/v1", Event, "events"),
-            self._list_storage_classes(),
+            self._list(VOLUME_CLAIMS, selector), self._list(EVENTS), self._list_storage_classes()
         )
         return [
             msgspec.structs.replace(
@@ -82,25 +74,23 @@ class ReleaseReader:
             for release in releases
         ]
 
-    async def _list(self, api: str, kind: type[T], name: str, query: dict[str, str] | None = None) -> tuple[T, ...]:
+    async def _list(self, resource: Resource[T], selector: str = "") -> tuple[T, ...]:
         """List the objects of one kind in the namespace.
 
         If the user lacks the permission, return `()` and remember the missing permission for the diagnosis.
         """
         try:
-            found = await self._api.read(f"{api}/namespaces/{self._api.namespace}/{name}", query)
-        except AccessDenied:
-            self._denied.append(f"list {name}")
+            return await self._api.list(resource, labels=selector)
+        except KubeForbidden:
+            self._denied.append(f"list {resource.plural}")
             return ()
-        return tuple(go_json.convert(each, kind) for each in found.get("items") or ())
 
     async def _list_storage_classes(self) -> tuple[StorageClass, ...] | None:
         """List the StorageClasses, or return `None` if the user lacks the permission."""
         try:
-            items = (await self._api.read("/apis/storage.k8s.io/v1/storageclasses")).get("items") or ()
-        except AccessDenied:
+            return await self._api.list(STORAGE_CLASSES)
+        except KubeForbidden:
             return None
-        return tuple(go_json.convert(each, StorageClass) for each in items)
 
     async def _read_logs(self, pods: tuple[Pod, ...]) -> dict[tuple[str, str], str]:
         """Read the last log lines of the containers that are not ready. Containers that never started are skipped."""
@@ -109,7 +99,7 @@ class ReleaseReader:
             for pod in pods
             if not pod.is_ready
             for container in pod.unready_containers
-            if container.has_run
+            if container.instances
         ]
         logs = await asyncio.gather(*(self._read_log(*place) for place in places))
         return dict(zip(places, logs, strict=True))
@@ -118,9 +108,9 @@ class ReleaseReader:
         """Read a container's last log lines, or return an empty string if the log cannot be read."""
         try:
             return await self._api.read_log(pod, container, _LOG_LINES)
-        except AccessDenied:
+        except KubeForbidden:
             self._denied.append("get pods/log")
-        except KubernetesError:
+        except KubeError:
             pass
         return ""
 
@@ -129,19 +119,16 @@ class ReleaseReader:
 
         Returns no records if the user may not read Secrets, which is common, or if Helm was not used.
         """
-        path = f"/api/v1/namespaces/{self._api.namespace}/secrets"
         records = []
-        with suppress(AccessDenied):
-            found = await self._api.read(path, {"labelSelector": "owner=helm"}, _METADATA)
-            listed = [go_json.convert(each, PartialObjectMetadata).metadata for each in found.get("items") or ()]
-            for name in unfinished_secrets(listed):
-                secret = await self._api.read(f"{path}/{name}")
+        with suppress(KubeForbidden):
+            for name in unfinished_secrets(await self._api.list(SECRETS.metadata, labels="owner=helm")):
+                data = (await self._api.get(SECRETS, name)).data or {}
                 with suppress(ValueError):  # the record may use the format of another Helm version
-                    records.append(decode_record(secret["data"]["release"]))
+                    records.append(decode_record(data.get("release", b"")))
         return tuple(records)
 
-    async def _find_elsewhere(self, selector: dict[str, str]) -> tuple[str, ...]:
-        with suppress(AccessDenied):
-            found = await self._api.read(_STATEFULSETS, selector)
-            return tuple(sorted({each["metadata"]["namespace"] for each in found.get("items") or ()}))
+    async def _find_elsewhere(self, selector: str) -> tuple[str, ...]:
+        with suppress(KubeForbidden):
+            found = await self._api.in_namespace("").list(STATEFUL_SETS, labels=selector)
+            return tuple(sorted({each.metadata.namespace for each in found}))
         return ()

@@ -41,7 +41,7 @@ def test_only_the_latest_revision_counts():
 
 @pytest.mark.parametrize(
     ("data", "error"),
-    [("abc", "padding"), ("bm9uZQ==", "gzip"), ("SDRzSQ==", "ended"), (encode_record([]), "object")],
+    [(b"abc", "padding"), (b"none", "gzip"), (b"H4sI", "ended"), (encode_record([]), "object")],
     ids=["no base64", "no gzip", "cut off", "a list"],
 )
 def test_record_of_another_kind_is_an_error(data, error):

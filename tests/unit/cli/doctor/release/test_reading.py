@@ -2,8 +2,11 @@
 
 import asyncio
 
+import msgspec
+
 from raftq_k8s.cli.doctor.release.reading import ReleaseReader
-from raftq_k8s.kube.remote.client import AccessDenied, KubernetesError
+from raftq_k8s.kube.errors import KubeError, KubeForbidden
+from raftq_k8s.kube.verbs import KubeApi
 from tests.support.cli.stuck_objects import (
     BACK_OFF,
     LABELS,
@@ -23,29 +26,30 @@ CRASHED = pod(0, container(BACK_OFF, last_state=terminated(2)))
 RECORD = "sh.helm.release.v1.raftq.v1"
 
 
-class StoredObjects:
+class StoredObjects(KubeApi):
     """The part of `RemoteClient` that reads. Kinds that are not in it are forbidden."""
 
-    namespace = "shop"
-
     def __init__(self, **kinds):
+        super().__init__("shop")
         self._kinds = kinds
         self.asked = []
 
-    async def read(self, path, query=None, headers=None):
-        self.asked.append(path)
-        *_, parent, name = path.split("/")
+    async def call(self, request, decode):
+        self.asked.append(request.path)
+        *_, parent, name = request.path.split("/")
         if parent == "secrets":
-            return {"data": {"release": helm_record("failed", "no room")}}
-        if name not in self._kinds:
-            raise AccessDenied(f"{name} is forbidden")
-        return {"items": self._kinds[name] or None}
+            found = {"metadata": metadata(name), "data": {"release": helm_record("failed", "no room")}}
+        elif name in self._kinds:
+            found = {"items": self._kinds[name] or None}
+        else:
+            raise KubeForbidden(f"{name} is forbidden")
+        return decode(msgspec.json.encode(found))
 
     async def read_log(self, pod, container, lines):
         if "log" not in self._kinds:
-            raise AccessDenied("pods/log is forbidden")
+            raise KubeForbidden("pods/log is forbidden")
         if self._kinds["log"] is None:
-            raise KubernetesError("the node does not answer")
+            raise KubeError("the node does not answer")
         return f"{self._kinds['log']} of {pod}/{container}"
 
 
