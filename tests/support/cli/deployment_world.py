@@ -2,7 +2,7 @@
 
 The controllers do what a rollout does by default: they first scale the pods that there are, then start new ones beside
 them. A pod that is deleted runs for its whole grace period. Time passes only in `sleep`. After each of its steps the
-programs that run are counted: one for each pod without a guard, and one for all pods with the same guard.
+programs that run are counted: one for each pod without the wrapper, and one for all pods of an election.
 """
 
 import asyncio
@@ -11,7 +11,7 @@ from http import HTTPStatus
 
 import msgspec
 
-from raftq_k8s.cli.adopt.injection import guard_of
+from raftq_k8s.cli.adopt.injection import election_of
 from raftq_k8s.kube.errors import KubeUnreachable, error_for_status
 from raftq_k8s.kube.verbs import KubeApi
 from raftq_k8s.programs.election_status import ElectionList, ElectionStatus
@@ -40,11 +40,11 @@ class DeploymentWorld(KubeApi):
         self.may_delete = True
         """Whether this account may delete ReplicaSets."""
         self.refusal = None
-        """Why no pod with a guard is created."""
+        """Why no pod with the wrapper is created."""
         self.grace_s = 5.0
         """Time that a pod runs after it was deleted."""
         self.program_works = True
-        """Whether it goes on when it was started with a guard."""
+        """Whether it goes on when it was started with the wrapper."""
         self.may_watch_pods = None
         """What the agents report about their permission."""
         self.container_status = {"containerStatuses": [{"name": "jobs", "state": {"running": {}}}]}
@@ -61,20 +61,20 @@ class DeploymentWorld(KubeApi):
     @property
     def programs(self):
         """Names of the pods whose programs run."""
-        running, guarded = [], {}
+        running, adopted = [], {}
         for name, pod in self.pods.items():
-            guard = pod["guard"]
-            if guard is None:
+            election = pod["election"]
+            if election is None:
                 running.append(name)
             else:
-                guarded.setdefault(guard, name)
-        return [*running, *guarded.values()]
+                adopted.setdefault(election, name)
+        return [*running, *adopted.values()]
 
     async def elections(self):
-        guarded = [name for name, pod in self.pods.items() if pod["guard"]]
-        if not guarded:
+        adopted = [name for name, pod in self.pods.items() if pod["election"]]
+        if not adopted:
             return ElectionList(())
-        holder, *waiting = guarded
+        holder, *waiting = adopted
         status = ElectionStatus(
             namespace="shop",
             name="jobs",
@@ -235,7 +235,7 @@ class DeploymentWorld(KubeApi):
         replica_set["seen"] = replica_set["metadata"]["generation"], replica_set["spec"]["replicas"]
         for pod in present[wanted:]:
             self.end(pod, self.grace_s)
-        is_refused = self.refusal is not None and guard_of(replica_set["spec"]["template"]) is not None
+        is_refused = self.refusal is not None and election_of(replica_set["spec"]["template"]) is not None
         for _ in range(0 if is_refused else wanted - len(present)):
             self._version += 1
             name = f"{replica_set['metadata']['name']}-{self._version}"
@@ -248,7 +248,7 @@ class DeploymentWorld(KubeApi):
                 "metadata": {**identity(name), "ownerReferences": [owner]},
                 "spec": {"nodeName": "worker-1"},
                 "status": {"phase": "Running", **_copy(self.container_status)},
-                "guard": guard_of(replica_set["spec"]["template"]),
+                "election": election_of(replica_set["spec"]["template"]),
                 "number": self._version,
                 "began_at": self.now,
                 "ends_at": None,

@@ -5,13 +5,13 @@ import json
 from base64 import b64encode
 
 from raftq_k8s.cli.doctor.release.diagnosis import diagnose
-from raftq_k8s.cli.doctor.release.issue import Place
-from raftq_k8s.cli.doctor.release.objects import Events, ReleaseObjects, Seen
+from raftq_k8s.cli.doctor.release.issue import KubeContext
+from raftq_k8s.cli.doctor.release.snapshot import Events, ReleaseObjects, ReleaseSnapshot
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Event, PersistentVolumeClaim, Pod, StatefulSet, StorageClass
 
 IMAGE = "registry.example.org/raftq:0.2.0"
-SHOP = Place("shop")
+SHOP = KubeContext("shop")
 LABELS = {"app.kubernetes.io/instance": "raftq", "app.kubernetes.io/name": "raftq"}
 
 
@@ -145,7 +145,7 @@ def seen(pods=(), claims=(), events=(), classes=None, logs={}, replicas=None, he
         storage_classes=None if classes is None else read(classes, StorageClass),
         logs={(name, "agent"): log for name, log in logs.items()},
     )
-    return Seen(releases=(release,), helm=helm)
+    return ReleaseSnapshot(releases=(release,), helm=helm)
 
 
 def findings(*objects, place=SHOP, **others):

@@ -111,7 +111,7 @@ def adopt(
     If the agents serve TLS, the singleton uses it. To switch an adopted Deployment
     to TLS or to a new CA, run the command again. That is an ordinary rollout.
     """
-    from raftq_k8s.cli.adopt.workflow import AdoptWorkflow, Choices, converse  # slow to import
+    from raftq_k8s.cli.adopt.workflow import AdoptWorkflow, Choices, run_workflow  # slow to import
     from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
 
     namespace, name = _parse_deployment(deployment)
@@ -124,13 +124,13 @@ def adopt(
         )
     options, release = ClusterOptions(**(context.obj or {})), context.find_root().params.get("release")
 
-    async def work(conversation: AdoptWorkflow) -> int:
+    async def work(workflow: AdoptWorkflow) -> int:
         if remove:
-            return await conversation.remove()
-        answer = conversation.print_manifest if only_print else conversation.adopt
+            return await workflow.remove()
+        answer = workflow.print_manifest if only_print else workflow.adopt
         return await answer(Choices(options, release, container, command or (), signal_name, config_map))
 
     if code := run_work(
-        nullcontext(), partial(converse, options, namespace, name, work, is_confirmed=yes, as_json=json)
+        nullcontext(), partial(run_workflow, options, namespace, name, work, is_confirmed=yes, as_json=json)
     ):
         raise typer.Exit(code)

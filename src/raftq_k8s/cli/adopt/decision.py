@@ -19,14 +19,14 @@ from raftq_k8s.cli.adopt.injection import (
     Agents,
     Program,
     Record,
-    add_guard,
+    add_wrapper,
     chosen_options,
+    election_of,
     find_container,
     given_command,
-    guard_of,
-    guard_patch,
     read_record,
-    remove_guard,
+    remove_wrapper,
+    wrapper_patch,
 )
 from raftq_k8s.cli.adopt.patches import Manifest, merge
 from raftq_k8s.cli.adopt.preflight import describe_effects, describe_limitations, describe_removal, selects
@@ -75,7 +75,7 @@ class Adoption(NamedTuple):
     original: Manifest
     """The Deployment without the `raftq run` wrapper."""
     patch: Manifest
-    guarded: Manifest
+    adopted: Manifest
     notes: tuple[str, ...]
     """Side effects of the adoption, and follow-up changes that the user should make."""
 
@@ -115,7 +115,7 @@ def decide(
     Returns `Advice` if another tool manages the Deployment. Raises `CannotAdopt` or `InvalidRecord`.
     """
     record = read_record(found.deployment)
-    if guard_of(found.deployment["spec"]["template"]) is not None and not (record and record.change):
+    if election_of(found.deployment["spec"]["template"]) is not None and not (record and record.change):
         if command:
             raise CannotAdopt(
                 "the Deployment is already adopted: to change its command, edit the part after `--` in the manifest"
@@ -153,8 +153,8 @@ def decide_again(
     Returns `Advice` if another tool manages the Deployment. Raises `CannotAdopt` or `InvalidRecord`.
     """
     record = read_record(found.deployment)
-    original = found.deployment if record is None else _without_guard(found.deployment, record)
-    if guard_of(original["spec"]["template"]) is not None:
+    original = found.deployment if record is None else _without_wrapper(found.deployment, record)
+    if election_of(original["spec"]["template"]) is not None:
         raise CannotAdopt(
             "cannot generate a manifest, because raftq run was added to this Deployment by hand; keep using your "
             "own manifest"
@@ -166,14 +166,14 @@ def decide_again(
     program = _choose_program(original, container, command, record)
     _check_stop_signal(agents, stop_signal)
     agents, chosen = _with_own_ca(agents, found.deployment), chosen_options(found.deployment, stop_signal)
-    patch = guard_patch(original, program, agents, chosen)
+    patch = wrapper_patch(original, program, agents, chosen)
     autoscalers = _autoscalers_of(found)
     scaler = find_scaler(autoscalers)
     notes = tuple(describe_effects(original, program, found.services, () if scaler else autoscalers, found.budgets))
     notes += tuple(describe_limitations(find_container(original, program.container), agents, dict(chosen)))
     if (writer := _find_writer(found, program.container)) is not None:
         return Advice(writer, tuple(_steps(patch, scaler)), notes)
-    return Adoption(original, patch, add_guard(original, program, patch), notes)
+    return Adoption(original, patch, add_wrapper(original, program, patch), notes)
 
 
 def decide_removal(found: WorkloadSnapshot) -> Removal:
@@ -192,7 +192,7 @@ def decide_removal(found: WorkloadSnapshot) -> Removal:
             "source files instead, and deploy each step separately: (1) Scale the Deployment to 0, and wait until "
             "its pods have terminated. (2) Remove raftq run, and scale up to one pod"
         )
-    original, autoscalers = _without_guard(found.deployment, record), _autoscalers_of(found)
+    original, autoscalers = _without_wrapper(found.deployment, record), _autoscalers_of(found)
     _check_not_paused(original)
     replicas = original["spec"].get("replicas", 1)
     for each in autoscalers:
@@ -203,7 +203,7 @@ def decide_removal(found: WorkloadSnapshot) -> Removal:
                 f"maxReplicas to {replicas}, or delete the autoscaler"
             )
     notes = [*describe_removal(original, found.services, autoscalers)]
-    if _is_file_guarded(found.deployment):
+    if _is_file_wrapped(found.deployment):
         notes.append(
             "Your manifest file still uses raftq run. Remove raftq run from the file before the next kubectl apply. "
             "Otherwise, that rollout could start a second instance of the program."
@@ -211,7 +211,7 @@ def decide_removal(found: WorkloadSnapshot) -> Removal:
     return Removal(original, record, tuple(notes))
 
 
-def has_unguarded_file(deployment: Manifest) -> bool:
+def has_unwrapped_file(deployment: Manifest) -> bool:
     """Return whether the next `kubectl apply` of the user's manifest file may remove the `raftq run` wrapper.
 
     This is the case if the Deployment was applied with kubectl, unless the last applied configuration has the wrapper.
@@ -219,16 +219,16 @@ def has_unguarded_file(deployment: Manifest) -> bool:
     metadata = deployment["metadata"]
     writes = [(each.get("manager"), each.get("operation")) for each in metadata.get("managedFields") or ()]
     is_applied = _LAST_APPLIED in (metadata.get("annotations") or {}) or ("kubectl", "Apply") in writes
-    return is_applied and not _is_file_guarded(deployment)
+    return is_applied and not _is_file_wrapped(deployment)
 
 
-def guarded_source(plan: Adoption) -> Manifest:
+def adopted_source(plan: Adoption) -> Manifest:
     """Return the manifest that `raftq adopt --print` shows: the user's Deployment with `raftq run` added.
 
     The wrapped container has the same command and arguments as in the adopted Deployment.
     """
     (patched,) = plan.patch["spec"]["template"]["spec"]["containers"]
-    args = {"name": patched["name"], "args": find_container(plan.guarded, patched["name"]).get("args")}
+    args = {"name": patched["name"], "args": find_container(plan.adopted, patched["name"]).get("args")}
     return merge(merge(source_of(plan.original), plan.patch), {"spec": {"template": {"spec": {"containers": [args]}}}})
 
 
@@ -239,7 +239,7 @@ def source_of(deployment: Manifest) -> Manifest:
     live Deployment is used instead, without its status and server-generated metadata.
     """
     annotations = dict(deployment["metadata"].get("annotations") or {})
-    if (applied := annotations.pop(_LAST_APPLIED, None)) is not None and not _is_file_guarded(deployment):
+    if (applied := annotations.pop(_LAST_APPLIED, None)) is not None and not _is_file_wrapped(deployment):
         source: Manifest = msgspec.json.decode(applied)
         return source
     kept = {name: value for name, value in annotations.items() if not name.startswith("deployment.kubernetes.io/")}
@@ -253,20 +253,20 @@ def source_of(deployment: Manifest) -> Manifest:
     }
 
 
-def _is_file_guarded(deployment: Manifest) -> bool:
+def _is_file_wrapped(deployment: Manifest) -> bool:
     """Return whether the manifest that the user last applied with `kubectl apply` contains `raftq run`."""
     applied = (deployment["metadata"].get("annotations") or {}).get(_LAST_APPLIED)
     template = msgspec.json.decode(applied or "{}").get("spec", {}).get("template", {})
-    return "containers" in template.get("spec", {}) and guard_of(template) is not None
+    return "containers" in template.get("spec", {}) and election_of(template) is not None
 
 
-def _without_guard(deployment: Manifest, record: Record) -> Manifest:
+def _without_wrapper(deployment: Manifest, record: Record) -> Manifest:
     """Return a copy of the Deployment without the `raftq run` wrapper.
 
     Raises `CannotAdopt` if the adopted container no longer exists.
     """
     try:
-        return remove_guard(deployment, record)
+        return remove_wrapper(deployment, record)
     except KeyError:
         raise CannotAdopt(
             f"the annotation {RECORD} refers to the container {record.program.container}, which no longer exists: "

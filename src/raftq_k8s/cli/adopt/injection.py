@@ -1,4 +1,4 @@
-"""Adds the `raftq run --election` wrapper to a Deployment, and removes it. In this code, "guard" means that wrapper.
+"""Adds the `raftq run --election` wrapper to a Deployment, and removes it.
 
 An adopted Deployment has two pods, and the command of one container is prefixed with the wrapper. An init container
 copies the wrapper from the agents' image. The init container has the same resources and security context as the
@@ -109,7 +109,7 @@ def with_record(deployment: Manifest, record: Record | None) -> Manifest:
     return merge(deployment, {"metadata": {"annotations": {RECORD: text}}})
 
 
-def guard_patch(deployment: Manifest, program: Program, agents: Agents, chosen: Sequence[Option] = ()) -> Manifest:
+def wrapper_patch(deployment: Manifest, program: Program, agents: Agents, chosen: Sequence[Option] = ()) -> Manifest:
     """Return the Deployment patch that makes `program` run under `raftq run --election`.
 
     The Deployment must not be adopted yet. `chosen` are further options of `raftq run` that the user has chosen.
@@ -124,7 +124,7 @@ def guard_patch(deployment: Manifest, program: Program, agents: Agents, chosen: 
     if "--stop-signal" not in dict(chosen) and (name := stop_signal(container, agents)) is not None:
         options += ["--stop-signal", name]
     options += [word for option in chosen for word in option]
-    guarded: Manifest = {
+    adopted: Manifest = {
         "name": program.container,
         "command": [*_WRAPPER, *options, "--", *(program.command or container["command"])],
         "volumeMounts": [
@@ -133,8 +133,8 @@ def guard_patch(deployment: Manifest, program: Program, agents: Agents, chosen: 
         ],
     }
     if program.command and "args" in container:
-        guarded["args"] = None
-    guarded |= {probe: None for probe in PROBES if probe in container}
+        adopted["args"] = None
+    adopted |= {probe: None for probe in PROBES if probe in container}
     copy = {
         "name": "raftq",
         **image_of(agents),
@@ -149,7 +149,7 @@ def guard_patch(deployment: Manifest, program: Program, agents: Agents, chosen: 
     volumes = [{"name": "raftq-run", "emptyDir": {}}, {"name": "raftq", "projected": {"sources": sources}}]
     patch["template"] = {
         **agents_ca.annotation_patch(spec["template"], agents.ca),
-        "spec": {"initContainers": [copy], "containers": [guarded], "volumes": volumes},
+        "spec": {"initContainers": [copy], "containers": [adopted], "volumes": volumes},
     }
     return {"spec": patch}
 
@@ -176,20 +176,20 @@ def stop_signal(container: Mapping[str, Any], agents: Agents) -> str | None:
     return None if name == "SIGTERM" or agents.is_outdated else name
 
 
-def add_guard(deployment: Manifest, program: Program, patch: Manifest) -> Manifest:
-    """Return a copy of the Deployment with the `raftq run` wrapper added by `patch` (from `guard_patch`).
+def add_wrapper(deployment: Manifest, program: Program, patch: Manifest) -> Manifest:
+    """Return a copy of the Deployment with the `raftq run` wrapper added by `patch` (from `wrapper_patch`).
 
     The patch that undoes this change is stored in the annotation `raftq.io/adopted`.
     """
     back = inverse(deployment, patch)
-    back["spec"]["template"].pop("metadata", None)  # `remove_guard` needs no record to remove the CA certificate
+    back["spec"]["template"].pop("metadata", None)  # `remove_wrapper` needs no record to remove the CA certificate
     (container,) = back["spec"]["template"]["spec"]["containers"]
     if not program.command:
         del container["command"]
     return with_record(merge(deployment, patch), Record(program, back))
 
 
-def remove_guard(deployment: Manifest, record: Record) -> Manifest:
+def remove_wrapper(deployment: Manifest, record: Record) -> Manifest:
     """Return a copy of the Deployment with the adoption undone.
 
     The `raftq run` wrapper and the annotations `raftq.io/adopted` and `raftq.io/ca` are removed.
@@ -244,7 +244,7 @@ def find_container(deployment: Manifest, name: str) -> Manifest:
     return found
 
 
-def guard_of(template: Mapping[str, Any]) -> tuple[str, ...] | None:
+def election_of(template: Mapping[str, Any]) -> tuple[str, ...] | None:
     """Return the `--election` and `--server` options of `raftq run` in a pod template. Servers are normalized.
 
     Returns `None` if the template does not use `raftq run`. Pods with different options may be in different elections,

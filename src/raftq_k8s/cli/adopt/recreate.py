@@ -24,7 +24,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from raftq_k8s.cli.adopt.field_managers import find_last_writer
-from raftq_k8s.cli.adopt.injection import RECORD, Record, guard_of, read_record, with_record
+from raftq_k8s.cli.adopt.injection import RECORD, Record, election_of, read_record, with_record
 from raftq_k8s.cli.adopt.patches import Manifest
 from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeNotFound
 from raftq_k8s.kube.objects import Pod
@@ -115,7 +115,7 @@ class RecreateRollout:
         await self._until(
             self._is_observed, "the Deployment controller has not processed the change; check kube-controller-manager"
         )
-        await self.delete_strangers()
+        await self.delete_stale_replica_sets()
         self._report("applying the final configuration and replica count")
         await self._write(target, target["spec"].get("replicas", 1), read_record(target), is_last=True)
 
@@ -127,7 +127,7 @@ class RecreateRollout:
         """
         await self._write(target, None, read_record(self.current), is_last=True)
 
-    async def strangers(self, target: Manifest) -> list[Manifest]:
+    async def stale_replica_sets(self, target: Manifest) -> list[Manifest]:
         """Return the Deployment's ReplicaSets that do not use the same singleton election as the manifest `target`.
 
         A rollback to one of them could start a second instance of the program.
@@ -135,10 +135,10 @@ class RecreateRollout:
         These ReplicaSets differ from `target` in whether they use `raftq run`, or in its `--election` or `--server`.
         Raises `KubeError`.
         """
-        guard = guard_of(target["spec"]["template"])
-        return [each for each in (await self._replica_sets())[0] if guard_of(each["spec"]["template"]) != guard]
+        election = election_of(target["spec"]["template"])
+        return [each for each in (await self._replica_sets())[0] if election_of(each["spec"]["template"]) != election]
 
-    async def delete_strangers(self) -> None:
+    async def delete_stale_replica_sets(self) -> None:
         """Delete each of the Deployment's ReplicaSets that does not use its current singleton election.
 
         A rollback to such a ReplicaSet could start a second instance of the program. Waits until the ReplicaSets are
@@ -146,11 +146,11 @@ class RecreateRollout:
         """
 
         async def none_is_left() -> bool:
-            strangers = await self.strangers(self.current)
-            for each in strangers:
+            stale = await self.stale_replica_sets(self.current)
+            for each in stale:
                 name, uid = each["metadata"]["name"], each["metadata"]["uid"]
                 try:
-                    await self._asked(partial(self._api.delete, REPLICA_SETS, name, uid))
+                    await self._with_retries(partial(self._api.delete, REPLICA_SETS, name, uid))
                     self.deleted.add(name)
                 except (KubeNotFound, KubeConflict):
                     pass
@@ -158,7 +158,7 @@ class RecreateRollout:
                     if not error.is_refusal:
                         raise
                     raise StepFailed(f"cannot delete an old ReplicaSet: {error}") from error
-            return not strangers
+            return not stale
 
         await self._until(none_is_left, "timed out waiting for the old ReplicaSets to be deleted")
 
@@ -171,7 +171,7 @@ class RecreateRollout:
     async def pods(self) -> list[Pod]:
         """Return the Deployment's pods that are not in the phase Succeeded or Failed. Raises `KubeError`."""
         _, others = await self._replica_sets()
-        found = await self._asked(lambda: self._api.list(PODS, labels=self._selector))
+        found = await self._with_retries(lambda: self._api.list(PODS, labels=self._selector))
         foreign = {each["metadata"]["uid"] for each in others}
         return [
             pod
@@ -228,7 +228,7 @@ class RecreateRollout:
                 if not error.is_refusal:
                     self.has_begun = True
                     await self._sleep(POLL_S)
-                elif _is_passing(error) or isinstance(error, KubeConflict):
+                elif _is_transient(error) or isinstance(error, KubeConflict):
                     self.has_begun |= (error.status or 0) >= HTTPStatus.INTERNAL_SERVER_ERROR
                 else:
                     raise StepFailed(str(error)) from error
@@ -309,7 +309,7 @@ class RecreateRollout:
     # ---------------------------------------------------------------------------------------------------------- objects
 
     async def _read(self) -> Manifest:
-        return await self._asked(lambda: self._api.get(DEPLOYMENTS, self._name))
+        return await self._with_retries(lambda: self._api.get(DEPLOYMENTS, self._name))
 
     async def _replica_sets(self) -> tuple[list[Manifest], list[Manifest]]:
         """List the ReplicaSets that have the Deployment's labels.
@@ -317,17 +317,17 @@ class RecreateRollout:
         Return two lists: the ReplicaSets that the Deployment owns, and all others.
         """
         uid = self.current["metadata"]["uid"]
-        found = await self._asked(lambda: self._api.list(REPLICA_SETS, labels=self._selector))
+        found = await self._with_retries(lambda: self._api.list(REPLICA_SETS, labels=self._selector))
         own = [each for each in found if uid in _owners(each)]
         return own, [each for each in found if uid not in _owners(each)]
 
-    async def _asked(self, request: Callable[[], Awaitable[T]]) -> T:
+    async def _with_retries(self, request: Callable[[], Awaitable[T]]) -> T:
         """Send a request that is safe to repeat, and retry it after transient errors. Raises `KubeError`."""
         for _ in range(_API_POLLS):
             try:
                 return await request()
             except KubeError as error:
-                if not _is_passing(error):
+                if not _is_transient(error):
                     raise
             await self._sleep(POLL_S)
         return await request()
@@ -367,7 +367,7 @@ def _owners(replica_set: Manifest) -> list[str]:
     return [each["uid"] for each in replica_set["metadata"].get("ownerReferences") or ()]
 
 
-def _is_passing(error: KubeError) -> bool:
+def _is_transient(error: KubeError) -> bool:
     """Return whether an error is transient, so that the same request may succeed later."""
     status = error.status or 0
     return not error.is_refusal or status >= HTTPStatus.INTERNAL_SERVER_ERROR or status == HTTPStatus.TOO_MANY_REQUESTS

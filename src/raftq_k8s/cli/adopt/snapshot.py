@@ -118,7 +118,7 @@ async def check_config_map(api: RemoteClient, wanted: ConfigMapKey) -> None:
         )
 
 
-async def read_surroundings(api: RemoteClient, name: str) -> WorkloadSnapshot:
+async def read_workload(api: RemoteClient, name: str) -> WorkloadSnapshot:
     """Read a Deployment and the objects that affect whether it can be adopted. Raises `KubeError`."""
     try:
         deployment = await api.get(DEPLOYMENTS, name)

@@ -50,7 +50,7 @@ _HOPELESS: Final = {
 """Values of a container's `state.waiting.reason` that count as a failure to start."""
 
 
-class GuardRemoved(Exception):
+class AdoptionUndone(Exception):
     """The adoption failed, and the original Deployment has been restored. The message gives the reason."""
 
 
@@ -58,34 +58,34 @@ class UpdateUndone(Exception):
     """The update of an adopted Deployment failed, and its previous pod template has been restored."""
 
 
-async def guard_program(
-    changeover: RecreateRollout,
+async def adopt_program(
+    rollout: RecreateRollout,
     adoption: Adoption,
     elections: Callable[[], Awaitable[ElectionList]],
     sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
 ) -> ElectionStatus:
     """Add the `raftq run` wrapper to the Deployment, and wait until the program runs. Return the election's status.
 
-    If a step fails or the program does not start, the original Deployment is restored and `GuardRemoved` is raised.
+    If a step fails or the program does not start, the original Deployment is restored and `AdoptionUndone` is raised.
     `StepFailed` is raised instead if nothing was changed yet, or if restoring fails. May also raise `PodsRemain`,
     `ChangedMeanwhile` or `KubeError`.
     """
-    record = read_record(adoption.guarded)
+    record = read_record(adoption.adopted)
     assert record is not None
     try:
-        await changeover.change(with_record(adoption.guarded, msgspec.structs.replace(record, change=_STARTS)), record)
-        started = await _until_it_runs(changeover, record.program.container, elections, sleep)
-        await changeover.finish()
+        await rollout.change(with_record(adoption.adopted, msgspec.structs.replace(record, change=_STARTS)), record)
+        started = await _until_it_runs(rollout, record.program.container, elections, sleep)
+        await rollout.finish()
     except StepFailed as error:
-        if not changeover.has_begun:
+        if not rollout.has_begun:
             raise
-        await changeover.change(adoption.original, record)
-        raise GuardRemoved(str(error)) from error
+        await rollout.change(adoption.original, record)
+        raise AdoptionUndone(str(error)) from error
     return started
 
 
 async def update_program(
-    changeover: RecreateRollout,
+    rollout: RecreateRollout,
     update: Update,
     elections: Callable[[], Awaitable[ElectionList]],
     sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
@@ -96,20 +96,20 @@ async def update_program(
     program does not start, the previous pod template is restored and `UpdateUndone` is raised. May also raise
     `StepFailed`, `ChangedMeanwhile` or `KubeError`.
     """
-    old_pods = [pod.metadata.name for pod in await changeover.pods()]
-    before = changeover.current
-    await changeover.roll_out(merge(before, update.patch))
+    old_pods = [pod.metadata.name for pod in await rollout.pods()]
+    before = rollout.current
+    await rollout.roll_out(merge(before, update.patch))
     if not before["spec"].get("replicas", 1):
         return None
     try:
-        return await _until_it_runs(changeover, update.container, elections, sleep, old_pods)
+        return await _until_it_runs(rollout, update.container, elections, sleep, old_pods)
     except StepFailed as error:
-        await changeover.roll_out(before)
+        await rollout.roll_out(before)
         raise UpdateUndone(str(error)) from error
 
 
 async def _until_it_runs(
-    changeover: RecreateRollout,
+    rollout: RecreateRollout,
     container: str,
     elections: Callable[[], Awaitable[ElectionList]],
     sleep: Callable[[float], Awaitable[None]],
@@ -119,12 +119,12 @@ async def _until_it_runs(
 
     Raises `StepFailed` or `KubeError`.
     """
-    metadata, template = changeover.current["metadata"], changeover.current["spec"]["template"]
-    election = dict(read_options(find_container(changeover.current, container))).get("--election", metadata["name"])
+    metadata, template = rollout.current["metadata"], rollout.current["spec"]["template"]
+    election = dict(read_options(find_container(rollout.current, container))).get("--election", metadata["name"])
     grace_s = template["spec"].get("terminationGracePeriodSeconds", DEFAULT_GRACE_S)
     steady, idle, token = 0, 0, None
     for _ in range(_POLLS + int(len(old_pods) * grace_s / POLL_S)):
-        present = {pod.metadata.name: pod for pod in await changeover.pods()}
+        present = {pod.metadata.name: pod for pod in await rollout.pods()}
         pods = {name: pod for name, pod in present.items() if name not in old_pods}
         found, problem = await _find(elections, metadata["namespace"], election)
         if found is not None and found.runs and found.holder in pods:
@@ -135,12 +135,12 @@ async def _until_it_runs(
         else:
             steady = 0
             states = {name: _describe_start(pod, container) for name, pod in pods.items()}
-            if not pods and (refusal := await changeover.find_refusal()) is not None:
+            if not pods and (refusal := await rollout.find_refusal()) is not None:
                 raise StepFailed(f"Kubernetes cannot create the new pods: {refusal}")
             idle += "" in states.values() and len(pods) == len(present)  # an old pod may still run the program
             hopeless = next(iter(states.values()), None) if all(states.values()) else None
             if hopeless or idle >= _IDLE_POLLS:
-                log = await changeover.read_log(next(iter(pods), ""), container)
+                log = await rollout.read_log(next(iter(pods), ""), container)
                 raise StepFailed(f"{hopeless or problem}{log and f'. The container log ends with: {log}'}")
         await sleep(POLL_S)
     raise StepFailed(problem)

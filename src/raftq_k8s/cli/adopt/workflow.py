@@ -23,19 +23,19 @@ from raftq_k8s.cli.adopt.decision import (
     CannotAdopt,
     CommandMissing,
     WorkloadSnapshot,
+    adopted_source,
     decide,
     decide_again,
     decide_removal,
     decide_update,
-    guarded_source,
-    has_unguarded_file,
+    has_unwrapped_file,
 )
-from raftq_k8s.cli.adopt.injection import InvalidRecord, guard_of
+from raftq_k8s.cli.adopt.injection import InvalidRecord, election_of
 from raftq_k8s.cli.adopt.patches import Manifest, changes
 from raftq_k8s.cli.adopt.recreate import ChangedMeanwhile, PodsRemain, RecreateRollout, StepFailed
-from raftq_k8s.cli.adopt.snapshot import read_command, read_surroundings
+from raftq_k8s.cli.adopt.snapshot import read_command, read_workload
 from raftq_k8s.cli.adopt.update import Update
-from raftq_k8s.cli.adopt.verify import GuardRemoved, UpdateUndone, guard_program, update_program
+from raftq_k8s.cli.adopt.verify import AdoptionUndone, UpdateUndone, adopt_program, update_program
 from raftq_k8s.cli.common.output import Exit, confirm, fail, print_result, show
 from raftq_k8s.cli.doctor.singletons import describe_permission
 from raftq_k8s.client import ClientError
@@ -88,24 +88,24 @@ class AdoptWorkflow:
 
     async def adopt(self, choices: Choices) -> int:
         """Adopt the Deployment, or update it if it is already adopted. Return the exit code."""
-        found = await read_surroundings(self._api, self._name)
-        changeover = RecreateRollout(self._api, found.deployment, self._report)
+        found = await read_workload(self._api, self._name)
+        rollout = RecreateRollout(self._api, found.deployment, self._report)
         async with connect(self._api, choices.cluster, choices.release, choices.ca_config_map) as connection:
-            async with self._hinted(changeover):
+            async with self._hinted(rollout):
                 plan = decide(found, connection.agents, choices.container, choices.command, choices.stop_signal)
             if plan is None:
-                with _mentioning_deletions(changeover):
-                    return await self._revisit(found, changeover, connection, choices)
+                with _mentioning_deletions(rollout):
+                    return await self._revisit(found, rollout, connection, choices)
             if isinstance(plan, Advice):
                 return self._advise(plan)
-            pods = {pod.metadata.name for pod in await changeover.pods()}
+            pods = {pod.metadata.name for pod in await rollout.pods()}
             for each in (await connection.elections()).elections:
                 if each.full_name == self._title and each.runs and each.holder not in pods:
                     raise CannotAdopt(
                         f"the election {self._title} is already in use by {each.holder}, which is not a pod of this "
                         "Deployment: stop that singleton first"
                     )
-            await changeover.check(plan.guarded)
+            await rollout.check(plan.adopted)
             heading = f"Planned changes to run {self._title} as a singleton with a standby pod:"
             self._show_plan(heading, plan.original, plan.patch, (_NO_WAY_BACK, *plan.notes))
             facts = [f"{self._title} will stop now, and restart after all of its current pods have terminated."]
@@ -115,12 +115,12 @@ class AdoptWorkflow:
                 )
             ) is not None:
                 return refused
-            with self._continued(changeover, self._how_to_resume):
-                started = await guard_program(changeover, plan, connection.elections)
+            with self._continued(rollout, self._how_to_resume):
+                started = await adopt_program(rollout, plan, connection.elections)
             later = await self._check_keep(connection, choices) if started.stops_within_ms is None else []
         others = f", with {', '.join(started.waiting)} on standby" if started.waiting else ""
         text = f"{self._title} now runs as a singleton in {started.holder}{others}"
-        if has_unguarded_file(plan.original):
+        if has_unwrapped_file(plan.original):
             later.append(
                 "Your manifest file does not use raftq run yet, so the next kubectl apply could run two instances of "
                 "the program. In that file, replace the Deployment with the output of the following command (add any "
@@ -133,7 +133,7 @@ class AdoptWorkflow:
 
     async def print_manifest(self, choices: Choices) -> int:
         """Print the Deployment's manifest with the `raftq run` wrapper added (`--print`), and return the exit code."""
-        found = await read_surroundings(self._api, self._name)
+        found = await read_workload(self._api, self._name)
         async with (
             connect(self._api, choices.cluster, choices.release, choices.ca_config_map) as connection,
             self._hinted(RecreateRollout(self._api, found.deployment)),
@@ -141,14 +141,14 @@ class AdoptWorkflow:
             plan = decide_again(found, connection.agents, choices.container, choices.command, choices.stop_signal)
         if isinstance(plan, Advice):
             return self._advise(plan)
-        manifest = guarded_source(plan)
+        manifest = adopted_source(plan)
         warning = (
             f"# Run `raftq adopt {self._title}` before you apply this manifest. Otherwise, two instances of the "
             "program will run."
         )
         print_result(self._as_json, manifest, f"{warning}\n{_as_yaml(manifest)}")
-        present = guard_of(found.deployment["spec"]["template"])
-        if present != guard_of(manifest["spec"]["template"]):
+        present = election_of(found.deployment["spec"]["template"])
+        if present != election_of(manifest["spec"]["template"]):
             advice = (
                 f"run raftq adopt {self._title} first, with the same arguments but without --print"
                 if present is None
@@ -166,10 +166,10 @@ class AdoptWorkflow:
 
         Changes made since the adoption, such as a new image, are kept.
         """
-        found = await read_surroundings(self._api, self._name)
+        found = await read_workload(self._api, self._name)
         plan = decide_removal(found)
-        changeover = RecreateRollout(self._api, found.deployment, self._report)
-        await changeover.check(plan.original)
+        rollout = RecreateRollout(self._api, found.deployment, self._report)
+        await rollout.check(plan.original)
         for note in plan.notes:
             self._report(f"· {note}")
         if replicas := plan.original["spec"].get("replicas", 1):
@@ -189,13 +189,13 @@ class AdoptWorkflow:
             text = f"{self._title} is no longer adopted, and is scaled to 0"
         if (refused := confirm([fact], consequence, is_confirmed=self._is_confirmed)) is not None:
             return refused
-        with self._continued(changeover, self._how_to_resume):
-            await changeover.change(plan.original, plan.record)
+        with self._continued(rollout, self._how_to_resume):
+            await rollout.change(plan.original, plan.record)
         print_result(self._as_json, {"deployment": self._title, "notes": plan.notes}, text)
         return 0
 
     @asynccontextmanager
-    async def _hinted(self, changeover: RecreateRollout) -> AsyncIterator[None]:
+    async def _hinted(self, rollout: RecreateRollout) -> AsyncIterator[None]:
         """Add the container's current command line to a `CommandMissing` error, as a hint for the user.
 
         The message stays unchanged if that command cannot be read or may contain secrets.
@@ -205,7 +205,7 @@ class AdoptWorkflow:
         except CommandMissing as error:
             if error.has_variables:
                 raise
-            words = await read_command(self._api, await changeover.pods(), error.container)
+            words = await read_command(self._api, await rollout.pods(), error.container)
             if not words:
                 raise
             raise CannotAdopt(
@@ -220,7 +220,7 @@ class AdoptWorkflow:
         return Exit.FAILURE
 
     async def _revisit(
-        self, found: WorkloadSnapshot, changeover: RecreateRollout, connection: Connection, choices: Choices
+        self, found: WorkloadSnapshot, rollout: RecreateRollout, connection: Connection, choices: Choices
     ) -> int:
         """Clean up, check and update a Deployment that is already adopted. Return the exit code.
 
@@ -228,46 +228,46 @@ class AdoptWorkflow:
         could start a second instance of the program. Each change needs a confirmation.
         """
         update, advice = decide_update(found, connection.agents, choices.stop_signal)
-        strangers = [each["metadata"]["name"] for each in await changeover.strangers(changeover.current)]
+        stale = [each["metadata"]["name"] for each in await rollout.stale_replica_sets(rollout.current)]
         text = f"{self._title} is already adopted"
-        if strangers:
-            facts = [f"{text}, but these ReplicaSets do not use its election: {', '.join(strangers)}"]
+        if stale:
+            facts = [f"{text}, but these ReplicaSets do not use its election: {', '.join(stale)}"]
             consequence = "They will be deleted, so that a rollback cannot start a second instance of the program."
             if (refused := confirm(facts, consequence, is_confirmed=self._is_confirmed)) is not None:
                 return refused
-            await changeover.delete_strangers()
+            await rollout.delete_stale_replica_sets()
             text += (
                 ". Deleted these ReplicaSets, so that a rollback cannot start a second instance of the program: "
-                f"{', '.join(strangers)}"
+                f"{', '.join(stale)}"
             )
         later = await self._check_keep(connection, choices) if update.keeps else []
         notes = [*update.notes, *later]
-        result = {"deployment": self._title, "deleted": strangers, "updated": bool(update.patch), "notes": notes}
+        result = {"deployment": self._title, "deleted": stale, "updated": bool(update.patch), "notes": notes}
         if not update.patch:
             print_result(self._as_json, result, "\n".join([text, *notes]))
             return 0
         self._report(text)
         if advice is not None:
             return self._advise(advice._replace(notes=tuple(notes)))
-        return await self._update(changeover, connection, update, result, later)
+        return await self._update(rollout, connection, update, result, later)
 
     async def _update(
-        self, changeover: RecreateRollout, connection: Connection, update: Update, result: object, later: Sequence[str]
+        self, rollout: RecreateRollout, connection: Connection, update: Update, result: object, later: Sequence[str]
     ) -> int:
         """Roll out an update after a confirmation, and return the exit code. `later` are notes to print at the end."""
         await connection.elections()  # without this list, even a working update would be undone
-        self._show_plan(f"Planned changes to update {self._title}:", changeover.current, update.patch, update.notes)
+        self._show_plan(f"Planned changes to update {self._title}:", rollout.current, update.patch, update.notes)
         facts = [f"The pods of {self._title} will be replaced by an ordinary rollout."]
         consequence = "If the program does not start in a new pod, it will be down until the change has been undone."
-        untouched = "the old ReplicaSets were deleted, but nothing else" if changeover.deleted else "nothing"
+        untouched = "the old ReplicaSets were deleted, but nothing else" if rollout.deleted else "nothing"
         if (refused := confirm(facts, consequence, is_confirmed=self._is_confirmed, untouched=untouched)) is not None:
             return refused
         advice = (
             f"The Deployment {self._title} may have been updated. Check with raftq elections that its program runs. "
             f"To undo an update, run: kubectl --namespace {self._namespace} rollout undo deployment {self._name}"
         )
-        with self._continued(changeover, advice):
-            started = await update_program(changeover, update, connection.elections)
+        with self._continued(rollout, advice):
+            started = await update_program(rollout, update, connection.elections)
         text = f"{self._title} was updated, and " + (f"now runs in {started.holder}" if started else "is scaled to 0")
         print_result(self._as_json, result, "\n".join([text, _UPDATE_FILE, *later]))
         return 0
@@ -295,12 +295,12 @@ class AdoptWorkflow:
         )
 
     @contextmanager
-    def _continued(self, changeover: RecreateRollout, advice: str) -> Iterator[None]:
+    def _continued(self, rollout: RecreateRollout, advice: str) -> Iterator[None]:
         """Wrap a change of the Deployment. If the change stops partway, tell the user how to recover with `advice`."""
         try:
             yield
         except (KubeError, PodsRemain, ChangedMeanwhile, StepFailed) as error:
-            if not changeover.has_begun:
+            if not rollout.has_begun:
                 raise
             raise Unfinished(f"{error}. {advice}") from error
         except (asyncio.CancelledError, KeyboardInterrupt):
@@ -342,12 +342,12 @@ class AdoptWorkflow:
 
 
 @contextmanager
-def _mentioning_deletions(changeover: RecreateRollout) -> Iterator[None]:
+def _mentioning_deletions(rollout: RecreateRollout) -> Iterator[None]:
     """Turn an error into `OnlyCleanedUp` if ReplicaSets have already been deleted."""
     try:
         yield
     except (KubeError, ChangedMeanwhile, StepFailed, ClientError) as error:
-        if not changeover.deleted:
+        if not rollout.deleted:
             raise
         raise OnlyCleanedUp(
             f"these old ReplicaSets were deleted ({', '.join(sorted(changeover.deleted))}), but the Deployment was not "
@@ -398,7 +398,7 @@ class _Dumper(yaml.SafeDumper):
         return super().represent_scalar(tag, value, "|" if "\n" in value else style)
 
 
-async def converse(
+async def run_workflow(
     options: ClusterOptions,
     namespace: str,
     name: str,
@@ -418,7 +418,7 @@ async def converse(
         return fail(f"adopt failed for {name}, and nothing was changed: {error}", Exit.FAILURE)
     except OnlyCleanedUp as error:
         return fail(f"adopt failed for {name}: {error}", Exit.FAILURE)
-    except GuardRemoved as error:
+    except AdoptionUndone as error:
         return fail(f"could not adopt {name}, so the original Deployment was restored: {error}", Exit.FAILURE)
     except UpdateUndone as error:
         return fail(f"could not update {name}, so its previous pod template was restored: {error}", Exit.FAILURE)

@@ -13,7 +13,7 @@ from raftq_k8s.cli.common.client_options import error_message, token_advice
 from raftq_k8s.cli.common.fetch_cluster import fetch_cluster
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.output import format_seconds
-from raftq_k8s.cli.doctor.release.issue import NO_KUBECONFIG, Place
+from raftq_k8s.cli.doctor.release.issue import NO_KUBECONFIG, KubeContext
 from raftq_k8s.cli.status import describe_slow_disks
 from raftq_k8s.client import AgentStatus, Client, ClientError, Unauthorized, Unreachable
 from raftq_k8s.client.http import HttpRequest
@@ -61,7 +61,7 @@ async def fetch_view(client: Client) -> ClusterView | Finding:
     return cluster
 
 
-async def check_cluster(cluster: ClusterView, client: Client, place: Place) -> list[Finding]:
+async def check_cluster(cluster: ClusterView, client: Client, place: KubeContext) -> list[Finding]:
     reports = await asyncio.gather(*(_fetch_report(client, member) for member in cluster.members))
     named = zip(cluster.members, reports, strict=True)
     return [*check_members(cluster, {member.name: report for member, report in named if report is not None}, place)]
@@ -100,7 +100,7 @@ def clock_difference_s(date_s: float, began_s: float, ended_s: float) -> float:
 
 
 def check_members(
-    cluster: ClusterView, reports: Mapping[MemberId, MemberReport], place: Place = NO_KUBECONFIG
+    cluster: ClusterView, reports: Mapping[MemberId, MemberReport], place: KubeContext = NO_KUBECONFIG
 ) -> Iterator[Finding]:
     """Yield the findings about the cluster and its members.
 
@@ -198,7 +198,7 @@ def _check_leader(cluster: ClusterView, reports: Mapping[MemberId, MemberReport]
     return Finding.error("leader", found, advice)
 
 
-def _check_voters(cluster: ClusterView, place: Place) -> Finding:
+def _check_voters(cluster: ClusterView, place: KubeContext) -> Finding:
     away = [member.name for member in cluster.members if (member.kind, member.role) == ("voter", "away")]
     spare, voters = cluster.tolerates, cluster.voters
     if away:

@@ -38,7 +38,7 @@ from raftq_k8s.cli.doctor.environment import (
     check_settings,
     check_volume,
 )
-from raftq_k8s.cli.doctor.release.issue import NO_KUBECONFIG, Place, PodFinding
+from raftq_k8s.cli.doctor.release.issue import NO_KUBECONFIG, KubeContext, PodFinding
 from raftq_k8s.cli.doctor.routing import check_routing, is_superseded
 from raftq_k8s.cli.doctor.singletons import SINGLETONS, check_singletons
 from raftq_k8s.cli.doctor.workloads import LEASES, SERVICES, check_feature, check_leases, check_services
@@ -131,7 +131,7 @@ def _environment_checks(planned: ResolvedConfig) -> Iterator[_Check]:
 
 
 def _cluster_checks(
-    view: ClusterView, client: Client, planned: ResolvedConfig | None, known: Sequence[PodFinding], place: Place
+    view: ClusterView, client: Client, planned: ResolvedConfig | None, known: Sequence[PodFinding], place: KubeContext
 ) -> Iterator[_Check]:
     yield "cluster", check_cluster(view, client, place)
     yield "routing", _check_routing(view, planned, known, place)
@@ -143,7 +143,7 @@ def _cluster_checks(
 
 
 async def _check_routing(
-    view: ClusterView, planned: ResolvedConfig | None, known: Sequence[PodFinding], place: Place
+    view: ClusterView, planned: ResolvedConfig | None, known: Sequence[PodFinding], place: KubeContext
 ) -> list[Finding]:
     """Check that traffic reaches the leader.
 

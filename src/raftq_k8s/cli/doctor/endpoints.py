@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from raftq_k8s.cli.common.findings import Finding
-from raftq_k8s.cli.doctor.release.issue import NO_KUBECONFIG, Place, with_commands
+from raftq_k8s.cli.doctor.release.issue import NO_KUBECONFIG, KubeContext, with_commands
 from raftq_k8s.controllers.label.protocol import FOLLOWER, LEADER
 from raftq_k8s.controllers.services.definition import SOURCE_LABEL
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig, NotInCluster
@@ -146,7 +146,7 @@ def selects_leader(selector: Mapping[str, str], label_key: str, labels: Mapping[
 def check_endpoints(
     services: Sequence[ServiceEndpoints],
     leader: MemberId | None,
-    place: Place = NO_KUBECONFIG,
+    place: KubeContext = NO_KUBECONFIG,
     *,
     is_outage_explained: bool,
 ) -> Iterator[Finding]:

@@ -10,7 +10,7 @@ from raftq_k8s.api import routing_health
 from raftq_k8s.api.cluster_view import ClusterView
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.doctor.endpoints import ServiceEndpoints, check_endpoints
-from raftq_k8s.cli.doctor.release.issue import NO_KUBECONFIG, Place, PodFinding, with_commands
+from raftq_k8s.cli.doctor.release.issue import NO_KUBECONFIG, KubeContext, PodFinding, with_commands
 from raftq_k8s.node.handover import StayReason
 
 _GUIDE = "docs/route-to-leader.md"
@@ -31,7 +31,7 @@ def check_routing(
     cluster: ClusterView,
     services: Sequence[ServiceEndpoints] | None,
     known: Sequence[PodFinding] = (),
-    place: Place = NO_KUBECONFIG,
+    place: KubeContext = NO_KUBECONFIG,
 ) -> Iterator[Finding]:
     """Check that traffic reaches the leader, and that other pods could take over. Yield the findings.
 
@@ -58,7 +58,7 @@ def _has_problem(cluster: ClusterView, code: str) -> bool:
     return any(each.code == code for each in cluster.routing_problems)
 
 
-def _advise(cluster: ClusterView, known: Sequence[PodFinding], place: Place, *, is_diagnosed: bool) -> str:
+def _advise(cluster: ClusterView, known: Sequence[PodFinding], place: KubeContext, *, is_diagnosed: bool) -> str:
     """Return advice for the first routing problem that the agents report. The agents list root causes first."""
     leader = cluster.leader or "POD"
     problem = cluster.routing_problems[0]
@@ -83,7 +83,7 @@ def _advise(cluster: ClusterView, known: Sequence[PodFinding], place: Place, *, 
             return f"see {_GUIDE}"
 
 
-def _advise_handover(cluster: ClusterView, blocked: str | None, place: Place) -> Iterator[str]:
+def _advise_handover(cluster: ClusterView, blocked: str | None, place: KubeContext) -> Iterator[str]:
     """Yield advice on how to move the traffic from an unhealthy leader to another pod."""
     for each in cluster.members:
         if each.role == "follower" and not each.is_unhealthy:
@@ -95,7 +95,7 @@ def _advise_handover(cluster: ClusterView, blocked: str | None, place: Place) ->
         yield "to let the leader hand over automatically, set the Helm value followPodReadiness to true"
 
 
-def _inspect(pod: str, known: Sequence[PodFinding], place: Place) -> Iterator[str]:
+def _inspect(pod: str, known: Sequence[PodFinding], place: KubeContext) -> Iterator[str]:
     """Yield the kubectl commands that the user can run to see why a pod is not ready."""
     yield place.kubectl(f"describe pod {pod}")
     container = next((each.unready_container for each in known if pod in each.pods and each.unready_container), None)
@@ -104,7 +104,7 @@ def _inspect(pod: str, known: Sequence[PodFinding], place: Place) -> Iterator[st
 
 
 def _check_standbys(
-    cluster: ClusterView, known: Sequence[PodFinding], diagnosed: set[str], place: Place
+    cluster: ClusterView, known: Sequence[PodFinding], diagnosed: set[str], place: KubeContext
 ) -> Iterator[Finding]:
     """Warn about followers that are not ready or fail their health check.
 

@@ -16,7 +16,7 @@ from raftq_k8s.api.cluster_view import ClusterView
 from raftq_k8s.cli.common.findings import Finding
 from raftq_k8s.cli.common.pod_shutdown import DEFAULT_GRACE_S, find_early_proxy, pre_stop_s, time_to_stop_s
 from raftq_k8s.cli.common.wrapper_options import find_wrapped, read_options
-from raftq_k8s.cli.doctor.release.issue import Place, with_commands
+from raftq_k8s.cli.doctor.release.issue import KubeContext, with_commands
 from raftq_k8s.cli.doctor.workloads import check_feature
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Pod
@@ -36,7 +36,7 @@ ReadPod: TypeAlias = Callable[[str, str], Awaitable[Manifest | None]]
 
 
 async def check_singletons(
-    fetch: Callable[[], Awaitable[ElectionList]], view: ClusterView, place: Place, read_pod: ReadPod | None
+    fetch: Callable[[], Awaitable[ElectionList]], view: ClusterView, place: KubeContext, read_pod: ReadPod | None
 ) -> list[Finding]:
     """Check the singletons that `fetch` lists. Without a kubeconfig, `read_pod` is `None`, and no pod is checked."""
     pods: dict[tuple[str, str], Manifest] = {}
@@ -62,7 +62,9 @@ async def check_singletons(
     return await check_feature(SINGLETONS, fetch_with_pods, check)
 
 
-def check_wrappers(elections: Sequence[ElectionStatus], leader_version: str | None, place: Place) -> Iterator[Finding]:
+def check_wrappers(
+    elections: Sequence[ElectionStatus], leader_version: str | None, place: KubeContext
+) -> Iterator[Finding]:
     """List the pods whose wrappers are older than the leader, and may therefore join another raftq cluster."""
     pods = sorted({full_name(each.namespace, pod) for each in elections for pod in each.earlier_wrappers})
     if not pods:
@@ -75,7 +77,7 @@ def check_wrappers(elections: Sequence[ElectionStatus], leader_version: str | No
         found = f"raftq run has version 0.2.0 in these pods: {', '.join(pods)}. That version {risk}"
     else:
         found = f"raftq run is older than the agents in these pods: {', '.join(pods)}. Version 0.2.0 {risk}"
-    command = Place("NAMESPACE", place.context).kubectl("set image deployment/DEPLOYMENT raftq=AGENTS_IMAGE")
+    command = KubeContext("NAMESPACE", place.context).kubectl("set image deployment/DEPLOYMENT raftq=AGENTS_IMAGE")
     advice = (
         f"update raftq run to version {_FIRST_PROTECTED} or later. If your own image contains it, rebuild that image. "
         "If the init container raftq copies it, as after raftq adopt, give that container the agents' image:"
@@ -84,7 +86,10 @@ def check_wrappers(elections: Sequence[ElectionStatus], leader_version: str | No
 
 
 def check_keep(
-    elections: Sequence[ElectionStatus], pods: Mapping[tuple[str, str], Manifest], account: str | None, place: Place
+    elections: Sequence[ElectionStatus],
+    pods: Mapping[tuple[str, str], Manifest],
+    account: str | None,
+    place: KubeContext,
 ) -> Iterator[Finding]:
     """Check that the singletons with `--on-outage keep` survive the deletion of their pods.
 
@@ -115,7 +120,7 @@ def check_keep(
 
 def describe_permission(namespace: str, account: str | None, context: str = "") -> str:
     """Return the advice and the commands that let the agents watch pods. `account` is `NAMESPACE:NAME`, if known."""
-    kubectl = Place(namespace, context).kubectl
+    kubectl = KubeContext(namespace, context).kubectl
     objects = (
         "role raftq-programs --verb=get,list,watch --resource=pods",
         f"rolebinding raftq-programs --role=raftq-programs --serviceaccount={account or _UNKNOWN_ACCOUNT}",

@@ -167,14 +167,14 @@ class RemoteCluster(AbstractResolver):
         """Find out from the Kubernetes objects why the agent pods are not ready."""
         from raftq_k8s.cli.common.findings import Finding, Severity
         from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis, diagnose
-        from raftq_k8s.cli.doctor.release.issue import Place
+        from raftq_k8s.cli.doctor.release.issue import KubeContext
         from raftq_k8s.cli.doctor.release.reading import ReleaseReader
 
         try:
             seen = self._run(ReleaseReader(self._api, self._release).read())
         except KubeError as error:
             return Diagnosis((Finding(Severity.ERROR, "kubernetes", str(error), "try again"),), bool(self._found))
-        return diagnose(seen, Place(self._namespace, self._options.context), self._release)
+        return diagnose(seen, KubeContext(self._namespace, self._options.context), self._release)
 
     async def read_endpoints(self) -> "list[ServiceEndpoints] | None":
         """Read the Services that select the leader label, or return `None` if there are no pods.

@@ -11,7 +11,7 @@ import yaml
 
 from raftq_k8s.cli.adopt import recreate, verify
 from raftq_k8s.cli.adopt.agents_ca import CA_ANNOTATION
-from raftq_k8s.cli.adopt.injection import find_container, guard_of
+from raftq_k8s.cli.adopt.injection import election_of, find_container
 from raftq_k8s.cli.adopt.patches import merge
 from raftq_k8s.cli.app import run
 from raftq_k8s.kube.errors import error_for_status
@@ -89,11 +89,11 @@ def test_nothing_happens_without_a_confirmation(shop, capsys):
 def test_second_run_deletes_what_a_rollback_could_start(shop, capsys):
     assert run(["adopt", "shop/jobs", "--yes"]) == 0
     template = deployment()["spec"]["template"]
-    unguarded = shop.world._create_replica_set(template)["metadata"]["name"]
+    unwrapped = shop.world._create_replica_set(template)["metadata"]["name"]
     capsys.readouterr()
     assert run(["adopt", "shop/jobs", "--yes"]) == 0
-    assert unguarded in capsys.readouterr().out.splitlines()[-1]
-    assert all(guard_of(each["spec"]["template"]) for each in shop.world.replica_sets.values())
+    assert unwrapped in capsys.readouterr().out.splitlines()[-1]
+    assert all(election_of(each["spec"]["template"]) for each in shop.world.replica_sets.values())
 
 
 def test_what_the_image_runs_is_asked_for_with_what_runs_now(open_shop, capsys):
@@ -147,7 +147,7 @@ def test_file_of_the_deployment_is_printed_with_the_guard(open_shop, capsys):
     assert capsys.readouterr() == (before, "")
     printed = yaml.safe_load(before)["spec"]
     assert printed["template"]["spec"]["containers"][0]["image"] == "a"
-    assert guard_of(printed["template"]) == guard_of(shop.world.deployment["spec"]["template"])
+    assert election_of(printed["template"]) == election_of(shop.world.deployment["spec"]["template"])
 
 
 def test_file_is_printed_again_after_the_guarded_one_was_applied(shop, capsys):
@@ -201,7 +201,7 @@ def test_guard_stays_while_an_autoscaler_would_run_it_twice(shop, capsys, scaler
     error = capsys.readouterr().err
     assert named in error
     snapshot(error)
-    assert guard_of(shop.world.deployment["spec"]["template"])
+    assert election_of(shop.world.deployment["spec"]["template"])
 
 
 def test_removal_names_what_still_counts_on_the_guard(shop, capsys, snapshot):
@@ -394,10 +394,10 @@ def test_missing_permission_for_keep_is_told(shop, capsys, on_outage, may_watch_
 
 
 def test_refused_update_names_the_replica_sets_that_were_deleted(shop, capsys, monkeypatch):
-    (unguarded,) = shop.world.replica_sets.values()
+    (unwrapped,) = shop.world.replica_sets.values()
     assert run(["adopt", "shop/jobs", "--yes"]) == 0
-    name = unguarded["metadata"]["name"]
-    shop.world.replica_sets[name] = unguarded
+    name = unwrapped["metadata"]["name"]
+    shop.world.replica_sets[name] = unwrapped
 
     def refuse(*_):
         raise error_for_status(403, "denied by a policy")
@@ -409,9 +409,9 @@ def test_refused_update_names_the_replica_sets_that_were_deleted(shop, capsys, m
 
 
 def test_cancelled_update_mentions_that_replica_sets_were_deleted(shop, capsys, monkeypatch):
-    (unguarded,) = shop.world.replica_sets.values()
+    (unwrapped,) = shop.world.replica_sets.values()
     assert run(["adopt", "shop/jobs", "--yes"]) == 0
-    shop.world.replica_sets[unguarded["metadata"]["name"]] = unguarded
+    shop.world.replica_sets[unwrapped["metadata"]["name"]] = unwrapped
     monkeypatch.setattr(sys, "stdin", io.StringIO("yes\nno\n"))
     monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
     assert run(["adopt", "shop/jobs", "--stop-signal", "QUIT"]) == 1

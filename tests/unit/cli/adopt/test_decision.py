@@ -102,7 +102,7 @@ def test_what_two_pods_can_share_is_no_reason_to_refuse(pod, beside):
 
 def test_container_is_chosen_by_name():
     found = deployment(container(), container("metrics"))
-    assert read_record(decided(found, "metrics").guarded).program.container == "metrics"
+    assert read_record(decided(found, "metrics").adopted).program.container == "metrics"
     assert re.search("web.*jobs, metrics", refusal(found, "web"))
 
 
@@ -124,9 +124,9 @@ def test_tool_that_writes_it_gets_two_steps_that_guard_it():
     plan = decided(found)
     assert isinstance(plan, Advice)
     assert re.search("Helm.*jobs", plan.writer)
-    stop, guard, clean = plan.steps
+    stop, election, clean = plan.steps
     assert stop.patch == {"spec": {"replicas": 0}}
-    assert merge(found, guard.patch)["spec"] == decided(deployment()).guarded["spec"]
+    assert merge(found, election.patch)["spec"] == decided(deployment()).adopted["spec"]
     assert clean.patch is None
     assert "helm rollback" in clean.text
 
@@ -134,9 +134,9 @@ def test_tool_that_writes_it_gets_two_steps_that_guard_it():
 def test_keda_is_paused_before_its_deployment_changes():
     plan = decided(deployment(), autoscalers=[autoscaler(labels={"scaledobject.keda.sh/name": "queue"})])
     assert plan.writer == "KEDA (ScaledObject queue)"
-    pause, guard, resume, _ = plan.steps
+    pause, election, resume, _ = plan.steps
     assert pause.patch == {"metadata": {"annotations": {"autoscaling.keda.sh/paused-replicas": "0"}}}
-    assert "replicas" not in guard.patch["spec"]
+    assert "replicas" not in election.patch["spec"]
     assert resume.patch["spec"] == {"minReplicaCount": 2}
     assert plan.notes == (), "KEDA writes that autoscaler"
 
@@ -154,17 +154,17 @@ def test_autoscaler_of_a_statefulset_with_the_same_name_does_not_matter():
 
 
 def test_guarded_deployment_stays_as_it_is(snapshot):
-    guarded = decided(deployment()).guarded
-    assert decided(guarded) is None
-    assert decided(with_record(guarded, None)) is None, "it was guarded by hand"
-    snapshot(refusal(guarded, command=["python3"]))
+    adopted = decided(deployment()).adopted
+    assert decided(adopted) is None
+    assert decided(with_record(adopted, None)) is None, "it was guarded by hand"
+    snapshot(refusal(adopted, command=["python3"]))
 
 
 def interrupted(found, **program):
     """With the guard, but nobody knows yet whether the program runs."""
-    guarded = decided(found, **program).guarded
-    record = read_record(guarded)
-    return with_record(guarded, type(record)(record.program, record.patch, "starts"))
+    adopted = decided(found, **program).adopted
+    record = read_record(adopted)
+    return with_record(adopted, type(record)(record.program, record.patch, "starts"))
 
 
 def test_interrupted_adoption_is_decided_again_with_the_same_answers():
@@ -172,42 +172,42 @@ def test_interrupted_adoption_is_decided_again_with_the_same_answers():
     answers = {"container": "jobs", "command": ["/start.sh"]}
     plan = decided(interrupted(found, **answers))
     assert plan.original == found
-    assert plan.guarded == decided(found, **answers).guarded
+    assert plan.adopted == decided(found, **answers).adopted
 
 
 def test_guard_that_an_apply_has_taken_away_is_added_again():
     """The file has the former command and probes, and says nothing of what the guard had added."""
-    guarded = decided(deployment()).guarded
+    adopted = decided(deployment()).adopted
     applied = {"name": "jobs", "command": ["python3", "-u", "jobs.py"]}
-    applied = merge(guarded, {"spec": {"replicas": 1, "template": {"spec": {"containers": [applied]}}}})
-    assert decided(applied).guarded == guarded
+    applied = merge(adopted, {"spec": {"replicas": 1, "template": {"spec": {"containers": [applied]}}}})
+    assert decided(applied).adopted == adopted
 
 
 def test_guard_that_is_added_again_keeps_a_command_released_since():
-    guarded = decided(deployment(container(command=None)), command=["/start.sh"]).guarded
-    applied = merge(guarded, {"spec": {"template": {"spec": {"containers": [{"name": "jobs", "command": ["next"]}]}}}})
-    assert decided(applied).guarded["spec"]["template"]["spec"]["containers"][0]["command"][-2:] == ["--", "next"]
+    adopted = decided(deployment(container(command=None)), command=["/start.sh"]).adopted
+    applied = merge(adopted, {"spec": {"template": {"spec": {"containers": [{"name": "jobs", "command": ["next"]}]}}}})
+    assert decided(applied).adopted["spec"]["template"]["spec"]["containers"][0]["command"][-2:] == ["--", "next"]
 
 
 def test_record_of_a_container_that_is_gone_is_explained(snapshot):
-    renamed = with_record(deployment(container("worker")), read_record(decided(deployment()).guarded))
+    renamed = with_record(deployment(container("worker")), read_record(decided(deployment()).adopted))
     error = refusal(renamed)
     assert RECORD in error
     snapshot(error)
 
 
 def test_removal_leads_back():
-    assert decide_removal(WorkloadSnapshot(deployment=decided(deployment()).guarded)).original == deployment()
+    assert decide_removal(WorkloadSnapshot(deployment=decided(deployment()).adopted)).original == deployment()
 
 
 @pytest.mark.parametrize(
     "found",
     [
         deployment(),
-        merge(decided(deployment()).guarded, {"metadata": HELM}),
-        merge(decided(deployment()).guarded, {"spec": {"paused": True}}),
+        merge(decided(deployment()).adopted, {"metadata": HELM}),
+        merge(decided(deployment()).adopted, {"spec": {"paused": True}}),
         merge(
-            decided(deployment()).guarded,
+            decided(deployment()).adopted,
             {"spec": {"template": {"spec": {"containers": [{"name": "jobs", "$patch": "delete"}]}}}},
         ),
     ],

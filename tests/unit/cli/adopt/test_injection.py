@@ -13,14 +13,14 @@ from raftq_k8s.cli.adopt.injection import (
     Agents,
     InvalidRecord,
     Program,
-    add_guard,
+    add_wrapper,
     agents_of,
+    election_of,
     find_container,
-    guard_of,
-    guard_patch,
     health_check,
     read_record,
-    remove_guard,
+    remove_wrapper,
+    wrapper_patch,
 )
 from raftq_k8s.cli.adopt.patches import merge
 from raftq_k8s.cli.common.wrapper_options import Option, read_options
@@ -50,51 +50,51 @@ KINDS = {
 }
 
 
-def guarded(original, program):
-    return add_guard(original, program, guard_patch(original, program, AGENTS))
+def adopted(original, program):
+    return add_wrapper(original, program, wrapper_patch(original, program, AGENTS))
 
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_guard_can_be_taken_away_without_a_trace(kind):
     original, program = KINDS[kind]
-    changed = guarded(original, program)
-    assert guard_of(changed["spec"]["template"]) == ("--election=jobs", "--server=raftq.raftq:7480")
-    assert remove_guard(changed, read_record(changed)) == original
+    changed = adopted(original, program)
+    assert election_of(changed["spec"]["template"]) == ("--election=jobs", "--server=raftq.raftq:7480")
+    assert remove_wrapper(changed, read_record(changed)) == original
 
 
 @pytest.mark.parametrize("kind", ["several", "probes"])
 def test_kubernetes_knows_all_fields_of_the_guard(kind):
-    kubernetes_validate.validate(guarded(*KINDS[kind]), "1.34", strict=True)
+    kubernetes_validate.validate(adopted(*KINDS[kind]), "1.34", strict=True)
 
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_guarded_container_answers_no_probe_and_starts_in_two_pods(kind):
     original, program = KINDS[kind]
-    spec = guarded(original, program)["spec"]
+    spec = adopted(original, program)["spec"]
     assert (spec["replicas"], spec["strategy"]["type"]) == (2, "RollingUpdate")
-    guarded_container = find_container({"spec": spec}, program.container)
-    assert [probe for probe in guarded_container if probe.endswith("Probe")] == []
-    assert guarded_container["command"][:4] == ["/raftq/raftq", "run", "--election", "jobs"]
+    wrapped_container = find_container({"spec": spec}, program.container)
+    assert [probe for probe in wrapped_container if probe.endswith("Probe")] == []
+    assert wrapped_container["command"][:4] == ["/raftq/raftq", "run", "--election", "jobs"]
 
 
 def test_command_follows_the_options_of_raftq_run():
-    changed = guarded(*KINDS["probes"])
+    changed = adopted(*KINDS["probes"])
     assert find_container(changed, "jobs")["command"] == [
         *("/raftq/raftq", "run", "--election", "jobs", "--server", "http://raftq.raftq:7480"),
         *("--health-check", "http://localhost:8080/health", "--", "python3", "-u", "jobs.py"),
     ]
-    assert find_container(guarded(*KINDS["arguments"]), "jobs")["args"] == ["--fast"]
+    assert find_container(adopted(*KINDS["arguments"]), "jobs")["args"] == ["--fast"]
 
 
 def test_given_command_replaces_entrypoint_and_arguments():
-    changed = find_container(guarded(*KINDS["ENTRYPOINT"]), "jobs")
+    changed = find_container(adopted(*KINDS["ENTRYPOINT"]), "jobs")
     assert changed["command"][-3:] == ["--", "/start.sh", "serve"]
     assert "args" not in changed
 
 
 def test_init_container_may_do_and_use_what_the_program_may():
     original, program = KINDS["one container"]
-    (copy,) = guarded(original, program)["spec"]["template"]["spec"]["initContainers"]
+    (copy,) = adopted(original, program)["spec"]["template"]["spec"]["initContainers"]
     for field in ("resources", "securityContext"):
         assert copy[field] == find_container(original, "jobs")[field]
     assert (copy["image"], copy["imagePullPolicy"]) == (AGENTS.image, "IfNotPresent")
@@ -102,13 +102,13 @@ def test_init_container_may_do_and_use_what_the_program_may():
 
 def test_program_has_as_much_time_to_stop_as_before():
     original = deployment(pod={"terminationGracePeriodSeconds": 300})
-    command = find_container(guarded(original, Program("jobs")), "jobs")["command"]
+    command = find_container(adopted(original, Program("jobs")), "jobs")["command"]
     assert command[command.index("--stop-timeout") + 1] == "300"
 
 
 def test_way_back_keeps_what_was_released_since():
     original, program = KINDS["probes"]
-    changed = guarded(original, program)
+    changed = adopted(original, program)
     command = [*find_container(changed, "jobs")["command"], "--faster"]
     release = {
         "name": "jobs",
@@ -117,17 +117,17 @@ def test_way_back_keeps_what_was_released_since():
         "startupProbe": {"tcpSocket": {"port": 1}},
     }
     changed = merge(changed, {"spec": {"template": {"spec": {"containers": [release]}}}})
-    back = find_container(remove_guard(changed, read_record(changed)), "jobs")
+    back = find_container(remove_wrapper(changed, read_record(changed)), "jobs")
     assert (back["image"], back["command"]) == ("example/jobs:2", ["python3", "-u", "jobs.py", "--faster"])
     assert (back["livenessProbe"], back["startupProbe"]) == (LIVENESS, {"tcpSocket": {"port": 1}})
 
 
 def test_way_back_from_a_changed_entrypoint_keeps_the_change():
     original, program = KINDS["ENTRYPOINT"]
-    changed = guarded(original, program)
+    changed = adopted(original, program)
     command = [*find_container(changed, "jobs")["command"], "--faster"]
     changed = merge(changed, {"spec": {"template": {"spec": {"containers": [{"name": "jobs", "command": command}]}}}})
-    back = find_container(remove_guard(changed, read_record(changed)), "jobs")
+    back = find_container(remove_wrapper(changed, read_record(changed)), "jobs")
     assert (back["command"], back.get("args")) == (["/start.sh", "serve", "--faster"], None)
 
 
@@ -136,35 +136,35 @@ def released(changed, **fields):
 
 
 def test_way_back_from_an_entrypoint_keeps_new_arguments():
-    changed = released(guarded(*KINDS["ENTRYPOINT"]), args=["--faster"])
-    back = find_container(remove_guard(changed, read_record(changed)), "jobs")
+    changed = released(adopted(*KINDS["ENTRYPOINT"]), args=["--faster"])
+    back = find_container(remove_wrapper(changed, read_record(changed)), "jobs")
     assert (back["command"], back["args"]) == (["/start.sh", "serve"], ["--faster"])
 
 
 def test_way_back_from_an_entrypoint_whose_file_was_applied_again():
-    changed = released(guarded(*KINDS["ENTRYPOINT"]), args=["serve"])
-    assert remove_guard(changed, read_record(changed)) == KINDS["ENTRYPOINT"][0]
+    changed = released(adopted(*KINDS["ENTRYPOINT"]), args=["serve"])
+    assert remove_wrapper(changed, read_record(changed)) == KINDS["ENTRYPOINT"][0]
 
 
 def test_way_back_keeps_what_runs_without_the_wrapper():
-    changed = released(guarded(*KINDS["another command"]), command=["python3", "next.py"], args=["--slow"])
-    back = find_container(remove_guard(changed, read_record(changed)), "jobs")
+    changed = released(adopted(*KINDS["another command"]), command=["python3", "next.py"], args=["--slow"])
+    back = find_container(remove_wrapper(changed, read_record(changed)), "jobs")
     assert (back["command"], back["args"]) == (["python3", "next.py"], ["--slow"])
 
 
 @pytest.mark.parametrize("last_of_command", ["--", "run"])
 def test_way_back_from_a_command_written_as_arguments(last_of_command):
-    changed = guarded(*KINDS["one container"])
+    changed = adopted(*KINDS["one container"])
     command = find_container(changed, "jobs")["command"]
     begin = command.index(last_of_command) + 1
     written = {"name": "jobs", "command": command[:begin], "args": command[begin:]}
     changed = merge(changed, {"spec": {"template": {"spec": {"containers": [written]}}}})
-    assert remove_guard(changed, read_record(changed)) == KINDS["one container"][0]
+    assert remove_wrapper(changed, read_record(changed)) == KINDS["one container"][0]
 
 
 def test_record_is_small_though_the_command_is_a_long_script():
     original = deployment(container(command=["python3", "-c", "x" * 200_000]))
-    assert len(guarded(original, Program("jobs"))["metadata"]["annotations"][RECORD]) < 2000
+    assert len(adopted(original, Program("jobs"))["metadata"]["annotations"][RECORD]) < 2000
 
 
 def test_manual_has_the_same_manifest():
@@ -175,7 +175,7 @@ def test_manual_has_the_same_manifest():
     spec = {"replicas": 1, "selector": {"matchLabels": {"app": "jobs"}}, "template": pods}
     plain = {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "jobs"}, "spec": spec}
     agents = Agents("http://raftq.raftq:7480", f"localhost/raftq:{VERSION}")
-    assert merge(plain, guard_patch(plain, Program("jobs"), agents)) == written
+    assert merge(plain, wrapper_patch(plain, Program("jobs"), agents)) == written
 
 
 def test_edited_record_is_named():
@@ -192,8 +192,8 @@ def test_edited_record_is_named():
         (["/raftq/raftq", "run", "--server", "http://127.0.0.1:7480", "--", "x"], ("--server=127.0.0.1:7480",)),
     ],
 )
-def test_guard_is_known_by_its_election_and_agents(command, guard):
-    assert guard_of(deployment(container(command=command))["spec"]["template"]) == guard
+def test_guard_is_known_by_its_election_and_agents(command, election):
+    assert election_of(deployment(container(command=command))["spec"]["template"]) == election
 
 
 @pytest.mark.parametrize(
@@ -218,7 +218,7 @@ def test_liveness_probe_becomes_a_health_check(probe, target):
 
 
 def options_for(found, agents=AGENTS, chosen=()):
-    patch = guard_patch(found, Program("jobs"), agents, chosen)
+    patch = wrapper_patch(found, Program("jobs"), agents, chosen)
     return read_options(find_container(merge(found, patch), "jobs"))
 
 

@@ -6,10 +6,10 @@ import copy
 import pytest
 
 from raftq_k8s.cli.adopt.decision import WorkloadSnapshot, decide, decide_removal
-from raftq_k8s.cli.adopt.injection import Agents, guard_of, read_record
+from raftq_k8s.cli.adopt.injection import Agents, election_of, read_record
 from raftq_k8s.cli.adopt.patches import merge
 from raftq_k8s.cli.adopt.recreate import ChangedMeanwhile, PodsRemain, RecreateRollout, StepFailed
-from raftq_k8s.cli.adopt.verify import GuardRemoved, guard_program
+from raftq_k8s.cli.adopt.verify import AdoptionUndone, adopt_program
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeUnreachable, error_for_status
 from raftq_k8s.kube.resources import DEPLOYMENTS
 from tests.support.cli.deployment_world import DeploymentWorld, interrupt, lose
@@ -32,11 +32,11 @@ def world():
 
 async def adopt(world):
     plan = decide(WorkloadSnapshot(deployment=world.deployment), AGENTS)
-    changeover = RecreateRollout(world, world.deployment, sleep=world.sleep)
+    rollout = RecreateRollout(world, world.deployment, sleep=world.sleep)
     if plan is None:
-        await changeover.delete_strangers()
+        await rollout.delete_stale_replica_sets()
         return None
-    return await guard_program(changeover, plan, world.elections, world.sleep)
+    return await adopt_program(rollout, plan, world.elections, world.sleep)
 
 
 async def remove(world):
@@ -45,24 +45,24 @@ async def remove(world):
         await RecreateRollout(world, world.deployment, sleep=world.sleep).change(plan.original, plan.record)
 
 
-def is_guarded(world):
+def is_adopted(world):
     """Also after a rollback, and complete."""
     templates = [each["spec"]["template"] for each in world.replica_sets.values()]
     record = read_record(world.deployment)
-    return all(map(guard_of, templates)) and len(world.pods) == 2 and record is not None and not record.change
+    return all(map(election_of, templates)) and len(world.pods) == 2 and record is not None and not record.change
 
 
 def is_as_before(world):
     templates = [each["spec"]["template"] for each in world.replica_sets.values()]
     annotations = world.deployment["metadata"]["annotations"]
     same = (world.deployment["spec"], annotations) == (deployment()["spec"], deployment()["metadata"]["annotations"])
-    return same and not any(map(guard_of, templates)) and len(world.pods) == 1
+    return same and not any(map(election_of, templates)) and len(world.pods) == 1
 
 
 async def test_program_is_guarded_and_released_again(world):
     started = await adopt(world)
     world.settle()
-    assert is_guarded(world)
+    assert is_adopted(world)
     assert world.programs == [started.holder]
     await remove(world)
     world.settle()
@@ -73,7 +73,7 @@ async def test_plain_rollout_runs_the_program_several_times():
     """So the controllers of these tests do what those of Kubernetes do."""
     world = DeploymentWorld(deployment())
     world.deployment = await world.replace(
-        DEPLOYMENTS, "jobs", decide(WorkloadSnapshot(deployment=world.deployment), AGENTS).guarded
+        DEPLOYMENTS, "jobs", decide(WorkloadSnapshot(deployment=world.deployment), AGENTS).adopted
     )
     world.settle()
     assert world.most_programs > 1
@@ -107,7 +107,7 @@ async def test_interruption_at_any_request_can_be_finished_or_undone(work, answe
         world.settle()
         await after(world)
         world.settle()
-        assert (is_guarded if after is adopt else is_as_before)(world), number
+        assert (is_adopted if after is adopt else is_as_before)(world), number
         assert world.most_programs == 1, number
 
 
@@ -121,7 +121,7 @@ async def test_connection_may_break_at_any_request(answered, step):
         setattr(world, "after_request" if answered else "before_request", fault)
         await adopt(world)
         world.settle()
-        assert is_guarded(world), number
+        assert is_adopted(world), number
         assert world.most_programs == 1, number
 
 
@@ -136,7 +136,7 @@ async def test_lost_connection_ends_the_command_and_the_next_one_finishes(step):
         world.before_request = lose(())
         await adopt(world)
         world.settle()
-        assert is_guarded(world), number
+        assert is_adopted(world), number
         assert world.most_programs == 1, number
 
 
@@ -156,7 +156,7 @@ async def test_refused_request_restores_the_deployment():
         try:
             await adopt(world)
             pytest.fail("the refusal was not noticed")
-        except GuardRemoved:
+        except AdoptionUndone:
             world.settle()
             assert is_as_before(world), number
             restored += 1
@@ -171,7 +171,7 @@ async def test_refused_request_restores_the_deployment():
 
 async def test_program_that_does_not_run_with_the_guard_runs_without_it_again(world, snapshot):
     world.program_works = False
-    with pytest.raises(GuardRemoved) as raised:
+    with pytest.raises(AdoptionUndone) as raised:
         await adopt(world)
     snapshot(str(raised.value))
     world.settle()
@@ -192,7 +192,7 @@ async def test_pod_that_does_not_end_keeps_the_next_one_from_starting(world):
     world.after_request = lose(())
     lost["ends_at"] = world.now
     await adopt(world)
-    assert is_guarded(world)
+    assert is_adopted(world)
 
 
 async def test_pod_that_hangs_on_a_lost_node_is_no_reason_to_stop_the_program():
@@ -210,7 +210,7 @@ async def test_pod_that_ends_already_is_waited_for():
     world.end(*world.pods.values(), 20)
     await adopt(world)
     world.settle()
-    assert is_guarded(world)
+    assert is_adopted(world)
 
 
 async def test_write_without_an_answer_counts_as_a_change(world):
@@ -219,11 +219,11 @@ async def test_write_without_an_answer_counts_as_a_change(world):
             raise KubeUnreachable("connection lost")
 
     plan = decide(WorkloadSnapshot(deployment=world.deployment), AGENTS)
-    changeover = RecreateRollout(world, world.deployment, sleep=world.sleep)
+    rollout = RecreateRollout(world, world.deployment, sleep=world.sleep)
     world.after_request = lose_all_since_the_stop
     with pytest.raises(KubeError):
-        await guard_program(changeover, plan, world.elections, world.sleep)
-    assert changeover.has_begun
+        await adopt_program(rollout, plan, world.elections, world.sleep)
+    assert rollout.has_begun
 
 
 @pytest.mark.parametrize(
@@ -272,7 +272,7 @@ async def test_somebody_else_who_starts_it_meanwhile_is_left_alone():
         await adopt(world)
     await adopt(world)
     world.settle()
-    assert is_guarded(world)
+    assert is_adopted(world)
 
 
 async def test_two_people_at_once_do_not_start_two_programs(world):
@@ -281,18 +281,18 @@ async def test_two_people_at_once_do_not_start_two_programs(world):
     world.settle()
     await adopt(world)
     world.settle()
-    assert is_guarded(world)
+    assert is_adopted(world)
 
 
 async def test_check_finds_a_refusal_before_anything_changes(world):
     plan = decide(WorkloadSnapshot(deployment=world.deployment), AGENTS)
-    changeover = RecreateRollout(world, world.deployment)
+    rollout = RecreateRollout(world, world.deployment)
     before = copy.deepcopy((world.deployment, world.replica_sets))
-    await changeover.check(plan.guarded)
+    await rollout.check(plan.adopted)
     assert (world.deployment, world.replica_sets) == before
     world.may_delete = False
     with pytest.raises(KubeError, match=r"ReplicaSets.*shop"):
-        await changeover.check(plan.guarded)
+        await rollout.check(plan.adopted)
     world.may_delete = True
 
     def refuse(number):
@@ -300,4 +300,4 @@ async def test_check_finds_a_refusal_before_anything_changes(world):
 
     world.before_request = refuse
     with pytest.raises(KubeForbidden, match="forbidden"):
-        await changeover.check(plan.guarded)
+        await rollout.check(plan.adopted)

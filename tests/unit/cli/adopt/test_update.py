@@ -13,7 +13,7 @@ from raftq_k8s.cli.adopt.decision import (
     decide_removal,
     decide_update,
 )
-from raftq_k8s.cli.adopt.injection import RECORD, Agents, find_container, guard_of, with_record
+from raftq_k8s.cli.adopt.injection import RECORD, Agents, election_of, find_container, with_record
 from raftq_k8s.cli.adopt.patches import merge
 from raftq_k8s.cli.adopt.update import plan_update
 from raftq_k8s.cli.common.wrapper_options import Option, read_options, with_options
@@ -33,7 +33,7 @@ RECORD_OF_0_2_0 = (
 
 
 def adopted(agents):
-    return decide(WorkloadSnapshot(deployment=deployment()), agents).guarded
+    return decide(WorkloadSnapshot(deployment=deployment()), agents).adopted
 
 
 def updated(found, agents, stop_signal=""):
@@ -77,7 +77,7 @@ def test_update_equals_a_new_adoption_and_can_be_undone(before, after):
 
 
 def test_pods_with_and_without_tls_are_in_the_same_election():
-    assert guard_of(adopted(PLAIN)["spec"]["template"]) == guard_of(adopted(TLS)["spec"]["template"])
+    assert election_of(adopted(PLAIN)["spec"]["template"]) == election_of(adopted(TLS)["spec"]["template"])
 
 
 def test_adoption_by_version_0_2_0_is_undone_together_with_the_ca():
@@ -93,7 +93,7 @@ def test_undoing_keeps_annotations_that_were_added_later():
 def test_update_and_printed_manifest_keep_what_the_user_has_chosen():
     found = with_option(adopted(BUNDLE), "--on-outage", "keep")
     assert plan_update(found, TLS).patch == {}
-    assert decide_again(WorkloadSnapshot(deployment=found), TLS).guarded == found
+    assert decide_again(WorkloadSnapshot(deployment=found), TLS).adopted == found
     found = updated(found, TLS, "SIGQUIT")
     assert (options_of(found)["--on-outage"], options_of(found)["--stop-signal"]) == ("keep", "SIGQUIT")
 
@@ -126,8 +126,8 @@ def test_wrapper_in_the_users_image_is_named_as_not_updated():
 
 def test_managed_deployment_gets_the_ca_in_its_steps():
     helm = {"annotations": {"meta.helm.sh/release-name": "jobs"}}
-    _, guard, _ = decide(WorkloadSnapshot(deployment=deployment(metadata=helm)), TLS).steps
-    assert merge(deployment(), guard.patch)["spec"] == adopted(TLS)["spec"]
+    _, election, _ = decide(WorkloadSnapshot(deployment=deployment(metadata=helm)), TLS).steps
+    assert merge(deployment(), election.patch)["spec"] == adopted(TLS)["spec"]
     found = merge(with_record(adopted(PLAIN), None), {"metadata": helm})
     (step,) = decide_update(WorkloadSnapshot(deployment=found), TLS)[1].steps
     assert merge(found, step.patch)["spec"] == adopted(TLS)["spec"]

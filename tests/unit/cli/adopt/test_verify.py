@@ -9,7 +9,7 @@ from raftq_k8s.cli.adopt.decision import WorkloadSnapshot, decide
 from raftq_k8s.cli.adopt.injection import Agents
 from raftq_k8s.cli.adopt.recreate import RecreateRollout
 from raftq_k8s.cli.adopt.update import plan_update
-from raftq_k8s.cli.adopt.verify import GuardRemoved, UpdateUndone, guard_program, update_program
+from raftq_k8s.cli.adopt.verify import AdoptionUndone, UpdateUndone, adopt_program, update_program
 from raftq_k8s.client import Unreachable
 from raftq_k8s.programs.election_status import ElectionList
 from tests.support.cli.deployment_world import DeploymentWorld, lose
@@ -20,9 +20,9 @@ AGENTS = Agents("http://raftq.raftq:7480", "localhost/raftq:0.2.0")
 
 async def failure(world, elections=None):
     plan = decide(WorkloadSnapshot(deployment=world.deployment), AGENTS)
-    changeover = RecreateRollout(world, world.deployment, sleep=world.sleep)
-    with pytest.raises(GuardRemoved) as removed:
-        await guard_program(changeover, plan, elections or world.elections, world.sleep)
+    rollout = RecreateRollout(world, world.deployment, sleep=world.sleep)
+    with pytest.raises(AdoptionUndone) as removed:
+        await adopt_program(rollout, plan, elections or world.elections, world.sleep)
     world.settle()
     assert (world.deployment["spec"], world.most_programs) == (deployment()["spec"], 1)
     return str(removed.value)
@@ -79,7 +79,7 @@ async def test_refused_pods_are_named():
 async def adopted_world(**pod):
     world = DeploymentWorld(deployment(pod=pod))
     plan = decide(WorkloadSnapshot(deployment=world.deployment), AGENTS)
-    await guard_program(RecreateRollout(world, world.deployment, sleep=world.sleep), plan, world.elections, world.sleep)
+    await adopt_program(RecreateRollout(world, world.deployment, sleep=world.sleep), plan, world.elections, world.sleep)
     world.settle()
     return world
 

@@ -10,7 +10,7 @@ from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.doctor import command
 from raftq_k8s.cli.doctor.command import _servers_to_ask
 from raftq_k8s.cli.doctor.release.diagnosis import Diagnosis
-from raftq_k8s.cli.doctor.release.issue import Place
+from raftq_k8s.cli.doctor.release.issue import KubeContext
 from raftq_k8s.kube.client import KubeClientConfig
 from tests.support.cli.cluster_views import cluster
 from tests.support.kube.fake_kube_api import FakeKubeApi
@@ -51,5 +51,5 @@ async def test_pod_checks_the_endpoints_of_the_leader_service_if_it_may(monkeypa
         monkeypatch.setattr(KubeClientConfig, "in_cluster", lambda: KubeClientConfig(kube.url, "test"))
         kube.create_slice("raftq-leader", "raftq-2")
         kube.refuse = lambda request: status
-        found = await command._check_routing(view, planned._replace(kubernetes=True), (), Place())
+        found = await command._check_routing(view, planned._replace(kubernetes=True), (), KubeContext())
     assert [(each.check, each.state) for each in found] == [("routing", Severity.ERROR), ("endpoints", state)]

@@ -7,14 +7,14 @@ import pytest
 from msgspec.structs import replace
 
 from raftq_k8s.cli.common.findings import Severity
-from raftq_k8s.cli.doctor.release.issue import Place
+from raftq_k8s.cli.doctor.release.issue import KubeContext
 from raftq_k8s.cli.doctor.singletons import check_keep, check_singletons, check_wrappers
 from raftq_k8s.client import Client
 from raftq_k8s.programs.election_status import ElectionList, ElectionStatus
 
 JOBS = ElectionStatus("shop", "jobs", "jobs-a", True, 7, None, ("jobs-b",), 10_000, None)
 KEEPS = replace(JOBS, stops_within_ms=None, may_watch_pods=True)
-PLACE = Place("raftq", "prod")
+PLACE = KubeContext("raftq", "prod")
 SLEEPS = {"lifecycle": {"preStop": {"sleep": {"seconds": 5}}}}
 DRAINS = {"lifecycle": {"preStop": {"exec": {"command": ["/drain"]}}}}
 PROXY = {"name": "linkerd-proxy"}

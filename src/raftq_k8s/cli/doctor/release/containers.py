@@ -13,7 +13,7 @@ import msgspec
 from raftq_k8s import log_markers
 from raftq_k8s.cli.common.findings import Severity
 from raftq_k8s.cli.doctor.release.issue import WAITS, Issue, quote
-from raftq_k8s.cli.doctor.release.objects import AGENT
+from raftq_k8s.cli.doctor.release.snapshot import AGENT
 from raftq_k8s.kube.objects import ContainerStatus, ContainerWaiting, Event, Terminated
 
 _EXIT_UNUSABLE = 2

@@ -13,9 +13,17 @@ from raftq_k8s.cli.common.findings import Finding, Severity
 from raftq_k8s.cli.doctor.release.containers import check_container
 from raftq_k8s.cli.doctor.release.helm_record import CHART, HelmRecord, check_record
 from raftq_k8s.cli.doctor.release.images import check_image
-from raftq_k8s.cli.doctor.release.issue import CHART_HINT, NO_KUBECONFIG, WAITS, Issue, Place, PodFinding, with_commands
-from raftq_k8s.cli.doctor.release.objects import ReleaseObjects, Seen, runs_agent
+from raftq_k8s.cli.doctor.release.issue import (
+    CHART_HINT,
+    NO_KUBECONFIG,
+    WAITS,
+    Issue,
+    KubeContext,
+    PodFinding,
+    with_commands,
+)
 from raftq_k8s.cli.doctor.release.placement import check_claim, check_creation, check_scheduling
+from raftq_k8s.cli.doctor.release.snapshot import ReleaseObjects, ReleaseSnapshot, runs_agent
 from raftq_k8s.kube.objects import Pod
 
 _MAX_NAMES = 5
@@ -28,11 +36,11 @@ class Diagnosis(NamedTuple):
     """Whether at least one agent container is running."""
     pod_findings: tuple[PodFinding, ...] = ()
     """The findings that explain why pods are not ready. Each lists the affected objects, and is also in `findings`."""
-    place: Place = NO_KUBECONFIG
+    place: KubeContext = NO_KUBECONFIG
     """The kubeconfig context, namespace and Helm release to use in the commands that `raftq doctor` suggests."""
 
 
-def diagnose(seen: Seen, place: Place, release: str | None = None) -> Diagnosis:
+def diagnose(seen: ReleaseSnapshot, place: KubeContext, release: str | None = None) -> Diagnosis:
     """Explain why the pods of the raftq Helm releases are not ready.
 
     `seen` holds the objects that were read from Kubernetes. `release` is the value of `--release`.
@@ -60,7 +68,7 @@ def diagnose(seen: Seen, place: Place, release: str | None = None) -> Diagnosis:
     return Diagnosis(tuple(findings), seen.has_agents, of_pods, replace(place, release=release or ""))
 
 
-def _relevant_records(seen: Seen, release: str | None, *, has_cause: bool) -> Iterator[HelmRecord]:
+def _relevant_records(seen: ReleaseSnapshot, release: str | None, *, has_cause: bool) -> Iterator[HelmRecord]:
     """Yield the failed or pending Helm revisions that `raftq doctor` should report.
 
     `has_cause` is true if another finding already explains why pods are not ready. In that case only pending revisions
@@ -74,7 +82,7 @@ def _relevant_records(seen: Seen, release: str | None, *, has_cause: bool) -> It
             yield record
 
 
-def _describe_absence(seen: Seen, place: Place, release: str | None) -> Finding:
+def _describe_absence(seen: ReleaseSnapshot, place: KubeContext, release: str | None) -> Finding:
     found = (
         f"there is no {f'Helm release {release}' if release else 'raftq installation'} in the namespace "
         f"{place.namespace}"
@@ -94,7 +102,7 @@ def _describe_absence(seen: Seen, place: Place, release: str | None) -> Finding:
     return Finding(Severity.ERROR, "release", found, advice)
 
 
-def _check_release(release: ReleaseObjects, place: Place) -> Iterator[PodFinding]:
+def _check_release(release: ReleaseObjects, place: KubeContext) -> Iterator[PodFinding]:
     affected: dict[Issue, list[str]] = {}
     for name, trouble in _find_troubles(release):
         affected.setdefault(trouble, []).append(name)
@@ -163,7 +171,7 @@ def _check_pod(release: ReleaseObjects, pod: Pod) -> Iterator[Issue]:
             yield check_image(container, events) or check_container(container, events, log)
 
 
-def _replace_claims(release: ReleaseObjects, place: Place, unbound: Sequence[str]) -> Iterator[str]:
+def _replace_claims(release: ReleaseObjects, place: KubeContext, unbound: Sequence[str]) -> Iterator[str]:
     """Yield the shell commands that recreate the `unbound` PVCs from a corrected volume claim template.
 
     The PVCs are deleted last, so that the StatefulSet cannot recreate them from the old template.
@@ -174,7 +182,7 @@ def _replace_claims(release: ReleaseObjects, place: Place, unbound: Sequence[str
     yield place.kubectl(f"delete pvc {' '.join(unbound)}")
 
 
-def _cure(release: ReleaseObjects, place: Place, names: Sequence[str], values: Sequence[str]) -> Iterator[str]:
+def _cure(release: ReleaseObjects, place: KubeContext, names: Sequence[str], values: Sequence[str]) -> Iterator[str]:
     """Yield the shell commands that fix a stuck Helm release. They set `values`, and delete stuck pods and PVCs.
 
     Yields nothing if `values` is empty, or if raftq was not installed as its own Helm release.

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 import msgspec
 
 from raftq_k8s.cli.common.findings import Finding, Severity
-from raftq_k8s.cli.doctor.release.issue import CHART_HINT, Place, quote, with_commands
+from raftq_k8s.cli.doctor.release.issue import CHART_HINT, KubeContext, quote, with_commands
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import ObjectMeta
 
@@ -64,7 +64,7 @@ def unfinished_secrets(secrets: Iterable[ObjectMeta]) -> list[str]:
     return [secret.name for secret in latest.values() if secret.labels.get("status") in _UNFINISHED]
 
 
-def check_record(record: HelmRecord, place: Place, *, is_running: bool) -> Finding:
+def check_record(record: HelmRecord, place: KubeContext, *, is_running: bool) -> Finding:
     """Return the finding for a failed or pending Helm revision.
 
     `is_running` means that no problem was found with the agent pods. A failed revision is then only a warning.

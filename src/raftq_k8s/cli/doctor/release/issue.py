@@ -19,7 +19,7 @@ Such a problem is reported only if no more specific problem was found.
 """
 
 CHART_HINT = "Replace CHART with the location of the chart that you installed, such as deploy/helm/raftq"
-"""Explains the placeholder in the commands that `Place.upgrade` returns."""
+"""Explains the placeholder in the commands that `KubeContext.upgrade` returns."""
 
 _MAX_QUOTE = 400
 
@@ -57,7 +57,7 @@ class PodFinding(NamedTuple):
     """Name of the application container, if the problem is that it runs but is not ready. Otherwise empty."""
 
 
-class Place(msgspec.Struct, frozen=True):
+class KubeContext(msgspec.Struct, frozen=True):
     """Builds the kubectl, helm and raftq commands that `raftq doctor` suggests, for a given context and namespace."""
 
     namespace: str = ""
@@ -96,7 +96,7 @@ class Place(msgspec.Struct, frozen=True):
         return self.helm(f"upgrade {release} CHART --reuse-values{option}")
 
 
-NO_KUBECONFIG = Place()
+NO_KUBECONFIG = KubeContext()
 
 
 def with_commands(advice: str, commands: Iterable[str]) -> str:

@@ -11,7 +11,7 @@ from typing import TypeVar
 import msgspec
 
 from raftq_k8s.cli.doctor.release.helm_record import HelmRecord, decode_record, unfinished_secrets
-from raftq_k8s.cli.doctor.release.objects import Events, ReleaseObjects, Seen
+from raftq_k8s.cli.doctor.release.snapshot import Events, ReleaseObjects, ReleaseSnapshot
 from raftq_k8s.kube.errors import KubeError, KubeForbidden
 from raftq_k8s.kube.objects import ObjectMeta, Pod, StorageClass
 from raftq_k8s.kube.remote.client import RemoteClient
@@ -34,7 +34,7 @@ class ReleaseReader:
         self._release = release
         self._denied: list[str] = []
 
-    async def read(self) -> Seen:
+    async def read(self) -> ReleaseSnapshot:
         """Read the objects that the diagnosis needs. Raises `KubeError` if the Kubernetes API is unavailable."""
         selector = "app.kubernetes.io/name=raftq" + (f",{_RELEASE}={self._release}" if self._release else "")
         sets, pods, helm = await asyncio.gather(
@@ -56,7 +56,9 @@ class ReleaseReader:
             releases = await self._look_closer(releases, selector)
         else:
             self._denied.clear()  # all pods are ready, so missing permissions do not matter
-        return Seen(releases=tuple(releases), helm=helm, elsewhere=elsewhere, denied=tuple(dict.fromkeys(self._denied)))
+        return ReleaseSnapshot(
+            releases=tuple(releases), helm=helm, elsewhere=elsewhere, denied=tuple(dict.fromkeys(self._denied))
+        )
 
     async def _look_closer(self, releases: list[ReleaseObjects], selector: str) -> list[ReleaseObjects]:
         """Return copies of `releases` with their PVCs, Events, StorageClasses and container logs filled in."""

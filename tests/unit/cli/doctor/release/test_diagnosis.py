@@ -4,8 +4,8 @@ import re
 
 from raftq_k8s.cli.doctor.release.diagnosis import diagnose
 from raftq_k8s.cli.doctor.release.helm_record import HelmRecord, decode_record
-from raftq_k8s.cli.doctor.release.issue import Place
-from raftq_k8s.cli.doctor.release.objects import ReleaseObjects, Seen
+from raftq_k8s.cli.doctor.release.issue import KubeContext
+from raftq_k8s.cli.doctor.release.snapshot import ReleaseObjects, ReleaseSnapshot
 from tests.support.cli.stuck_objects import (
     IMAGE,
     RUNNING,
@@ -49,7 +49,7 @@ def test_two_causes_are_both_named():
 
 def test_commands_replace_the_pods_that_never_ran_in_the_chosen_cluster():
     pods = [pod(0, NOT_FOUND), pod(1, NOT_FOUND)]
-    assert only(findings(pods, place=Place("shop", "test"))).splitlines()[1:] == [
+    assert only(findings(pods, place=KubeContext("shop", "test"))).splitlines()[1:] == [
         "  helm --kube-context test --namespace shop upgrade raftq CHART --reuse-values "
         "--set image.repository=REPOSITORY,image.tag=TAG",
         "  kubectl --context test --namespace shop delete --ignore-not-found pod/raftq-0 pod/raftq-1",
@@ -82,26 +82,29 @@ def test_pod_that_ends_takes_its_time(snapshot):
 
 
 def test_absent_release_leads_to_another_namespace_or_to_the_installation():
-    [found] = diagnose(Seen(elsewhere=("raftq",)), SHOP).findings
+    [found] = diagnose(ReleaseSnapshot(elsewhere=("raftq",)), SHOP).findings
     assert (found.check, "shop" in found.found) == ("release", True)
     assert "raftq --namespace raftq doctor" in found.advice
-    [found] = diagnose(Seen(), SHOP, "mail").findings
+    [found] = diagnose(ReleaseSnapshot(), SHOP, "mail").findings
     assert found.check == "release"
     assert re.search("mail.*shop", found.found)
     assert "helm --namespace shop install mail CHART" in found.advice
 
 
 def test_missing_rights_are_named_and_the_rest_is_told():
-    found = diagnose(Seen(denied=("list pods", "list events")), SHOP).findings[0]
+    found = diagnose(ReleaseSnapshot(denied=("list pods", "list events")), SHOP).findings[0]
     assert found.check == "rights"
     assert re.search("list pods, list events.*shop", found.found)
     release = ReleaseObjects(name="raftq")
-    states = [each.state.value for each in diagnose(Seen(releases=(release,), denied=("list events",)), SHOP).findings]
+    states = [
+        each.state.value
+        for each in diagnose(ReleaseSnapshot(releases=(release,), denied=("list events",)), SHOP).findings
+    ]
     assert states == ["warning"]
 
 
 def test_failed_releases_of_other_charts_are_not_ours():
-    assert diagnose(Seen(helm=(HelmRecord("web"),)), SHOP).findings[0].check == "release"
+    assert diagnose(ReleaseSnapshot(helm=(HelmRecord("web"),)), SHOP).findings[0].check == "release"
 
 
 def test_helm_is_mentioned_if_it_tells_the_cause_or_is_in_the_way_of_the_cure():

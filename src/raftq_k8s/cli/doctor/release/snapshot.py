@@ -66,7 +66,7 @@ class ReleaseObjects(msgspec.Struct, frozen=True, kw_only=True):
         return bool(self.pods) and not self.missing_pods and all(pod.is_ready for pod in self.pods)
 
 
-class Seen(msgspec.Struct, frozen=True, kw_only=True):
+class ReleaseSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """The Kubernetes objects that were read to diagnose the raftq installations in one namespace.
 
     A field is empty if the user lacks permission to read it, or if the diagnosis did not need it.
