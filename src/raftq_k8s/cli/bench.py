@@ -63,7 +63,7 @@ class Server(NamedTuple):
     """The name that the server's certificate must contain."""
 
 
-class Request(NamedTuple):
+class BenchRequest(NamedTuple):
     method: str
     path: str
     body: str
@@ -206,19 +206,19 @@ async def _measure(
     return rows
 
 
-def put_requests() -> list[Request]:
-    return [Request("PUT", path, json_text.dumps(VALUE)) for path in _paths()]
+def put_requests() -> list[BenchRequest]:
+    return [BenchRequest("PUT", path, json_text.dumps(VALUE)) for path in _paths()]
 
 
-def get_requests() -> list[Request]:
-    return [Request("GET", path, "") for path in _paths()]
+def get_requests() -> list[BenchRequest]:
+    return [BenchRequest("GET", path, "") for path in _paths()]
 
 
 def _paths() -> list[str]:
     return [f"/v1/data/raftq-bench-{number:04d}" for number in range(KEYS)]
 
 
-async def fill(server: Server, requests: Sequence[Request]) -> None:
+async def fill(server: Server, requests: Sequence[BenchRequest]) -> None:
     """Send each request once, to create the benchmark's keys.
 
     Raises `LoadFailed` if a request fails, and `ServerUnreachable` if a connection cannot be opened.
@@ -236,7 +236,7 @@ async def fill(server: Server, requests: Sequence[Request]) -> None:
         )
 
 
-async def load(server: Server, requests: Iterator[Request], clients: int, seconds: float) -> Load:
+async def load(server: Server, requests: Iterator[BenchRequest], clients: int, seconds: float) -> Load:
     """Send `requests` over `clients` concurrent connections, and return the throughput and latency.
 
     Stops after `seconds`, or when no requests are left. Raises `ServerUnreachable`.
@@ -274,7 +274,7 @@ def _reason(error: OSError, server: Server) -> str:
     return os.strerror(error.errno)
 
 
-def _encode(server: Server, request: Request) -> bytes:
+def _encode(server: Server, request: BenchRequest) -> bytes:
     body = request.body.encode()
     lines = [
         f"{request.method} {request.path} HTTP/1.1",

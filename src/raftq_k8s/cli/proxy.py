@@ -90,33 +90,33 @@ def proxy(
     raise typer.Exit(code)
 
 
-class _Event(msgspec.Struct, frozen=True, tag_field="event"):
+class _ProxyEvent(msgspec.Struct, frozen=True, tag_field="event"):
     pass
 
 
-class Listening(_Event, frozen=True, tag="listening"):
+class Listening(_ProxyEvent, frozen=True, tag="listening"):
     host: str
     port: int
     to_port: int
 
 
-class LeaderChanged(_Event, frozen=True, tag="leader-changed"):
+class LeaderChanged(_ProxyEvent, frozen=True, tag="leader-changed"):
     host: str
     port: int
     ended: int
     """Number of client connections that the proxy closed because of this leader change."""
 
 
-class LeaderUnknown(_Event, frozen=True, tag="leader-unknown"):
+class LeaderUnknown(_ProxyEvent, frozen=True, tag="leader-unknown"):
     reason: str
 
 
-class ClientConnected(_Event, frozen=True, tag="opened"):
+class ClientConnected(_ProxyEvent, frozen=True, tag="opened"):
     sessions: int
     """Number of open client connections, including the new one."""
 
 
-class ClientDisconnected(_Event, frozen=True, tag="closed"):
+class ClientDisconnected(_ProxyEvent, frozen=True, tag="closed"):
     sessions: int
 
 

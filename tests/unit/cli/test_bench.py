@@ -8,9 +8,9 @@ import socket
 import pytest
 
 from raftq_k8s.cli.app import run
-from raftq_k8s.cli.bench import LoadFailed, Request, Server, fill, load
+from raftq_k8s.cli.bench import BenchRequest, LoadFailed, Server, fill, load
 
-REQUESTS = [Request("PUT", f"/v1/data/key-{number}", f'"value {number}"') for number in range(50)]
+REQUESTS = [BenchRequest("PUT", f"/v1/data/key-{number}", f'"value {number}"') for number in range(50)]
 
 
 class SmallServer:

@@ -11,7 +11,7 @@ import msgspec
 
 from raftq_k8s.cli.adopt.agents_ca import ConfigMapKey
 from raftq_k8s.cli.adopt.decision import CannotAdopt
-from raftq_k8s.cli.adopt.injection import Agents
+from raftq_k8s.cli.adopt.injection import AgentsInfo
 from raftq_k8s.cli.adopt.snapshot import check_config_map, find_release
 from raftq_k8s.cli.common import client_options
 from raftq_k8s.kube.remote.client import RemoteClient
@@ -19,8 +19,8 @@ from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
 from raftq_k8s.programs.election_status import ElectionList
 
 
-class Connection(NamedTuple):
-    agents: Agents
+class AgentsConnection(NamedTuple):
+    agents: AgentsInfo
     elections: Callable[[], Awaitable[ElectionList]]
     """Lists the elections in the Deployment's namespace, and possibly others. It raises `ClientError`."""
 
@@ -28,7 +28,7 @@ class Connection(NamedTuple):
 @asynccontextmanager
 async def connect(
     api: RemoteClient, options: ClusterOptions, release_name: str | None, config_map: ConfigMapKey | None
-) -> AsyncIterator[Connection]:
+) -> AsyncIterator[AgentsConnection]:
     """Connect to the agents of the Helm release that `options` and `release_name` select.
 
     The namespace of `api` is that of the Deployment. If `config_map` is given, the wrapper takes the CA certificate
@@ -53,6 +53,6 @@ async def connect(
                 )
             await check_config_map(api, config_map)
         async with client_options.make_client(remote.servers, None) as client:
-            yield Connection(agents, partial(client_options.read_elections, client, api.namespace))
+            yield AgentsConnection(agents, partial(client_options.read_elections, client, api.namespace))
     finally:
         await asyncio.to_thread(client_options.leave_cluster)

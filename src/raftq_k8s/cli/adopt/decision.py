@@ -16,8 +16,8 @@ from raftq_k8s.cli.adopt.agents_ca import choose_ca
 from raftq_k8s.cli.adopt.field_managers import find_scaler, find_writer
 from raftq_k8s.cli.adopt.injection import (
     RECORD,
-    Agents,
-    Program,
+    AdoptedProgram,
+    AgentsInfo,
     Record,
     add_wrapper,
     chosen_options,
@@ -105,7 +105,7 @@ class Advice(NamedTuple):
 
 def decide(
     found: WorkloadSnapshot,
-    agents: Agents,
+    agents: AgentsInfo,
     container: str | None = None,
     command: Sequence[str] = (),
     stop_signal: str = "",
@@ -124,7 +124,7 @@ def decide(
     return decide_again(found, agents, container, command, stop_signal)
 
 
-def decide_update(found: WorkloadSnapshot, agents: Agents, stop_signal: str = "") -> tuple[Update, Advice | None]:
+def decide_update(found: WorkloadSnapshot, agents: AgentsInfo, stop_signal: str = "") -> tuple[Update, Advice | None]:
     """Plan the update of a Deployment that already runs under `raftq run`. Raises `CannotAdopt`.
 
     If another tool manages the Deployment and an update is due, also returns the step that the user must take.
@@ -142,7 +142,7 @@ def decide_update(found: WorkloadSnapshot, agents: Agents, stop_signal: str = ""
 
 def decide_again(
     found: WorkloadSnapshot,
-    agents: Agents,
+    agents: AgentsInfo,
     container: str | None = None,
     command: Sequence[str] = (),
     stop_signal: str = "",
@@ -274,7 +274,7 @@ def _without_wrapper(deployment: Manifest, record: Record) -> Manifest:
         ) from None
 
 
-def _with_own_ca(agents: Agents, deployment: Manifest) -> Agents:
+def _with_own_ca(agents: AgentsInfo, deployment: Manifest) -> AgentsInfo:
     """Return `agents` with the source of the CA certificate that the user has chosen earlier, if there is one."""
     for volume in deployment["spec"]["template"]["spec"].get("volumes") or ():
         if agents.has_tls and volume["name"] == "raftq" and "projected" in volume:
@@ -282,7 +282,7 @@ def _with_own_ca(agents: Agents, deployment: Manifest) -> Agents:
     return agents
 
 
-def _check_stop_signal(agents: Agents, stop_signal: str) -> None:
+def _check_stop_signal(agents: AgentsInfo, stop_signal: str) -> None:
     if stop_signal and agents.is_outdated:
         raise CannotAdopt(
             "--stop-signal needs raftq run of version 0.3.0 or later, which is copied from the agents' image: upgrade "
@@ -297,7 +297,7 @@ def _find_writer(found: WorkloadSnapshot, container: str) -> str | None:
 
 def _choose_program(
     original: Manifest, container: str | None, command: Sequence[str], record: Record | None
-) -> Program:
+) -> AdoptedProgram:
     """Choose the container and the command to run as a singleton. Raises `CannotAdopt` if either is unclear."""
     names = [each["name"] for each in original["spec"]["template"]["spec"]["containers"]]
     if record is not None and container in (None, record.program.container):
@@ -308,7 +308,7 @@ def _choose_program(
             f"the Deployment has several containers ({', '.join(names)}): use --container to select the one to run as "
             "a singleton. The other containers will also run in the standby pod"
         )
-    program = Program(container or names[0], tuple(command))
+    program = AdoptedProgram(container or names[0], tuple(command))
     if program.container not in names:
         raise CannotAdopt(f"the Deployment has no container {container} (its containers are: {', '.join(names)})")
     chosen = find_container(original, program.container)

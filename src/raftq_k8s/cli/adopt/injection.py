@@ -46,7 +46,7 @@ _STRATEGY: Final = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "m
 _TOKEN: Final = {"serviceAccountToken": {"audience": "raftq", "path": "token", "expirationSeconds": 86400}}
 
 
-class Agents(msgspec.Struct, frozen=True):
+class AgentsInfo(msgspec.Struct, frozen=True):
     """What the pods of an adopted Deployment need to know about the agents, such as their URL and their image."""
 
     server: str
@@ -66,14 +66,14 @@ class Agents(msgspec.Struct, frozen=True):
         return uses_tls([self.server])
 
 
-class Program(msgspec.Struct, frozen=True):
+class AdoptedProgram(msgspec.Struct, frozen=True):
     container: str
     command: tuple[str, ...] = ()
     """The command that the user passed to `raftq adopt` after `--`. If empty, the manifest's command is used."""
 
 
 class Record(msgspec.Struct, frozen=True, omit_defaults=True):
-    program: Program
+    program: AdoptedProgram
     patch: dict[str, Any]
     """The patch that undoes the adoption.
 
@@ -109,7 +109,9 @@ def with_record(deployment: Manifest, record: Record | None) -> Manifest:
     return merge(deployment, {"metadata": {"annotations": {RECORD: text}}})
 
 
-def wrapper_patch(deployment: Manifest, program: Program, agents: Agents, chosen: Sequence[Option] = ()) -> Manifest:
+def wrapper_patch(
+    deployment: Manifest, program: AdoptedProgram, agents: AgentsInfo, chosen: Sequence[Option] = ()
+) -> Manifest:
     """Return the Deployment patch that makes `program` run under `raftq run --election`.
 
     The Deployment must not be adopted yet. `chosen` are further options of `raftq run` that the user has chosen.
@@ -154,7 +156,7 @@ def wrapper_patch(deployment: Manifest, program: Program, agents: Agents, chosen
     return {"spec": patch}
 
 
-def image_of(agents: Agents) -> Manifest:
+def image_of(agents: AgentsInfo) -> Manifest:
     """Return the fields that make a container run the agents' image."""
     return {"image": agents.image, **({"imagePullPolicy": agents.pull_policy} if agents.pull_policy else {})}
 
@@ -170,13 +172,13 @@ def chosen_options(deployment: Manifest, signal_name: str) -> list[Option]:
     return [*(each for each in present if each.name not in (*_DERIVED, *dict(given))), *given]
 
 
-def stop_signal(container: Mapping[str, Any], agents: Agents) -> str | None:
+def stop_signal(container: Mapping[str, Any], agents: AgentsInfo) -> str | None:
     """Return a container's `lifecycle.stopSignal`, or `None` if it has none or the wrapper would reject it."""
     name = stop_signal_name((container.get("lifecycle") or {}).get("stopSignal") or "SIGTERM")
     return None if name == "SIGTERM" or agents.is_outdated else name
 
 
-def add_wrapper(deployment: Manifest, program: Program, patch: Manifest) -> Manifest:
+def add_wrapper(deployment: Manifest, program: AdoptedProgram, patch: Manifest) -> Manifest:
     """Return a copy of the Deployment with the `raftq run` wrapper added by `patch` (from `wrapper_patch`).
 
     The patch that undoes this change is stored in the annotation `raftq.io/adopted`.

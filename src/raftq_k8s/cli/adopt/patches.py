@@ -16,7 +16,7 @@ Manifest: TypeAlias = dict[str, Any]
 _DELETED: Final = {"$patch": "delete"}
 
 
-class Change(NamedTuple):
+class FieldChange(NamedTuple):
     field: str
     before: Any
     after: Any
@@ -67,7 +67,7 @@ def inverse(manifest: Mapping[str, Any], patch: Mapping[str, Any]) -> Manifest:
     return back
 
 
-def changes(manifest: Mapping[str, Any], patch: Mapping[str, Any], path: str = "") -> Iterator[Change]:
+def changes(manifest: Mapping[str, Any], patch: Mapping[str, Any], path: str = "") -> Iterator[FieldChange]:
     """Yield each field of `manifest` that `patch` changes, with its old and new value."""
     for field, change in patch.items():
         value = manifest.get(field)
@@ -81,9 +81,9 @@ def changes(manifest: Mapping[str, Any], patch: Mapping[str, Any], path: str = "
                     yield from changes(present[each[key]], each, f"{path}{field}.{each[key]}.")
                 else:
                     added = {name: value for name, value in each.items() if name != key}
-                    yield Change(f"{path}{field}.{each[key]}", None, added)
+                    yield FieldChange(f"{path}{field}.{each[key]}", None, added)
         elif value != change:
-            yield Change(path + field, value, change)
+            yield FieldChange(path + field, value, change)
 
 
 def _has_names(field: str, change: Any) -> bool:

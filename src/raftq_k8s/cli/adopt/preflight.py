@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from math import ceil
 from typing import Any, Final
 
-from raftq_k8s.cli.adopt.injection import Agents, Program, find_container, health_check, stop_signal
+from raftq_k8s.cli.adopt.injection import AdoptedProgram, AgentsInfo, find_container, health_check, stop_signal
 from raftq_k8s.cli.adopt.patches import Manifest
 from raftq_k8s.cli.common.pod_shutdown import pre_stop_s, time_to_stop_s
 from raftq_k8s.controllers.services.definition import FOLLOW_ANNOTATION, SOURCE_LABEL
@@ -18,7 +18,7 @@ _SMALL_LIMIT: Final = re.compile(r"(\d+)Mi?")
 
 def describe_effects(
     original: Manifest,
-    program: Program,
+    program: AdoptedProgram,
     services: Sequence[Manifest],
     autoscalers: Sequence[Manifest],
     budgets: Sequence[Manifest],
@@ -52,7 +52,7 @@ def describe_effects(
     yield from _describe_limits(labels, autoscalers, budgets)
 
 
-def describe_limitations(container: Manifest, agents: Agents, chosen: Mapping[str, str]) -> Iterator[str]:
+def describe_limitations(container: Manifest, agents: AgentsInfo, chosen: Mapping[str, str]) -> Iterator[str]:
     """Yield notes on what the wrapper cannot take over. `chosen` are the wrapper's options that the user has chosen."""
     name = (container.get("lifecycle") or {}).get("stopSignal") or "SIGTERM"
     if name != "SIGTERM" and stop_signal(container, agents) is None and "--stop-signal" not in chosen:
@@ -92,7 +92,7 @@ def describe_removal(
             )
 
 
-def _describe_pod(original: Manifest, program: Program) -> Iterator[str]:
+def _describe_pod(original: Manifest, program: AdoptedProgram) -> Iterator[str]:
     pod, container = original["spec"]["template"]["spec"], find_container(original, program.container)
     others = [each["name"] for each in pod["containers"] if each["name"] != program.container]
     others += [each["name"] for each in pod.get("initContainers") or ()]

@@ -4,7 +4,7 @@ from typing import Final, NamedTuple
 
 from raftq_k8s.cli.adopt.agents_ca import ConfigMapKey
 from raftq_k8s.cli.adopt.decision import CannotAdopt, WorkloadSnapshot
-from raftq_k8s.cli.adopt.injection import Agents
+from raftq_k8s.cli.adopt.injection import AgentsInfo
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound
 from raftq_k8s.kube.objects import Pod, Service
 from raftq_k8s.kube.remote.client import RemoteClient
@@ -30,7 +30,7 @@ class Release(NamedTuple):
 
     namespace: str
     name: str
-    agents: Agents
+    agents: AgentsInfo
 
 
 async def find_release(api: RemoteClient, namespace: str | None, name: str | None) -> Release:
@@ -63,7 +63,7 @@ async def find_release(api: RemoteClient, namespace: str | None, name: str | Non
     return Release(service.metadata.namespace, release, await _describe_agents(api, service, release))
 
 
-async def _describe_agents(api: RemoteClient, service: Service, release: str) -> Agents:
+async def _describe_agents(api: RemoteClient, service: Service, release: str) -> AgentsInfo:
     namespace = service.metadata.namespace
     try:
         pods = await api.in_namespace(namespace).list(PODS, labels=f"app.kubernetes.io/name=raftq,{_RELEASE}={release}")
@@ -80,7 +80,7 @@ async def _describe_agents(api: RemoteClient, service: Service, release: str) ->
     pod, container = containers[0]
     account = pod.spec.service_account_name
     version = (service.metadata.labels | pod.metadata.labels).get(_VERSION, "")
-    return Agents(
+    return AgentsInfo(
         server,
         container.image,
         container.image_pull_policy,

@@ -8,7 +8,7 @@ This module performs no I/O.
 from typing import NamedTuple
 
 from raftq_k8s.cli.adopt import agents_ca
-from raftq_k8s.cli.adopt.injection import Agents, agents_of, image_of
+from raftq_k8s.cli.adopt.injection import AgentsInfo, agents_of, image_of
 from raftq_k8s.cli.adopt.patches import Manifest
 from raftq_k8s.cli.common.wrapper_options import Option, find_wrapped, read_options, with_options
 from raftq_k8s.run.agent_address import uses_tls
@@ -24,7 +24,7 @@ class Update(NamedTuple):
     """Whether the singleton uses `--on-outage keep`."""
 
 
-def plan_update(deployment: Manifest, agents: Agents, stop_signal: str = "") -> Update:
+def plan_update(deployment: Manifest, agents: AgentsInfo, stop_signal: str = "") -> Update:
     """Plan the update of a Deployment that uses `raftq run`. An empty `stop_signal` leaves that option as it is."""
     template = deployment["spec"]["template"]
     container = find_wrapped(template["spec"])
@@ -72,12 +72,12 @@ def _servers_of(container: Manifest) -> list[str]:
     return [value for name, value in read_options(container) if name == "--server"]
 
 
-def _uses_agents(container: Manifest, agents: Agents) -> bool:
+def _uses_agents(container: Manifest, agents: AgentsInfo) -> bool:
     servers = _servers_of(container)
     return len(servers) == 1 and agents_of(servers[0]) in map(agents_of, (agents.server, agents.service))
 
 
-def find_tls_loss(container: Manifest, agents: Agents) -> str | None:
+def find_tls_loss(container: Manifest, agents: AgentsInfo) -> str | None:
     """Return a note if the wrapper in `container` reaches `agents` with https, although their URL is now plain HTTP."""
     if _uses_agents(container, agents) and uses_tls(_servers_of(container)) and not agents.has_tls:
         return (
@@ -87,7 +87,7 @@ def find_tls_loss(container: Manifest, agents: Agents) -> str | None:
     return None
 
 
-def _find_ca_obstacle(template: Manifest, container: Manifest, agents: Agents) -> str | None:
+def _find_ca_obstacle(template: Manifest, container: Manifest, agents: AgentsInfo) -> str | None:
     """Return a note if the agents serve TLS, but `raftq adopt` cannot decide which CA the wrapper trusts."""
     if agents.has_tls and agents_ca.has_own_file(container):
         return (

@@ -17,7 +17,7 @@ from rich.table import Table
 from rich.text import Text
 
 from raftq_k8s.cli.adopt.agents_ca import ConfigMapKey
-from raftq_k8s.cli.adopt.connection import Connection, connect
+from raftq_k8s.cli.adopt.connection import AgentsConnection, connect
 from raftq_k8s.cli.adopt.decision import (
     Advice,
     CannotAdopt,
@@ -220,7 +220,7 @@ class AdoptWorkflow:
         return Exit.FAILURE
 
     async def _revisit(
-        self, found: WorkloadSnapshot, rollout: RecreateRollout, connection: Connection, choices: Choices
+        self, found: WorkloadSnapshot, rollout: RecreateRollout, connection: AgentsConnection, choices: Choices
     ) -> int:
         """Clean up, check and update a Deployment that is already adopted. Return the exit code.
 
@@ -252,7 +252,12 @@ class AdoptWorkflow:
         return await self._update(rollout, connection, update, result, later)
 
     async def _update(
-        self, rollout: RecreateRollout, connection: Connection, update: Update, result: object, later: Sequence[str]
+        self,
+        rollout: RecreateRollout,
+        connection: AgentsConnection,
+        update: Update,
+        result: object,
+        later: Sequence[str],
     ) -> int:
         """Roll out an update after a confirmation, and return the exit code. `later` are notes to print at the end."""
         await connection.elections()  # without this list, even a working update would be undone
@@ -272,7 +277,7 @@ class AdoptWorkflow:
         print_result(self._as_json, result, "\n".join([text, _UPDATE_FILE, *later]))
         return 0
 
-    async def _check_keep(self, connection: Connection, choices: Choices) -> list[str]:
+    async def _check_keep(self, connection: AgentsConnection, choices: Choices) -> list[str]:
         """Return a note if the agents lack the permission that `--on-outage keep` needs, or if that is unknown."""
         need = f"--on-outage keep needs the agents to watch the pods in the namespace {self._namespace}"
         try:

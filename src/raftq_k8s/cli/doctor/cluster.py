@@ -29,7 +29,7 @@ _QUORUM_LOST_AFTER_S = 60.0
 """Seconds for which a cluster must be without a leader before `raftq doctor` suggests `raftq recover`."""
 
 
-class MemberReport(NamedTuple):
+class MemberTiming(NamedTuple):
     """A member's clock offset and number of event loop stalls, measured by contacting that member directly."""
 
     clock_ahead_s: float
@@ -67,7 +67,7 @@ async def check_cluster(cluster: ClusterView, client: Client, place: KubeContext
     return [*check_members(cluster, {member.name: report for member, report in named if report is not None}, place)]
 
 
-async def _fetch_report(client: Client, member: MemberView) -> MemberReport | None:
+async def _fetch_report(client: Client, member: MemberView) -> MemberTiming | None:
     """Measure a member's clock offset, and read its number of event loop stalls.
 
     Returns `None` if no valid response comes from that member.
@@ -86,7 +86,7 @@ async def _fetch_report(client: Client, member: MemberView) -> MemberReport | No
     if status.member != member.name:
         return None
     stalls = re.search(r"^raftq_event_loop_stalls_total (\S+)", metrics.body.decode(errors="replace"), re.MULTILINE)
-    return MemberReport(clock_difference_s(date_s, began_s, ended_s), int(float(stalls[1])) if stalls else 0)
+    return MemberTiming(clock_difference_s(date_s, began_s, ended_s), int(float(stalls[1])) if stalls else 0)
 
 
 def clock_difference_s(date_s: float, began_s: float, ended_s: float) -> float:
@@ -100,7 +100,7 @@ def clock_difference_s(date_s: float, began_s: float, ended_s: float) -> float:
 
 
 def check_members(
-    cluster: ClusterView, reports: Mapping[MemberId, MemberReport], place: KubeContext = NO_KUBECONFIG
+    cluster: ClusterView, reports: Mapping[MemberId, MemberTiming], place: KubeContext = NO_KUBECONFIG
 ) -> Iterator[Finding]:
     """Yield the findings about the cluster and its members.
 
@@ -167,7 +167,7 @@ def check_members(
         )
 
 
-def _check_leader(cluster: ClusterView, reports: Mapping[MemberId, MemberReport]) -> Finding:
+def _check_leader(cluster: ClusterView, reports: Mapping[MemberId, MemberTiming]) -> Finding:
     """Check that the cluster has a leader.
 
     Recovery is suggested only if there has been no leader for 60 s and at least half of the voters are unreachable.
@@ -222,7 +222,7 @@ def _check_voters(cluster: ClusterView, place: KubeContext) -> Finding:
     )
 
 
-def _check_clocks(reports: Mapping[MemberId, MemberReport]) -> Finding:
+def _check_clocks(reports: Mapping[MemberId, MemberTiming]) -> Finding:
     wrong = [
         f"{name} is {format_seconds(abs(each.clock_ahead_s))} {'ahead' if each.clock_ahead_s > 0 else 'behind'}"
         for name, each in reports.items()

@@ -19,7 +19,7 @@ from yarl import URL
 from raftq_k8s.connection_errors import describe_error
 from raftq_k8s.kube.client import KEEP_IDLE, create_api_socket
 from raftq_k8s.kube.errors import KubeconfigUnusable, KubeError, KubeUnreachable, error_for_status
-from raftq_k8s.kube.remote.credentials import Credentials
+from raftq_k8s.kube.remote.credentials import UserCredentials
 from raftq_k8s.kube.remote.kubeconfig import Cluster, ClusterOptions, User, read_kubeconfig
 from raftq_k8s.kube.remote.proxy_variables import find_proxy, is_loopback, parse_proxy
 from raftq_k8s.kube.resources import PODS, Resource
@@ -69,7 +69,7 @@ class RemoteClient(KubeApi):
             errors = aiohttp_socks.ProxyError, aiohttp_socks.ProxyConnectionError, aiohttp_socks.ProxyTimeoutError
             self._socks_errors = errors
         is_private = self._server.scheme == "https" or is_loopback(self._server.host or "")
-        self._credentials = Credentials(access if is_private else msgspec.structs.replace(access, user=User()))
+        self._credentials = UserCredentials(access if is_private else msgspec.structs.replace(access, user=User()))
 
     async def __aenter__(self) -> Self:
         self._http = aiohttp.ClientSession(connector=self._connector(), middlewares=(self._notice_rejection,))

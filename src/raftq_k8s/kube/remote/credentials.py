@@ -30,7 +30,7 @@ _PLUGIN_EXTENSION = "client.authentication.k8s.io/exec"
 """Name of the kubeconfig cluster extension that holds configuration for the credential plugin."""
 
 
-class Identity(NamedTuple):
+class RequestIdentity(NamedTuple):
     headers: list[tuple[str, str]]
     tls: ssl.SSLContext
 
@@ -49,7 +49,7 @@ class _PluginOutput(msgspec.Struct, frozen=True, rename="camel"):
     status: _Issued
 
 
-class Credentials:
+class UserCredentials:
     def __init__(self, access: ClusterAccess) -> None:
         self._access = access
         self._asking = asyncio.Lock()
@@ -57,7 +57,7 @@ class Credentials:
         self._tls: ssl.SSLContext | None = None
         self._provider: Callable[[], str] | None = None
 
-    async def identify(self) -> Identity:
+    async def identify(self) -> RequestIdentity:
         """Return the headers and the TLS context that authenticate a request to the Kubernetes API.
 
         Runs the kubeconfig's credential plugin if needed. Raises `KubeconfigUnusable`.
@@ -80,7 +80,7 @@ class Credentials:
             raise KubeconfigUnusable(
                 "the credentials in the kubeconfig contain a line break or another control character"
             )
-        return Identity(headers, self._tls)
+        return RequestIdentity(headers, self._tls)
 
     def reject(self) -> None:
         """Discard the cached credentials after the Kubernetes API has rejected them.

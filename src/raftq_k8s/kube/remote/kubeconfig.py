@@ -99,7 +99,7 @@ class _NamedContext(msgspec.Struct, frozen=True):
     context: _Context = _Context()
 
 
-class _File(msgspec.Struct, frozen=True, rename="kebab"):
+class _KubeconfigFile(msgspec.Struct, frozen=True, rename="kebab"):
     current_context: str = ""
     clusters: tuple[_NamedCluster, ...] = ()
     users: tuple[_NamedUser, ...] = ()
@@ -144,7 +144,7 @@ def read_kubeconfig(options: ClusterOptions) -> ClusterAccess:
     )
 
 
-def _read_files(only: str, *, is_needed: bool) -> dict[Path, _File]:
+def _read_files(only: str, *, is_needed: bool) -> dict[Path, _KubeconfigFile]:
     """Read the kubeconfig files, and skip missing or empty ones. Raises `KubeconfigUnusable`.
 
     If `only` is set, only that file is read. If no file exists, that is an error when `only` or `is_needed` is set.
@@ -157,14 +157,14 @@ def _read_files(only: str, *, is_needed: bool) -> dict[Path, _File]:
     return {path: file for path in found if (file := _read_file(path)) is not None}
 
 
-def _read_file(path: Path) -> _File | None:
+def _read_file(path: Path) -> _KubeconfigFile | None:
     """Parse a kubeconfig file, or return `None` if it is empty.
 
     Raises `KubeconfigUnusable`. The message never quotes the file's contents, which include secrets.
     """
     try:
         contents = yaml.load(path.read_bytes(), _Loader)
-        file = None if contents is None else go_json.convert(contents, _File)
+        file = None if contents is None else go_json.convert(contents, _KubeconfigFile)
     except OSError as error:
         raise KubeconfigUnusable(f"no usable kubeconfig: {path}: {error.strerror}") from error
     except yaml.YAMLError as error:
@@ -192,7 +192,7 @@ class _Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[mi
     }
 
 
-def _with_absolute_paths(file: _File, folder: Path) -> _File:
+def _with_absolute_paths(file: _KubeconfigFile, folder: Path) -> _KubeconfigFile:
     def absolute(path: str) -> str:
         return path and str(folder / path)
 

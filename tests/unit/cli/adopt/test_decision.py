@@ -15,7 +15,7 @@ from raftq_k8s.cli.adopt.decision import (
     decide_removal,
     source_of,
 )
-from raftq_k8s.cli.adopt.injection import RECORD, Agents, read_record, with_record
+from raftq_k8s.cli.adopt.injection import RECORD, AgentsInfo, read_record, with_record
 from raftq_k8s.cli.adopt.patches import merge
 from tests.support.cli.listed_deployments import (
     LAST_APPLIED,
@@ -28,7 +28,7 @@ from tests.support.cli.listed_deployments import (
     written_by,
 )
 
-AGENTS = Agents("http://raftq.raftq:7480", "localhost/raftq:0.2.0")
+AGENTS = AgentsInfo("http://raftq.raftq:7480", "localhost/raftq:0.2.0")
 VOLUME = {"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "jobs-data"}}]}
 HELM = {"annotations": {"meta.helm.sh/release-name": "jobs"}}
 

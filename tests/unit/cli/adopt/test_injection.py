@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from raftq_k8s.cli.adopt.injection import (
     RECORD,
-    Agents,
+    AdoptedProgram,
+    AgentsInfo,
     InvalidRecord,
-    Program,
     add_wrapper,
     agents_of,
     election_of,
@@ -28,25 +28,25 @@ from raftq_k8s.release import VERSION
 from raftq_k8s.run.program_health import parse_health_check
 from tests.support.cli.listed_deployments import LIVENESS, container, deployment
 
-AGENTS = Agents("http://raftq.raftq:7480", "localhost/raftq:0.2.0", "IfNotPresent")
+AGENTS = AgentsInfo("http://raftq.raftq:7480", "localhost/raftq:0.2.0", "IfNotPresent")
 ENTRYPOINT = {"command": None, "args": ["serve"]}
 WEB = {"ports": [{"name": "web", "containerPort": 8080}]}
 
 
 KINDS = {
-    "one container": (deployment(), Program("jobs")),
-    "several": (deployment(container(), container("metrics")), Program("metrics")),
-    "ENTRYPOINT": (deployment(container(**ENTRYPOINT)), Program("jobs", ("/start.sh", "serve"))),
-    "another command": (deployment(container(args=["--fast"])), Program("jobs", ("/start.sh", "serve"))),
-    "arguments": (deployment(container(args=["--fast"])), Program("jobs")),
-    "probes": (deployment(container(livenessProbe=LIVENESS, readinessProbe=LIVENESS, **WEB)), Program("jobs")),
+    "one container": (deployment(), AdoptedProgram("jobs")),
+    "several": (deployment(container(), container("metrics")), AdoptedProgram("metrics")),
+    "ENTRYPOINT": (deployment(container(**ENTRYPOINT)), AdoptedProgram("jobs", ("/start.sh", "serve"))),
+    "another command": (deployment(container(args=["--fast"])), AdoptedProgram("jobs", ("/start.sh", "serve"))),
+    "arguments": (deployment(container(args=["--fast"])), AdoptedProgram("jobs")),
+    "probes": (deployment(container(livenessProbe=LIVENESS, readinessProbe=LIVENESS, **WEB)), AdoptedProgram("jobs")),
     "volume": (
         deployment(
             container(volumeMounts=[{"name": "data", "mountPath": "/data"}]), pod={"volumes": [{"name": "data"}]}
         ),
-        Program("jobs"),
+        AdoptedProgram("jobs"),
     ),
-    "Recreate": (deployment(strategy={"type": "Recreate"}, minReadySeconds=9), Program("jobs")),
+    "Recreate": (deployment(strategy={"type": "Recreate"}, minReadySeconds=9), AdoptedProgram("jobs")),
 }
 
 
@@ -102,7 +102,7 @@ def test_init_container_may_do_and_use_what_the_program_may():
 
 def test_program_has_as_much_time_to_stop_as_before():
     original = deployment(pod={"terminationGracePeriodSeconds": 300})
-    command = find_container(adopted(original, Program("jobs")), "jobs")["command"]
+    command = find_container(adopted(original, AdoptedProgram("jobs")), "jobs")["command"]
     assert command[command.index("--stop-timeout") + 1] == "300"
 
 
@@ -164,7 +164,7 @@ def test_way_back_from_a_command_written_as_arguments(last_of_command):
 
 def test_record_is_small_though_the_command_is_a_long_script():
     original = deployment(container(command=["python3", "-c", "x" * 200_000]))
-    assert len(adopted(original, Program("jobs"))["metadata"]["annotations"][RECORD]) < 2000
+    assert len(adopted(original, AdoptedProgram("jobs"))["metadata"]["annotations"][RECORD]) < 2000
 
 
 def test_manual_has_the_same_manifest():
@@ -174,8 +174,8 @@ def test_manual_has_the_same_manifest():
     pods = {"metadata": {"labels": {"app": "jobs"}}, "spec": {"containers": [jobs]}}
     spec = {"replicas": 1, "selector": {"matchLabels": {"app": "jobs"}}, "template": pods}
     plain = {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "jobs"}, "spec": spec}
-    agents = Agents("http://raftq.raftq:7480", f"localhost/raftq:{VERSION}")
-    assert merge(plain, wrapper_patch(plain, Program("jobs"), agents)) == written
+    agents = AgentsInfo("http://raftq.raftq:7480", f"localhost/raftq:{VERSION}")
+    assert merge(plain, wrapper_patch(plain, AdoptedProgram("jobs"), agents)) == written
 
 
 def test_edited_record_is_named():
@@ -218,7 +218,7 @@ def test_liveness_probe_becomes_a_health_check(probe, target):
 
 
 def options_for(found, agents=AGENTS, chosen=()):
-    patch = wrapper_patch(found, Program("jobs"), agents, chosen)
+    patch = wrapper_patch(found, AdoptedProgram("jobs"), agents, chosen)
     return read_options(find_container(merge(found, patch), "jobs"))
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftq_k8s.cli.adopt.patches import Change, changes, inverse, merge
+from raftq_k8s.cli.adopt.patches import FieldChange, changes, inverse, merge
 
 MANIFEST = {
     "replicas": 1,
@@ -66,7 +66,7 @@ def test_changes_are_listed_field_by_field():
         "containers": [{"name": "jobs", "command": ["c"], "probe": None}, {"name": "new", "command": ["d"]}],
     }
     assert [*changes(MANIFEST, patch)] == [
-        Change("containers.jobs.command", ["a"], ["c"]),
-        Change("containers.jobs.probe", {"port": 80}, None),
-        Change("containers.new", None, {"command": ["d"]}),
+        FieldChange("containers.jobs.command", ["a"], ["c"]),
+        FieldChange("containers.jobs.probe", {"port": 80}, None),
+        FieldChange("containers.new", None, {"command": ["d"]}),
     ]

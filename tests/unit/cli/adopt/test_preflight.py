@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftq_k8s.cli.adopt.injection import Agents, Program
+from raftq_k8s.cli.adopt.injection import AdoptedProgram, AgentsInfo
 from raftq_k8s.cli.adopt.preflight import describe_effects, describe_limitations, selects
 from tests.support.cli.listed_deployments import (
     LIVENESS,
@@ -19,7 +19,7 @@ POD_IP = {"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podI
 
 
 def notes(found, services=(), autoscalers=(), budgets=()):
-    return [*describe_effects(found, Program("jobs"), services, autoscalers, budgets)]
+    return [*describe_effects(found, AdoptedProgram("jobs"), services, autoscalers, budgets)]
 
 
 @pytest.mark.parametrize(
@@ -120,10 +120,10 @@ def test_stop_signal_is_not_taken_for_a_hook():
 @pytest.mark.parametrize(
     ("signal", "agents", "named"),
     [
-        ("SIGKILL", Agents("http://a", "i"), ["SIGKILL"]),
-        ("SIGQUIT", Agents("http://a", "i", is_outdated=True), ["0.3.0"]),
-        ("SIGQUIT", Agents("https://a", "i"), ["--ca-configmap"]),
-        ("SIGQUIT", Agents("https://a", "i", ca="PEM"), []),
+        ("SIGKILL", AgentsInfo("http://a", "i"), ["SIGKILL"]),
+        ("SIGQUIT", AgentsInfo("http://a", "i", is_outdated=True), ["0.3.0"]),
+        ("SIGQUIT", AgentsInfo("https://a", "i"), ["--ca-configmap"]),
+        ("SIGQUIT", AgentsInfo("https://a", "i", ca="PEM"), []),
     ],
 )
 def test_limitation_of_the_wrapper_is_told(signal, agents, named):

@@ -6,7 +6,7 @@ import copy
 import pytest
 
 from raftq_k8s.cli.adopt.decision import WorkloadSnapshot, decide, decide_removal
-from raftq_k8s.cli.adopt.injection import Agents, election_of, read_record
+from raftq_k8s.cli.adopt.injection import AgentsInfo, election_of, read_record
 from raftq_k8s.cli.adopt.patches import merge
 from raftq_k8s.cli.adopt.recreate import ChangedMeanwhile, PodsRemain, RecreateRollout, StepFailed
 from raftq_k8s.cli.adopt.verify import AdoptionUndone, adopt_program
@@ -15,7 +15,7 @@ from raftq_k8s.kube.resources import DEPLOYMENTS
 from tests.support.cli.deployment_world import DeploymentWorld, interrupt, lose
 from tests.support.cli.listed_deployments import deployment
 
-AGENTS = Agents("http://raftq.raftq:7480", "localhost/raftq:0.2.0")
+AGENTS = AgentsInfo("http://raftq.raftq:7480", "localhost/raftq:0.2.0")
 EVERY_REQUEST = pytest.mark.parametrize(
     "step", [3, pytest.param(1, marks=pytest.mark.long)], ids=["every third", "every"]
 )

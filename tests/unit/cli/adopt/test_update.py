@@ -13,15 +13,15 @@ from raftq_k8s.cli.adopt.decision import (
     decide_removal,
     decide_update,
 )
-from raftq_k8s.cli.adopt.injection import RECORD, Agents, election_of, find_container, with_record
+from raftq_k8s.cli.adopt.injection import RECORD, AgentsInfo, election_of, find_container, with_record
 from raftq_k8s.cli.adopt.patches import merge
 from raftq_k8s.cli.adopt.update import plan_update
 from raftq_k8s.cli.common.wrapper_options import Option, read_options, with_options
 from tests.support.cli.listed_deployments import deployment
 
 SERVICE = "http://raftq.raftq:7480"
-PLAIN = Agents(SERVICE, "localhost/raftq:0.2.0", service=SERVICE)
-TLS = Agents("https://raftq.raftq.svc:7480", "localhost/raftq:0.3.0", ca="FIRST\n", service=SERVICE)
+PLAIN = AgentsInfo(SERVICE, "localhost/raftq:0.2.0", service=SERVICE)
+TLS = AgentsInfo("https://raftq.raftq.svc:7480", "localhost/raftq:0.3.0", ca="FIRST\n", service=SERVICE)
 BUNDLE = replace(TLS, ca=ConfigMapKey("bundle", "root.pem").source)
 PUBLIC = replace(TLS, server="https://raftq.example.org:7480", ca=None)
 RECORD_OF_0_2_0 = (

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from raftq_k8s.cli.adopt.decision import WorkloadSnapshot, decide
-from raftq_k8s.cli.adopt.injection import Agents
+from raftq_k8s.cli.adopt.injection import AgentsInfo
 from raftq_k8s.cli.adopt.recreate import RecreateRollout
 from raftq_k8s.cli.adopt.update import plan_update
 from raftq_k8s.cli.adopt.verify import AdoptionUndone, UpdateUndone, adopt_program, update_program
@@ -15,7 +15,7 @@ from raftq_k8s.programs.election_status import ElectionList
 from tests.support.cli.deployment_world import DeploymentWorld, lose
 from tests.support.cli.listed_deployments import deployment
 
-AGENTS = Agents("http://raftq.raftq:7480", "localhost/raftq:0.2.0")
+AGENTS = AgentsInfo("http://raftq.raftq:7480", "localhost/raftq:0.2.0")
 
 
 async def failure(world, elections=None):

@@ -6,7 +6,7 @@ import pytest
 
 from raftq_k8s.api.cluster_view import LabelReport
 from raftq_k8s.cli.common.findings import Severity
-from raftq_k8s.cli.doctor.cluster import MemberReport, check_members, clock_difference_s
+from raftq_k8s.cli.doctor.cluster import MemberTiming, check_members, clock_difference_s
 from raftq_k8s.raft.types import MemberId
 from tests.support.cli.cluster_views import cluster
 
@@ -15,7 +15,7 @@ AWAY = {"role": "away", "answered_s_ago": None}
 
 def reports(*members, **fields):
     """Of raftq-0 with these fields, and of the others."""
-    healthy = {MemberId(f"raftq-{number}"): MemberReport(0.0, 0) for number in members or range(3)}
+    healthy = {MemberId(f"raftq-{number}"): MemberTiming(0.0, 0) for number in members or range(3)}
     return healthy | {MemberId("raftq-0"): healthy["raftq-0"]._replace(**fields)}
 
 

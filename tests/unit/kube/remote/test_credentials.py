@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from raftq_k8s.cli.certs import issue_certificate, load_or_create_authority
 from raftq_k8s.kube.errors import KubeconfigUnusable
-from raftq_k8s.kube.remote.credentials import Credentials
+from raftq_k8s.kube.remote.credentials import UserCredentials
 from raftq_k8s.kube.remote.kubeconfig import Cluster, ClusterAccess, Plugin, User
 from tests.support.kube.cluster_authority import ClusterAuthority
 
@@ -22,7 +22,7 @@ async def authorization(credentials):
 
 
 def credentials_of(user, cluster=None):
-    return Credentials(ClusterAccess(cluster or Cluster(), user, "shop"))
+    return UserCredentials(ClusterAccess(cluster or Cluster(), user, "shop"))
 
 
 @pytest.fixture
@@ -134,7 +134,7 @@ async def test_token_of_openid_connect_is_sent(tmp_path, monkeypatch):
         )
     )
     access = ClusterAccess(Cluster(), User(auth_provider=provider), "shop", "x", (str(file),))
-    assert await authorization(Credentials(access)) == f"Bearer e30.{claims}.c2ln"
+    assert await authorization(UserCredentials(access)) == f"Bearer e30.{claims}.c2ln"
 
 
 async def test_verification_can_be_switched_off():

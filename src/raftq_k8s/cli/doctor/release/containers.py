@@ -157,7 +157,7 @@ class LogMessage(NamedTuple):
     """Whether the message may indicate a problem. This is true for warnings, errors, and lines in an unknown format."""
 
 
-class _Line(msgspec.Struct, frozen=True):
+class _LogLine(msgspec.Struct, frozen=True):
     """A log line of an agent that runs with `log.format=json`."""
 
     message: str
@@ -182,11 +182,11 @@ def read_message(log: str) -> LogMessage | None:
 
 def _parse(line: str) -> LogMessage | None:
     try:
-        entry = msgspec.json.decode(line, type=_Line)
+        entry = msgspec.json.decode(line, type=_LogLine)
     except msgspec.MsgspecError:
         if (text := _TEXT_LINE.match(line)) is None:
             return LogMessage(line, is_problem=True)  # from another program, or an agent that failed to start
-        entry = _Line(text["message"], text["level"])
+        entry = _LogLine(text["message"], text["level"])
     if entry.message.startswith(log_markers.LOOP_STALLED):  # a stall never keeps an agent from being ready
         return None
     return LogMessage(_REQUEST.sub("", entry.message), entry.level not in _INFORMATION)
