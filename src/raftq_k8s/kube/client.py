@@ -12,12 +12,14 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
 import aiohttp
 import msgspec
 
+from raftq_k8s.control_loop import loop_time
 from raftq_k8s.kube.api_certificate import api_tls
 from raftq_k8s.kube.errors import (
     KubeConflict,
@@ -46,7 +48,10 @@ from raftq_k8s.uvloop_workaround import create_client_socket
 SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 
 _WATCH_S: Final = 30
-"""Seconds after which the API server ends a watch. A watch that lasts much longer is on a frozen server."""
+"""Seconds after which the API server ends a watch by default. A watch that lasts much longer is on a frozen server."""
+_SILENCE_S: Final = 70.0
+"""Seconds without an event after which a long watch is abandoned. A working API server sends a bookmark each minute."""
+_WATCH_STARTS: Final = 4
 
 KEEP_ALIVE_S: Final = 80.0
 """Seconds after which the client closes an idle connection.
@@ -124,11 +129,11 @@ class KubeClient(KubeApi):
         except UnusableFile as error:
             raise NotInCluster(f"cannot load the CA certificates of the Kubernetes API: {error}") from None
         self._token = _token(config.token) if config.token is not None else None
-        self._session = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(socket_factory=create_api_socket, keepalive_timeout=KEEP_ALIVE_S),
-            timeout=aiohttp.ClientTimeout(total=None, connect=CONNECT_LIMIT_S),
-            headers={"User-Agent": "raftq"},
-        )
+        self._session = _create_session(max_connections=100)
+        self._watch_session = _create_session(max_connections=0)
+        """Watches have their own unlimited pool, so that they never occupy a connection that a request needs."""
+        self.watch_starts = asyncio.Semaphore(_WATCH_STARTS)
+        """Limits how many instances of `ObjectWatch` list or connect at the same time, in all namespaces."""
         self.time_limits = TimeLimits(first_limit_s)
         self.last_success = time.time()
         """Unix time of the last successful request. Initially, it is the time at which the client was created.
@@ -140,23 +145,38 @@ class KubeClient(KubeApi):
 
     async def close(self) -> None:
         await self._session.close()
+        await self._watch_session.close()
 
     async def watch(
-        self, resource: Resource[Any], since: ResourceVersion, on_event: Callable[[WatchEvent], None]
+        self,
+        resource: Resource[Any],
+        since: ResourceVersion,
+        on_event: Callable[[WatchEvent], None],
+        *,
+        name: str | None = None,
+        duration_s: int = _WATCH_S,
+        on_start: Callable[[], None] = lambda: None,
     ) -> None:
         """Call `on_event` for each change of an object after the version `since`, until the API server ends the watch.
 
-        That happens after 30 seconds. Raises `KubeExpired` if `since` is too old.
+        That happens after `duration_s`. With a `name`, only that object is watched. `on_start` is called when the API
+        server has accepted the watch. Raises `KubeExpired` if `since` is too old.
         """
         query = {
             "watch": "true",
             "resourceVersion": since,
             "allowWatchBookmarks": "true",
-            "timeoutSeconds": str(_WATCH_S),
+            "timeoutSeconds": str(duration_s),
         }
+        if name is not None:
+            query["fieldSelector"] = f"metadata.name={name}"
+        end_s = loop_time() + duration_s + LONGEST_LIMIT_S
 
-        async def follow(body: aiohttp.StreamReader) -> None:
+        async def follow(body: aiohttp.StreamReader, timer: asyncio.Timeout) -> None:
+            on_start()
+            timer.reschedule(min(end_s, loop_time() + _SILENCE_S))
             async for event in read_events(body.iter_any()):
+                timer.reschedule(min(end_s, loop_time() + _SILENCE_S))
                 on_event(event)
 
         request = KubeRequest("GET", resource.path(self.namespace), query)
@@ -200,7 +220,9 @@ class KubeClient(KubeApi):
         self.time_limits.succeeded(request_key(method, url, query))
 
     async def _send(
-        self, request: KubeRequest, follow: Callable[[aiohttp.StreamReader], Awaitable[None]] | None = None
+        self,
+        request: KubeRequest,
+        follow: Callable[[aiohttp.StreamReader, asyncio.Timeout], Awaitable[None]] | None = None,
     ) -> _Response:
         """Send one request. For a watch, `follow` consumes the body of a successful response as it arrives."""
         method, url, query, body = request.method, self._url(request), request.query, request.body
@@ -213,14 +235,17 @@ class KubeClient(KubeApi):
         if body is not None:
             headers["Content-Type"] = request.content_type
         code = "none"
+        limit: AbstractAsyncContextManager[Any]
+        if follow is None:
+            session, limit = self._session, self.time_limits.apply(request_key(method, url, query))
+        else:
+            session, limit = self._watch_session, asyncio.timeout(_WATCH_S + LONGEST_LIMIT_S)
         try:
             # aiohttp's own total timeout is not used, because it swallows a cancellation that arrives in the same
             # iteration of the event loop.
             async with (
-                self.time_limits.apply(request_key(method, url, query))
-                if follow is None
-                else asyncio.timeout(_WATCH_S + LONGEST_LIMIT_S),
-                self._session.request(
+                limit as timer,
+                session.request(
                     method,
                     url,
                     params=query,
@@ -232,7 +257,7 @@ class KubeClient(KubeApi):
             ):
                 if follow is not None and response.status == 200:
                     code = "200"
-                    await follow(response.content)
+                    await follow(response.content, timer)
                     return _Response(200, b"")
                 answer = await response.read()
                 code = str(response.status)
@@ -245,6 +270,17 @@ class KubeClient(KubeApi):
             raise KubeUnreachable(f"{method} {url}: {str(error) or type(error).__name__}") from None
         finally:
             self.requests[method, code] += 1
+
+
+def _create_session(*, max_connections: int) -> aiohttp.ClientSession:
+    """Create a pool of connections to the API server. If `max_connections` is 0, their number is not limited."""
+    return aiohttp.ClientSession(
+        connector=aiohttp.TCPConnector(
+            limit=max_connections, socket_factory=create_api_socket, keepalive_timeout=KEEP_ALIVE_S
+        ),
+        timeout=aiohttp.ClientTimeout(total=None, connect=CONNECT_LIMIT_S),
+        headers={"User-Agent": "raftq"},
+    )
 
 
 def create_api_socket(address: aiohttp.AddrInfoType, probes: Mapping[int, int] = _PROBES) -> socket.socket:

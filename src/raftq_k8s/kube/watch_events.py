@@ -19,6 +19,7 @@ class WatchEvent(NamedTuple):
     """The version from which the next watch continues."""
     encoded: bytes
     """The object as JSON. If the object was deleted, this is its last state."""
+    is_deleted: bool
 
 
 class WatchFailed(Exception):
@@ -66,4 +67,4 @@ def _decode(line: bytes) -> WatchEvent:
         metadata = msgspec.json.decode(event.object, type=_Object).metadata
     except ValueError as error:
         raise WatchFailed(_BAD_GATEWAY, f"invalid watch event: {error}".encode()) from None
-    return WatchEvent(metadata.name, metadata.resource_version, bytes(event.object))
+    return WatchEvent(metadata.name, metadata.resource_version, bytes(event.object), event.type == "DELETED")

@@ -1,9 +1,9 @@
 """A Kubernetes API server in memory, with the few kinds of objects that agents use.
 
 Like the real one it compares uid and resourceVersion of a patch before it changes anything, answers 404 before 409,
-keeps the resourceVersion if a patch changes nothing, and encodes an empty list of metadata as null. Pods can be
-watched. It records which pods had the leader label after each change. Tests can make it fail, hang or lose responses,
-and end watches in all ways.
+keeps the resourceVersion if a patch changes nothing, and encodes an empty list of metadata as null. Pods and
+Leases can be watched. It records which pods had the leader label after each change. Tests can make it fail, hang or
+lose responses, and end watches in all ways.
 """
 
 import asyncio
@@ -12,6 +12,7 @@ import json
 import ssl
 from base64 import b64encode
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -82,9 +83,11 @@ class FakeKubeApi:
         self._thawed = asyncio.Event()
         self._thawed.set()
         self.watches = 0
-        """Open watches of pods."""
-        self._changes: list[tuple[int, str, dict[str, Any]]] = []
-        """resourceVersion, type of the event, and state of the pod, for each change."""
+        """The number of open watches."""
+        self.closes_watches = False
+        """Accept each new watch, but close it immediately, as some proxies do."""
+        self._changes: dict[str, list[tuple[int, str, dict[str, Any]]]] = {"pods": [], "leases": []}
+        """The resourceVersion, the type of the event, and the state of the object, for each change."""
         self._oldest = 0
         """Watches from an earlier resourceVersion get status 410."""
         self._news = asyncio.Event()
@@ -98,7 +101,7 @@ class FakeKubeApi:
     async def __aenter__(self) -> "FakeKubeApi":
         application = web.Application()
         pods = "/api/v1/namespaces/test/pods"
-        application.router.add_get(pods, self._list_or_watch)
+        application.router.add_get(pods, partial(self._list_or_watch, "pods", self._list))
         application.router.add_get(pods + "/{name}", self._guarded(self._get))
         application.router.add_patch(pods + "/{name}", self._guarded(self._patch))
         for kind, objects in (("configmaps", self.config_maps), ("secrets", self.secrets)):
@@ -111,11 +114,11 @@ class FakeKubeApi:
         slices = f"/apis/discovery.k8s.io/v1/namespaces/{self._workloads}/endpointslices"
         application.router.add_get(slices, self._guarded(self._list_slices))
         application.router.add_patch(slices + "/{name}", self._guarded(self._patch_slice))
-        for path, objects in (
-            (f"/api/v1/namespaces/{self._workloads}/services", self.services),
-            (f"/apis/coordination.k8s.io/v1/namespaces/{self._workloads}/leases", self.leases),
-        ):
-            application.router.add_get(path, self._guarded(partial(self._list_from, objects)))
+        services = f"/api/v1/namespaces/{self._workloads}/services"
+        application.router.add_get(services, self._guarded(partial(self._list_from, self.services)))
+        leases = f"/apis/coordination.k8s.io/v1/namespaces/{self._workloads}/leases"
+        list_leases = partial(self._list_from, self.leases)
+        application.router.add_get(leases, partial(self._list_or_watch, "leases", list_leases))
         lease = "/apis/coordination.k8s.io/v1/namespaces/test/leases/{name}"
         application.router.add_get(lease, self._guarded(partial(self._get_from, self.leases)))
         application.router.add_patch(lease, self._guarded(partial(self._merge, self.leases)))
@@ -212,6 +215,13 @@ class FakeKubeApi:
         last["metadata"]["resourceVersion"] = str(self._version)
         self._remember("DELETED", last)
 
+    def announce(self, plural: str, found: dict[str, Any], change: str = "MODIFIED") -> None:
+        """Send a watch event for a pod or a Lease that a test has changed directly."""
+        self._version += 1
+        found["metadata"]["resourceVersion"] = str(self._version)
+        self._changes[plural].append((self._version, change, copy.deepcopy(found)))
+        self._tell_watches()
+
     def end_watches(self, status: int | None = None) -> None:
         """Close the connections, after an error event if there is a `status`. With 410, later watches must begin with a
         new list."""
@@ -304,6 +314,7 @@ class FakeKubeApi:
     def _list(self, request: Request, body: Any) -> web.Response:
         asked = [term.split("=", 1) for term in request.query.get("labelSelector", "").split(",") if term]
         items = [pod for pod in self.pods.values() if all(pod["metadata"]["labels"].get(k) == v for k, v in asked)]
+        items = [pod for pod in items if _is_selected(request, pod)]
         metadata = {"resourceVersion": str(self._version)}
         if "as=PartialObjectMetadataList" in request.headers.get("Accept", ""):
             return web.json_response(
@@ -311,12 +322,16 @@ class FakeKubeApi:
             )
         return web.json_response({"kind": "PodList", "apiVersion": "v1", "metadata": metadata, "items": items})
 
-    async def _list_or_watch(self, request: Request) -> web.StreamResponse:
-        response: web.StreamResponse = await self._guarded(self._list)(request)
+    async def _list_or_watch(
+        self, plural: str, list_objects: Callable[[Request, Any], web.Response], request: Request
+    ) -> web.StreamResponse:
+        response: web.StreamResponse = await self._guarded(list_objects)(request)
         if "watch" not in request.query or response.status != 200:
             return response
         stream, seen = web.StreamResponse(), int(request.query["resourceVersion"])
         await stream.prepare(request)
+        if self.closes_watches:
+            return stream
         if seen < self._oldest:
             await _send(stream, {"type": "ERROR", "object": {"kind": "Status", "code": 410}})
             return stream
@@ -324,9 +339,11 @@ class FakeKubeApi:
         end = self._end_of_watches
         while not end.done():
             news = self._news
-            for version, change, pod in [each for each in self._changes if each[0] > seen]:
+            for version, change, found in [each for each in self._changes[plural] if each[0] > seen]:
                 seen = version
-                await _send(stream, {"type": change, "object": pod})
+                if _is_selected(request, found):
+                    with suppress(ConnectionError):  # the client has closed its watch
+                        await _send(stream, {"type": change, "object": found})
             await news.wait()
         self.watches -= 1
         if (last := end.result()) is not None:
@@ -345,7 +362,8 @@ class FakeKubeApi:
         return web.json_response(found) if found else _status(404, "not found")
 
     def _list_from(self, objects: dict[str, dict[str, Any]], request: Request, body: Any) -> web.Response:
-        return web.json_response({"items": list(objects.values())})
+        items = [each for each in objects.values() if _is_selected(request, each)]
+        return web.json_response({"metadata": {"resourceVersion": str(self._version)}, "items": items})
 
     def _list_slices(self, request: Request, body: Any) -> web.Response:
         label, _, services = request.query["labelSelector"].partition(" in ")
@@ -385,12 +403,18 @@ class FakeKubeApi:
 
     def _remember(self, change: str, pod: dict[str, Any]) -> None:
         self.history.append(self.labelled())
-        self._changes.append((self._version, change, copy.deepcopy(pod)))
+        self._changes["pods"].append((self._version, change, copy.deepcopy(pod)))
         self._tell_watches()
 
     def _tell_watches(self) -> None:
         self._news.set()
         self._news = asyncio.Event()
+
+
+def _is_selected(request: Request, found: dict[str, Any]) -> bool:
+    """Return whether an object matches the request's field selector. Only `metadata.name` is compared."""
+    field, _, name = request.query.get("fieldSelector", "").partition("=")
+    return field != "metadata.name" or found["metadata"]["name"] == name
 
 
 async def _send(stream: web.StreamResponse, event: dict[str, Any]) -> None:

@@ -82,10 +82,10 @@ async def test_ready_pods_are_listed_by_their_condition(api, client):
 async def test_access_review(api, client):
     api.allowed = {("patch", "pods", "raftq-0"), ("get", "statefulsets.apps", "raftq")}
 
-    assert await client.is_allowed("patch", "pods", "raftq-0")
-    assert await client.is_allowed("get", "statefulsets.apps", "raftq")
-    assert not await client.is_allowed("patch", "pods", "raftq-1")
-    assert not await client.is_allowed("list", "pods")
+    assert await client.is_allowed("patch", PODS, "raftq-0")
+    assert await client.is_allowed("get", STATEFUL_SETS, "raftq")
+    assert not await client.is_allowed("patch", PODS, "raftq-1")
+    assert not await client.is_allowed("list", PODS)
 
 
 async def test_patch_returns_the_new_state_of_the_pod(api, client):

@@ -23,6 +23,7 @@ async def test_large_objects_and_bookmarks_are_read_and_an_incomplete_line_is_dr
     pod = {"metadata": {"name": "a", "resourceVersion": "8"}, "spec": {"large": "x" * 1_000_000}}
     deleted, bookmark = await read(line("DELETED", **pod) + line("BOOKMARK", metadata={"resourceVersion": "9"}) + b'{"')
     assert (deleted.name, deleted.resource_version, json.loads(deleted.encoded)) == ("a", "8", pod)
+    assert (deleted.is_deleted, bookmark.is_deleted) == (True, False)
     assert (bookmark.name, bookmark.resource_version) == ("", "9")
 
 
