@@ -1,41 +1,48 @@
 """Runs one controller for each Kubernetes Lease that the agent is configured to release."""
 
 import asyncio
-from collections.abc import Iterable
+from typing import Final
 
-from raftq_k8s.control_loop import run_with_restarts
 from raftq_k8s.controllers.context import Context
-from raftq_k8s.controllers.leases.definition import ReleasedLease
 from raftq_k8s.controllers.leases.lease_controller import LeaseController
 from raftq_k8s.controllers.leases.proof import REASONS
 from raftq_k8s.controllers.leases.status import LeaseList
-from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.events import EventRecorder
-from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.node.serving_role import watch_serving_role
+
+_WORKERS: Final = 8
+"""Maximum number of Leases that are reconciled at the same time.
+
+All Leases are due at once when the agent starts or becomes the Raft leader. Without a limit, each would then open a TLS
+connection of its own, just when the new leader needs the CPU and the Kubernetes API for its label.
+"""
 
 
 def setup(context: Context) -> None:
     """Add the controllers of the released Leases to the manager, if there are any such Leases."""
-    if leases := context.settings.released_leases:
-        context.manager.add("leases", ReleasedLeases(context.client, context.node, leases))
+    if context.settings.released_leases:
+        leases = context.manager.add("lease-events", ReleasedLeases(context))
+        context.on_role_change(leases.enqueue_if_leading)
 
 
 class ReleasedLeases:
-    def __init__(self, client: KubeClient, node: Raftq, leases: Iterable[ReleasedLease]) -> None:
-        self._node = node
+    """The controllers of all released Leases. It reports their state to the HTTP API, and records their Events."""
+
+    def __init__(self, context: Context) -> None:
+        """Add one controller for each Lease to the manager."""
+        self._node = context.node
         self._events = EventRecorder("a released or expired Lease")
-        self._controllers = [LeaseController(each, client, self._events, node) for each in leases]
+        workers = asyncio.Semaphore(_WORKERS)
+        self._controllers = [
+            context.manager.add("lease", LeaseController(context, each, self._events, workers))
+            for each in context.settings.released_leases
+        ]
 
     async def run(self) -> None:
-        """Run the controllers of all configured Leases until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._events.run())
-            for each in self._controllers:
-                tasks.create_task(run_with_restarts(f"Lease {each.wanted.full_name}", each.run))
-            tasks.create_task(watch_serving_role(self._node, None, self._role_changed))
+        """Create the Events of all Leases until cancelled."""
+        await self._events.run()
 
-    def _role_changed(self) -> None:
+    def enqueue_if_leading(self) -> None:
+        """Reconcile all Leases if this agent is the Raft leader, because its predecessor may have missed an exit."""
         if self._node.leadership().established:
             for each in self._controllers:
                 each.enqueue()

@@ -9,25 +9,22 @@ Watch events trigger a reconciliation, and show the renewals that `expiry.py` ne
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Coroutine
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
-import msgspec
-
-from raftq_k8s.control_loop import ControlLoop, loop_time
+from raftq_k8s.control_loop import loop_time
+from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.leases.definition import ReleasedLease
 from raftq_k8s.controllers.leases.expiry import HolderHistory
 from raftq_k8s.controllers.leases.proof import OBSTACLES, Holder, Proof, advise, holder_pod, prove_end
 from raftq_k8s.controllers.leases.status import HolderEnd, LeaseStatus
-from raftq_k8s.kube import go_json
-from raftq_k8s.kube.client import KubeClient
-from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeForbidden, KubeNotFound, KubeUnreachable
+from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound, KubeUnreachable
 from raftq_k8s.kube.events import EventRecorder
-from raftq_k8s.kube.namespace_watch import NamespaceWatch, ObjectListener, WatchedKind
+from raftq_k8s.kube.object_watch import ObjectWatch
 from raftq_k8s.kube.objects import Lease, LeaseSpec, ObjectReference, Pod
 from raftq_k8s.kube.resources import LEASES, PODS
+from raftq_k8s.kube.retry_delays import RetryDelays
+from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.kube.termination import Unproven, UnprovenReason
-from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role
 from raftq_k8s.timestamp import rfc3339
 
@@ -35,6 +32,7 @@ RELIST_S: Final = 30.0
 """Seconds between checks of the Lease if there are no watch events."""
 _QUORUM_S: Final = 1.0
 """Seconds that a Raft leader without a quorum waits before it tries again to release the Kubernetes Lease."""
+_RETRY_DELAYS: Final = RetryDelays.between(0.1, RELIST_S)
 _FREE: Final = {"holderIdentity": "", "leaseDurationSeconds": 1}
 """The `spec` fields to write when releasing a Lease. The values are those that client-go uses.
 
@@ -45,17 +43,25 @@ kept, because several clients fail without them.
 log = logging.getLogger(__name__)
 
 
-class LeaseController:
-    def __init__(self, wanted: ReleasedLease, client: KubeClient, events: EventRecorder, node: Raftq) -> None:
+class LeaseController(Reconciler):
+    def __init__(
+        self, context: Context, wanted: ReleasedLease, events: EventRecorder, workers: asyncio.Semaphore
+    ) -> None:
+        """Prepare the controller, and add its watch of the Lease to the manager.
+
+        `workers` limits how many controllers of Leases send requests at the same time.
+        """
+        super().__init__(log, _RETRY_DELAYS)
         self.wanted = wanted
         self.released = 0
         self.ran_out: Counter[str] = Counter()
         """How many times the Lease expired because this agent did not release it. The keys are the reasons."""
         self._events = events
-        self._node = node
-        self._leases = client.in_namespace(wanted.namespace)
-        self._pods = client.in_namespace(wanted.pods)
-        self._loop = ControlLoop(log)
+        self._workers = workers
+        self._node = context.node
+        self._manager = context.manager
+        self._leases = context.client.in_namespace(wanted.namespace)
+        self._pods = context.client.in_namespace(wanted.pods)
         self._lease: Lease | None = None
         """The Lease as it was last read."""
         self._holder: Holder | None = None
@@ -67,80 +73,56 @@ class LeaseController:
         """
         self._watched_pod: Pod | None = None
         """The holder's pod, as the latest watch event showed it. This copy is used after the pod has been deleted."""
-        self._pod_watch: tuple[str, asyncio.Task[None]] | None = None
-        """The name of the watched pod, and the task that watches it."""
+        self._pod_watch: ObjectWatch[Pod] | None = None
         self._last: HolderEnd | None = None
         self._problem: str | None = None
         self._advice: str | None = None
+        self._manager.add("lease-watch", ObjectWatch(self._leases, LEASES, wanted.name, self._on_lease_event))
 
-    async def run(self) -> None:
-        """Watch the Lease and release it whenever its holder has exited, until cancelled."""
+    async def reconcile(self) -> Result:
         try:
-            async with asyncio.TaskGroup() as tasks:
-                kind = WatchedKind("coordination.k8s.io", "v1", "leases", _decode_spec, name=self.wanted.name)
-                tasks.create_task(self._watch(self.wanted.namespace, kind, self._on_lease_event))
-                while True:
-                    self._loop.dequeue()
-                    delay_s = await self._round()
-                    self._follow_pod(tasks)
-                    await self._loop.wait(delay_s)
-        finally:
-            self._pod_watch = None
+            async with self._workers:
+                return Result(requeue_after=await self._release_if_exited())
+        except KubeNotFound:  # somebody has deleted the Lease just before the write
+            return Result(requeue=True)
+        except KubeForbidden:
+            self._problem = (
+                "the agents lack an RBAC permission to check or release the Lease: make sure that the chart "
+                f"value releaseLeases lists {self.wanted.full_name}, and apply the chart again"
+            )
+            raise
 
-    def enqueue(self) -> None:
-        """Trigger an immediate check of the Lease. Call this when this agent becomes the Raft leader."""
-        self._loop.enqueue()
+    def describe_failure(self, error: KubeError) -> str:
+        return f"cannot check or release the Lease {self.wanted.full_name} (will retry)"
+
+    def describe_recovery(self) -> str:
+        return f"the Lease {self.wanted.full_name} is accessible again"
 
     # ------------------------------------------------------------------------------------------------------------ watch
 
-    def _watch(self, namespace: str, kind: WatchedKind, on_event: ObjectListener) -> Coroutine[Any, Any, None]:
-        config = msgspec.structs.replace(self._leases.config, namespace=namespace)
-        return NamespaceWatch(config, [kind], on_event).run()
+    def _watch_pod(self, name: str | None) -> None:
+        """Switch the pod watch to the pod `name`. With `None`, keep the current watch.
 
-    def _follow_pod(self, tasks: asyncio.TaskGroup) -> None:
-        """Switch the pod watch to the current holder's pod.
-
-        Only that pod is watched, because the namespace may have thousands.
+        Only the holder's pod is watched, because the namespace may have thousands.
         """
-        name = holder_pod(self._lease) if self._lease is not None else None
-        if name is None or (self._pod_watch is not None and self._pod_watch[0] == name):
+        if name is None or (self._pod_watch is not None and self._pod_watch.name == name):
             return
         if self._pod_watch is not None:
-            self._pod_watch[1].cancel()
-        kind = WatchedKind("", "v1", "pods", _decode_pod, name=name)
-        self._pod_watch = name, tasks.create_task(self._watch(self.wanted.pods, kind, self._on_pod_event))
+            self._manager.remove(self._pod_watch)
+        self._pod_watch = self._manager.add("holder-watch", ObjectWatch(self._pods, PODS, name, self._on_pod_event))
 
-    def _on_lease_event(self, spec: LeaseSpec, deleted: bool) -> None:
-        self._history.note_spec(spec)
-        if deleted or self._holder is None or spec.holder_identity != self._holder.identity:
-            self._loop.enqueue()
+    def _on_lease_event(self, lease: Lease, deleted: bool) -> None:
+        self._history.note_spec(lease.spec)
+        if deleted or self._holder is None or lease.spec.holder_identity != self._holder.identity:
+            self.enqueue()
 
     def _on_pod_event(self, pod: Pod, deleted: bool) -> None:
         self._watched_pod = pod
-        self._loop.enqueue()
+        self.enqueue()
 
     # ---------------------------------------------------------------------------------------------------------- release
 
-    async def _round(self) -> float:
-        """Reconcile once and handle API errors. Return the seconds until the next reconciliation."""
-        name = self.wanted.full_name
-        try:
-            delay_s = await self._reconcile()
-        except (KubeConflict, KubeNotFound):  # the holder has renewed the Lease, or somebody has deleted it
-            return self._loop.retry_delay(0.01, 1.0)
-        except KubeError as error:
-            if isinstance(error, KubeForbidden):
-                self._problem = (
-                    "the agents lack an RBAC permission to check or release the Lease: make sure that the chart "
-                    f"value releaseLeases lists {name}, and apply the chart again"
-                )
-            self._loop.report(f"cannot check or release the Lease {name} (will retry)", error)
-            return max(self._loop.retry_delay(0.1, RELIST_S), error.retry_after_s)
-        self._loop.succeeded()
-        self._loop.resolved(f"the Lease {name} is accessible again")
-        return delay_s
-
-    async def _reconcile(self) -> float:
+    async def _release_if_exited(self) -> float:
         """Release the Lease if its holder has exited. Return the seconds until the next check.
 
         May raise `KubeError`.
@@ -154,6 +136,7 @@ class LeaseController:
             self._problem = "the Lease does not exist: correct its name, or start the program that creates it"
             return RELIST_S
         self._lease = lease
+        self._watch_pod(holder_pod(lease))
         holder = self._note_holder(lease.spec)
         if holder is None:
             self._problem = None
@@ -249,11 +232,3 @@ class LeaseController:
             problem=self._problem if is_held or self._lease is None else None,
             advice=self._advice if is_held else None,
         )
-
-
-def _decode_spec(lease: Any) -> LeaseSpec:
-    return go_json.convert(lease.get("spec") or {}, LeaseSpec)
-
-
-def _decode_pod(found: Any) -> Pod:
-    return go_json.convert(found, Pod)

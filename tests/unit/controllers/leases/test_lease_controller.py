@@ -1,13 +1,18 @@
 import asyncio
 import contextlib
+import dataclasses
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 
 import pytest
 
-from raftq_k8s.controllers.leases import lease_controller, proof
+from raftq_k8s.controllers.context import Context
+from raftq_k8s.controllers.leases import controller, lease_controller, proof
 from raftq_k8s.controllers.leases.controller import ReleasedLeases
 from raftq_k8s.controllers.leases.definition import ReleasedLease
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from raftq_k8s.kube.object_watch import ObjectWatch
+from raftq_k8s.kube.runtime import Manager
 from tests.support.agents.local_holder import LocalHolder, identity
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.fake_leadership import FakeNode
@@ -18,25 +23,8 @@ EXPIRED_S = 16
 """Seconds after the last renewal at which the next holder acquires an expired Lease."""
 
 
-class Watches:
-    """What the agent watches, for tests that show it something."""
-
-    def __init__(self):
-        self.listeners = {}
-
-    def __call__(self, config, kinds, on_event):
-        (kind,) = kinds
-        self.listeners[kind.plural, kind.name] = lambda found, deleted: on_event(kind.decode(found), deleted)
-        return self
-
-    async def run(self):
-        await asyncio.Event().wait()
-
-
 class WatchedHolder(LocalHolder):
-    def __init__(self, api, watches):
-        self.watches = watches
-        super().__init__(api)
+    """A holder whose changes also appear in the watches."""
 
     def hold(self, holder, *, after_s=0.0):
         super().hold(holder, after_s=after_s)
@@ -47,7 +35,7 @@ class WatchedHolder(LocalHolder):
         self.show_lease()
 
     def show_lease(self):
-        self.show("leases", "operator", self.kube.leases["operator"])
+        self.kube.announce("leases", self.kube.leases["operator"])
 
     def restart(self):
         """Start the next container after a crash."""
@@ -60,14 +48,10 @@ class WatchedHolder(LocalHolder):
         self.show_pod()
 
     def show_pod(self):
-        self.show("pods", POD, self.kube.pods[POD])
+        self.kube.announce("pods", self.kube.pods[POD])
 
     def delete_pod(self):
-        self.show("pods", POD, self.kube.pods.pop(POD), deleted=True)
-
-    def show(self, plural, name, found, deleted=False):
-        if (plural, name) in self.watches.listeners:
-            self.watches.listeners[plural, name](found, deleted)
+        self.kube.delete(POD)
 
 
 @pytest.fixture
@@ -77,31 +61,39 @@ async def api():
 
 
 @pytest.fixture
-def watches(monkeypatch):
-    found = Watches()
-    monkeypatch.setattr(lease_controller, "NamespaceWatch", found)
+def holder(api, monkeypatch):
     monkeypatch.setattr(proof, "SETTLED_S", 0.05)
-    return found
+    return WatchedHolder(api)
 
 
-@pytest.fixture
-def holder(api, watches):
-    return WatchedHolder(api, watches)
+@contextlib.asynccontextmanager
+async def releasing(api, *names):
+    """Run the controllers of these Leases, and yield their manager."""
+    client, manager = KubeClient(KubeClientConfig(api.url, "infra")), Manager()
+    settings = SimpleNamespace(released_leases=[ReleasedLease("test", name, "test") for name in names])
+    unused = dict.fromkeys(each.name for each in dataclasses.fields(Context))
+    used = {"settings": settings, "client": client, "manager": manager, "node": FakeNode()}
+    controller.setup(Context(**unused | used))
+    task = asyncio.create_task(manager.run())
+    try:
+        yield manager
+    finally:
+        task.cancel()
+        await asyncio.wait([task])
+        await client.close()
 
 
 @pytest.fixture
 async def leases(api, holder):
-    client = KubeClient(KubeClientConfig(api.url, "infra"))
-    wanted = ReleasedLease("test", "operator", "test")
-    found = ReleasedLeases(client, FakeNode(), [wanted])
-    found.controller = found._controllers[0]
-    task = asyncio.create_task(found.run())
-    await api.until(lambda: found.controller._holder is not None and found.controller._holder.seen_running)
-    yield found
-    task.cancel()
-    with contextlib.suppress(asyncio.CancelledError):
-        await task
-    await client.close()
+    async with releasing(api, "operator") as manager:
+        found = manager.get(ReleasedLeases)
+        found.manager, found.controller = manager, found._controllers[0]
+        await api.until(lambda: api.watches == 2 and found.controller._holder.seen_running)
+        yield found
+
+
+def watched(leases):
+    return {each.name for each in leases.manager._tasks if isinstance(each, ObjectWatch)}
 
 
 def shown(leases):
@@ -270,17 +262,18 @@ async def test_holder_without_a_pod_is_a_problem(api, holder, leases, snapshot):
         holder.hold(name)
         await api.until(lambda name=name: shown(leases).holder == name and shown(leases).problem)
         snapshot(shown(leases).problem)
-    assert {kind for kind, name in holder.watches.listeners if name not in ("operator", POD)} <= {"pods"}
-    assert all(name.isalnum() or "-" in name for _, name in holder.watches.listeners)
+    assert watched(leases) == {
+        "operator",
+        "worker-1",
+    }  # the first pod is no longer watched, and invalid names never are
 
 
 async def test_missing_lease_and_missing_right_are_problems(api, holder, leases, snapshot):
-    deleted = api.leases.pop("operator")
-    holder.show("leases", "operator", deleted, deleted=True)
+    api.announce("leases", api.leases.pop("operator"), "DELETED")
     await api.until(lambda: shown(leases).problem)
     snapshot(shown(leases).problem)
     api.refuse = lambda request: 403
-    holder.show("leases", "operator", deleted, deleted=True)
+    leases.controller.enqueue()
     await api.until(lambda: "releaseLeases" in (shown(leases).problem or ""))
 
 
@@ -291,3 +284,35 @@ async def test_status_shows_the_holder_until_the_lease_has_run_out(api, holder, 
     holder.spec["renewTime"] = (datetime.now(UTC) - timedelta(seconds=16)).isoformat()
     leases.controller.enqueue()
     await api.until(lambda: shown(leases).holder is None)
+
+
+async def test_new_leader_releases_a_lease_whose_holder_exited_earlier(api, holder, leases):
+    holder.crash()
+    await api.until(lambda: "in time" in str(leases.controller._history.refusal))
+    await leases._node.lead(5)
+    await api.until(lambda: leases.released() == {"test/operator": 1})
+
+
+async def test_lease_that_is_deleted_before_the_write_is_no_failure(api, holder, leases):
+    await leases._node.lead(5)
+    api.before = lambda request, body: request.method == "PATCH" and api.leases.clear()
+    holder.crash()
+    await api.until(lambda: shown(leases).problem)
+    metrics = leases.manager.metrics["lease"]
+    assert (api.statuses("PATCH"), metrics.errors) == ([404], 0)
+    assert metrics.count > 0
+
+
+async def test_many_leases_share_a_few_connections_for_their_requests(api):
+    ports = set()
+    api.before = lambda request, body: (
+        "watch" in request.query or ports.add(request.transport.get_extra_info("peername"))
+    )
+    async with releasing(api, *(f"lease{number}" for number in range(50))) as manager:
+        await api.until(lambda: api.watches == 50 and manager.metrics["lease"].count == 50)
+    assert len(ports) <= 12
+
+
+async def test_nothing_runs_without_leases(api):
+    async with releasing(api) as manager:
+        assert manager.find(ReleasedLeases) is None

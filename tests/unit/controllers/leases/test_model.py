@@ -18,7 +18,7 @@ from itertools import count
 import pytest
 
 from raftq_k8s.controllers.leases import proof
-from raftq_k8s.controllers.leases.proof import Holder, prove_end
+from raftq_k8s.controllers.leases.proof import Holder, holder_pod, prove_end
 from raftq_k8s.kube import termination
 from raftq_k8s.kube.objects import (
     Container,
@@ -205,7 +205,7 @@ class World:
                 self.known = Holder(self.holder, self.now) if self.holder else None
             self.asked_at = self.now
         elif self.read_pod is None:
-            named = [each for each in self.pods if each.name == self.lease.pod and each.shown is not None]
+            named = [each for each in self.pods if each.name == holder_pod(self.lease) and each.shown is not None]
             listed = [each for each in named if each.is_listed]
             self.read_pod = (listed or named or [None])[-1]
             if listed and self.known is not None:

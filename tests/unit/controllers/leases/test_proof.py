@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from raftq_k8s.controllers.leases.proof import SETTLED_S, Holder, Refusal, prove_end
+from raftq_k8s.controllers.leases.proof import SETTLED_S, Holder, Refusal, holder_pod, prove_end
 from raftq_k8s.kube import go_json
 from raftq_k8s.kube.objects import Lease
 from raftq_k8s.kube.termination import Unproven, UnprovenReason
@@ -192,7 +192,7 @@ def test_pod_of_a_stateful_set_is_refused_although_it_has_a_generate_name():
 
 def test_identity_of_the_cert_manager_controller_is_refused_with_the_required_form():
     lease = held(f"{POD}-external-cert-manager-controller")
-    assert lease.pod != POD
+    assert holder_pod(lease) != POD
     with pytest.raises(Unproven, match=r" _ .*cert-manager.*releaseLeases") as raised:
         prove_end(lease, None, None, ())
     assert raised.value.reason is Refusal.NO_POD
