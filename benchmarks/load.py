@@ -15,7 +15,7 @@ from pathlib import Path
 import msgspec
 
 from raftq_k8s.cli import bench
-from raftq_k8s.cli.bench import LoadFailed, Request, Server
+from raftq_k8s.cli.bench import BenchRequest, LoadFailed, Server
 
 _SCRIPT = Path(__file__).with_name("load.lua")
 
@@ -30,7 +30,7 @@ class MeasuredLoad(msgspec.Struct):
     failed: int
 
 
-async def load(server: Server, requests: Sequence[Request], clients: int, seconds: float) -> MeasuredLoad:
+async def load(server: Server, requests: Sequence[BenchRequest], clients: int, seconds: float) -> MeasuredLoad:
     """Repeat the requests for some seconds. Raises `LoadFailed`."""
     if shutil.which("wrk"):
         return await _wrk(server, requests, clients, seconds)
@@ -38,7 +38,7 @@ async def load(server: Server, requests: Sequence[Request], clients: int, second
     return MeasuredLoad("load loop", *msgspec.structs.astuple(result))
 
 
-async def _wrk(server: Server, requests: Sequence[Request], clients: int, seconds: float) -> MeasuredLoad:
+async def _wrk(server: Server, requests: Sequence[BenchRequest], clients: int, seconds: float) -> MeasuredLoad:
     with tempfile.NamedTemporaryFile("w", suffix=".txt") as file:
         file.write(f"{server.authorization}\n" + "\n".join(line for request in requests for line in request) + "\n")
         file.flush()

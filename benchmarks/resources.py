@@ -13,7 +13,7 @@ import msgspec
 from benchmarks.agents import cpu_s, peak_rss_mib, pss_mib, rss_mib, running_agents
 from benchmarks.load import load
 from raftq_k8s.api.openapi import OPERATIONS
-from raftq_k8s.cli.bench import KEYS, VALUE, Request, Server, put_requests
+from raftq_k8s.cli.bench import KEYS, VALUE, BenchRequest, Server, put_requests
 from raftq_k8s.cli.demo.local_cluster import HOST, ClusterFailed, LocalAgent, LocalCluster
 from raftq_k8s.raft.membership import BootstrapRecord, Member, Membership
 from raftq_k8s.raft.membership import encode_membership as encode_membership
@@ -86,7 +86,7 @@ async def measure_scrape(seconds: float) -> list[Scrape]:
 
         async def measure() -> Scrape:
             began_s = cpu_s(leader)
-            taken = await load(server, [Request("GET", "/metrics", "")], 1, seconds)
+            taken = await load(server, [BenchRequest("GET", "/metrics", "")], 1, seconds)
             cpu_ms = 1000 * (cpu_s(leader) - began_s) / (taken.per_second * seconds)
             page = (await leader.get("/metrics")).body
             routes = len(set(re.findall(rb'method="[^"]*",route="[^"]*"', page)))

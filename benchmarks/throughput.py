@@ -17,7 +17,7 @@ import msgspec
 from benchmarks.agents import running_agents
 from benchmarks.load import MeasuredLoad, load
 from benchmarks.peers import three_etcds, three_pysyncobjs
-from raftq_k8s.cli.bench import KEYS, VALUE, Request, Server, fill, get_requests, put_requests
+from raftq_k8s.cli.bench import KEYS, VALUE, BenchRequest, Server, fill, get_requests, put_requests
 from raftq_k8s.cli.demo.local_cluster import HOST
 
 Workload = Literal["puts", "gets"]
@@ -42,7 +42,7 @@ class Contender(Protocol):
 
 
 class _HttpContender:
-    def __init__(self, server: Server, puts: Sequence[Request], gets: Sequence[Request]) -> None:
+    def __init__(self, server: Server, puts: Sequence[BenchRequest], gets: Sequence[BenchRequest]) -> None:
         self._server = server
         self._requests = {"puts": puts, "gets": gets}
         self._filled = False
@@ -85,11 +85,11 @@ async def _running(name: str) -> AsyncIterator[Contender]:
                 yield _HttpContender(Server(HOST, leader.http_port), put_requests(), get_requests())
 
 
-def _etcd_requests() -> tuple[list[Request], list[Request]]:
+def _etcd_requests() -> tuple[list[BenchRequest], list[BenchRequest]]:
     keys = [_base64(f"raftq-bench-{number:04d}") for number in range(KEYS)]
     value = _base64(json.dumps(VALUE))
-    puts = [Request("POST", "/v3/kv/put", json.dumps({"key": key, "value": value})) for key in keys]
-    return puts, [Request("POST", "/v3/kv/range", json.dumps({"key": key})) for key in keys]
+    puts = [BenchRequest("POST", "/v3/kv/put", json.dumps({"key": key, "value": value})) for key in keys]
+    return puts, [BenchRequest("POST", "/v3/kv/range", json.dumps({"key": key})) for key in keys]
 
 
 def _base64(text: str) -> str:

@@ -355,7 +355,7 @@ def _mentioning_deletions(rollout: RecreateRollout) -> Iterator[None]:
         if not rollout.deleted:
             raise
         raise OnlyCleanedUp(
-            f"these old ReplicaSets were deleted ({', '.join(sorted(changeover.deleted))}), but the Deployment was not "
+            f"these old ReplicaSets were deleted ({', '.join(sorted(rollout.deleted))}), but the Deployment was not "
             f"updated: {error}"
         ) from error
 

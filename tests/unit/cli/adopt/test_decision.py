@@ -126,7 +126,7 @@ def test_tool_that_writes_it_gets_two_steps_that_guard_it():
     assert re.search("Helm.*jobs", plan.writer)
     stop, election, clean = plan.steps
     assert stop.patch == {"spec": {"replicas": 0}}
-    assert merge(found, election.patch)["spec"] == decided(deployment()).adopted["spec"]
+    assert merge(found, wrap.patch)["spec"] == decided(deployment()).adopted["spec"]
     assert clean.patch is None
     assert "helm rollback" in clean.text
 
@@ -136,7 +136,7 @@ def test_keda_is_paused_before_its_deployment_changes():
     assert plan.writer == "KEDA (ScaledObject queue)"
     pause, election, resume, _ = plan.steps
     assert pause.patch == {"metadata": {"annotations": {"autoscaling.keda.sh/paused-replicas": "0"}}}
-    assert "replicas" not in election.patch["spec"]
+    assert "replicas" not in wrap.patch["spec"]
     assert resume.patch["spec"] == {"minReplicaCount": 2}
     assert plan.notes == (), "KEDA writes that autoscaler"
 
