@@ -10,7 +10,7 @@ import pytest
 from aiohttp import ClientSession
 
 from raftq_k8s.agent import agent as agent_module
-from raftq_k8s.agent import pod_controllers
+from raftq_k8s.agent import operator_setup
 from raftq_k8s.agent.agent import Agent
 from raftq_k8s.agent.config import AgentConfig, ConfigError, resolve
 from raftq_k8s.agent.process import MemberLogFilter
@@ -30,7 +30,7 @@ async def api(monkeypatch):
         api.create(POD, role="leader")
         api.create_config_map(CONFIG_MAP)
         monkeypatch.setattr(
-            pod_controllers, "_create_client", lambda resolved: KubeClient(KubeClientConfig(api.url, "test"))
+            operator_setup, "create_client", lambda resolved: KubeClient(KubeClientConfig(api.url, "test"))
         )
         yield api
 
@@ -184,7 +184,7 @@ async def test_changes_need_the_token_that_the_first_agent_wrote_to_the_secret(c
     api.create_secret("raftq-auth")
     files = {"token_file": str(tmp_path / "raftq.token"), "peer_secret_file": str(tmp_path / "raftq.secret")}
     resolved = resolve(msgspec.structs.replace(config, auth_secret=str(tmp_path / "mount"), **files))
-    await pod_controllers.obtain_auth_secret(resolved)
+    await operator_setup.obtain_auth_secret(resolved)
     agent = Agent(resolved)
     try:
         await agent.start(MemberLogFilter(POD))
@@ -206,7 +206,7 @@ async def test_agent_starts_with_the_admin_and_metrics_tokens_that_it_has_just_g
         for key in ("token", "admin-token", "metrics-token")
     }
     resolved = resolve(msgspec.structs.replace(config, auth_secret=str(tmp_path / "mount"), **files))
-    await pod_controllers.obtain_auth_secret(resolved)
+    await operator_setup.obtain_auth_secret(resolved)
     agent = Agent(resolved)
     try:
         await agent.start(MemberLogFilter(POD))

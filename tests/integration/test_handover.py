@@ -6,11 +6,12 @@ import contextlib
 import pytest
 from aiohttp import ClientSession
 
-from raftq_k8s.agent import pod_controllers
+from raftq_k8s.agent import operator_setup
 from raftq_k8s.agent.agent import Agent
 from raftq_k8s.agent.config import AgentConfig, resolve
 from raftq_k8s.agent.process import MemberLogFilter
 from raftq_k8s.cli.demo.local_cluster import free_ports
+from raftq_k8s.controllers.pods import PodController
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.waiting import until
@@ -38,7 +39,7 @@ class Cluster:
             is_current = all(
                 health["pod_ready"] is (pod not in unready) for pod, health in zip(PODS, seen, strict=True)
             )
-            is_current &= all(agent._pods.readiness.unready() == set(unready) for agent in self.agents.values())
+            is_current &= all(agent._operator.readiness.unready() == set(unready) for agent in self.agents.values())
             endpoints = {tuple(health["leader_endpoints"] or ()) for health in seen}
             return is_current and endpoints == {tuple(self.api.labelled())} and next(iter(self.api.labelled()), None)
 
@@ -66,7 +67,7 @@ async def cluster(monkeypatch, tmp_path, settings):
     raft_ports, http_ports = dict(zip(PODS, ports[:3], strict=True)), dict(zip(PODS, ports[3:], strict=True))
     async with FakeKubeApi() as api, ClientSession() as http, contextlib.AsyncExitStack() as stack:
         api.create_config_map("raftq-bootstrap")
-        monkeypatch.setattr(pod_controllers, "_create_client", lambda _: KubeClient(KubeClientConfig(api.url, "test")))
+        monkeypatch.setattr(operator_setup, "create_client", lambda _: KubeClient(KubeClientConfig(api.url, "test")))
         agents = {}
         for pod in PODS:
             uid = api.create(pod)["uid"]
@@ -178,15 +179,15 @@ async def test_unready_leader_stays_if_readiness_is_not_followed(cluster):
 @pytest.fixture
 def slow_watch(monkeypatch):
     """Delay the events in which raftq-0 sees that another pod is not Ready, so that the other agents see them first."""
-    observe = pod_controllers.PodControllers._pod_observed
+    observe = PodController.pod_changed
 
-    def observe_late(controllers, pod, deleted):
-        if controllers._member == "raftq-0" != pod.metadata.name and not pod.health.ready:
-            asyncio.get_running_loop().call_later(0.5, observe, controllers, pod, deleted)
+    def observe_late(controller, pod):
+        if controller._member == "raftq-0" != pod.metadata.name and not pod.health.ready:
+            asyncio.get_running_loop().call_later(0.5, observe, controller, pod)
         else:
-            observe(controllers, pod, deleted)
+            observe(controller, pod)
 
-    monkeypatch.setattr(pod_controllers.PodControllers, "_pod_observed", observe_late)
+    monkeypatch.setattr(PodController, "pod_changed", observe_late)
 
 
 @pytest.mark.usefixtures("slow_watch")
@@ -209,7 +210,7 @@ async def test_preference_skips_a_pod_that_is_not_ready(cluster):
 
 @pytest.fixture
 def silent_watch(monkeypatch):
-    monkeypatch.setattr(pod_controllers.PodControllers, "_pod_observed", lambda *event: None)
+    monkeypatch.setattr(PodController, "register_handlers", lambda *arguments: None)
 
 
 @pytest.mark.usefixtures("silent_watch")

@@ -21,7 +21,7 @@ from raftq_k8s.agent import process
 from raftq_k8s.agent.agent import Agent
 from raftq_k8s.agent.config import ConfigError, ResolvedConfig, resolve
 from raftq_k8s.agent.config_loader import load_config
-from raftq_k8s.agent.pod_controllers import obtain_auth_secret
+from raftq_k8s.agent.operator_setup import obtain_auth_secret
 from raftq_k8s.release import release
 from raftq_k8s.storage.volume import DiskFull, VolumeUnusable, WriteFailed
 

@@ -23,7 +23,7 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from raftq_k8s.agent.pod_controllers import PodControllers
+from raftq_k8s.controllers.operator import Operator
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
 from raftq_k8s.node.raftq import Raftq
@@ -68,14 +68,14 @@ class Shutdown:
         *,
         redirect_clients: Callable[[], None],
         application: ApplicationController | None,
-        pods: PodControllers | None,
+        pods: Operator | None,
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
     ) -> None:
         self._node = node
         self._timeouts = timeouts
         self._redirect_clients = redirect_clients
         self._application = application
-        self._pods = pods
+        self._operator = pods
         self._sleep = sleep
         self._task: asyncio.Task[None] | None = None
 
@@ -108,16 +108,16 @@ class Shutdown:
             except Exception:  # leadership must be transferred even if a hook fails
                 log.exception("unexpected error while stopping the application; continuing to shut down")
         successor = await self._transfer_leadership()
-        if self._pods is not None:
+        if self._operator is not None:
             try:
-                await self._pods.release_routes()
+                await self._operator.release_routes()
             except Exception:  # the next leader will remove the label, and this member must still forward requests
                 log.exception(
                     "unexpected error while removing this pod's leader label or its address in the direct route; "
                     "continuing to shut down"
                 )
             if successor is not None:
-                await self._wait_for_routes(self._pods, successor)
+                await self._wait_for_routes(self._operator, successor)
         await self._sleep(self._timeouts.settle)
 
     async def _wait_for_quorum_of_others(self) -> None:
@@ -140,9 +140,9 @@ class Shutdown:
         try:
             self._node.set_eligible(False)
             async with asyncio.timeout(self._timeouts.transfer):
-                target = None if self._pods is None else await self._pods.choose_successor()
-                if self._pods is not None and target is not None:
-                    self._pods.label.leave_label_to_successor()
+                target = None if self._operator is None else await self._operator.choose_successor()
+                if self._operator is not None and target is not None:
+                    self._operator.label.leave_label_to_successor()
                 while True:
                     try:
                         successor = await self._node.transfer_leadership(
@@ -170,10 +170,10 @@ class Shutdown:
             )
         return None
 
-    async def _wait_for_routes(self, pods: PodControllers, successor: MemberId) -> None:
+    async def _wait_for_routes(self, pods: Operator, successor: MemberId) -> None:
         try:
             async with asyncio.timeout(self._timeouts.route):
-                while not await pods.is_routed_to(successor):
+                while not await pods.routes.route_only_to(successor):
                     await self._sleep(_POLL_S)
         except TimeoutError:
             log.warning(

@@ -45,12 +45,14 @@ from typing import Final, TypeAlias
 import msgspec
 
 from raftq_k8s.control_loop import ControlLoop, all_completed
+from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.label.protocol import LeaderAnnotations
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeForbidden, KubeNotFound, KubeRejected
 from raftq_k8s.kube.objects import Endpoint, EndpointConditions, EndpointPort, EndpointSlice, PodReference, Uid
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, POD_METADATA, of_services
 from raftq_k8s.kube.retry_delays import RetryDelays
+from raftq_k8s.kube.runtime import ReconcileMetrics
 from raftq_k8s.kube.slice_writes import CreateSlice, SliceWrite, WriteSlice, send
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, PromotedApplication, serving_role, watch_serving_role
@@ -200,10 +202,18 @@ class RouteTimings(RetryDelays, frozen=True):
     """Timeout for removing this pod's address during shutdown."""
 
 
+def setup(context: Context) -> None:
+    if (route := context.settings.direct_route) is not None:
+        controller = DirectRouteController(context.client, context.node, route, application=context.application)
+        controller.metrics = context.manager.metrics["direct-route"]
+        context.manager.add("direct-route", controller)
+
+
 class DirectRouteController:
     """Keeps the leader's address in the EndpointSlices of one Service.
 
-    Failed Kubernetes API requests are logged and retried.
+    Failed Kubernetes API requests are logged and retried. The controller has its own loop instead of that of
+    `kube/runtime.py`, because a deposed leader ignores `Retry-After` until its address is gone.
     """
 
     def __init__(
@@ -229,6 +239,7 @@ class DirectRouteController:
         self._releasing = False
         self._lock = asyncio.Lock()
         self._loop = ControlLoop(log)
+        self.metrics = ReconcileMetrics()
         self.pending = False
         """Whether the EndpointSlices still need to be checked or updated, for example after a change of leader."""
 
@@ -289,7 +300,8 @@ class DirectRouteController:
             self._loop.dequeue()
             try:
                 async with self._lock:
-                    self.pending = not await self._reconcile()
+                    with self.metrics.measure():
+                        self.pending = not await self._reconcile()
             except KubeError as error:
                 self._loop.report(_describe(error), error)
                 delay_s = self._timings.after_failure(self._loop, error)

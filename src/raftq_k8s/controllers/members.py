@@ -5,9 +5,9 @@ permanently only if its ordinal is no longer in the StatefulSet's range (`is_sca
 
 - The departing agent requests its own removal at the end of its shutdown, and waits for it (`complete_scaling`). Until
   then, it keeps voting and forwarding requests.
-- Every 30 seconds, the leader checks for disconnected members. It removes a member if the scale-down affects its pod
-  and that pod is gone or terminating. This covers pods that were killed, or that stopped while the Kubernetes API was
-  down.
+- Whenever a pod has been removed, and every 30 seconds, the leader checks for disconnected members. It removes a member
+  if the scale-down affects its pod and that pod is gone or terminating. This covers pods that were killed, or that
+  stopped while the Kubernetes API was down.
 
 Raft removes one member at a time, and only while the remaining members have a quorum. No member is removed while the
 Kubernetes API is unavailable.
@@ -19,13 +19,15 @@ from typing import Final
 
 import msgspec
 
-from raftq_k8s.control_loop import ControlLoop
+from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.label.protocol import pod_ordinal
 from raftq_k8s.eventbus.bus import RaftEvent
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeBusy, KubeError, KubeNotFound
 from raftq_k8s.kube.objects import StatefulSet
 from raftq_k8s.kube.resources import POD_METADATA, STATEFUL_SETS
+from raftq_k8s.kube.retry_delays import RetryDelays
+from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.raft.types import MemberId
 
@@ -61,7 +63,15 @@ def is_scaled_away(member: MemberId, statefulset: StatefulSet | None) -> bool:
     return ordinal is not None and ordinal not in range(start, start + replicas)
 
 
-class MemberController:
+def setup(context: Context) -> None:
+    settings = context.settings
+    controller = MemberController(
+        context.client, context.node, settings.member, settings.pods.statefulset, may_lead=settings.may_lead
+    )
+    context.manager.add("members", controller)
+
+
+class MemberController(Reconciler):
     def __init__(
         self,
         client: KubeClient,
@@ -73,32 +83,21 @@ class MemberController:
         may_lead: bool = True,
     ) -> None:
         """Create the member controller. `may_lead` is false if the agent's settings forbid it to become the leader."""
+        super().__init__(log, RetryDelays.between(timings.check, timings.check))
         self._client = client
         self._node = node
         self._member = member
         self._statefulset = statefulset
         self._timings = timings
         self._may_lead = may_lead
-        self._loop = ControlLoop(log)
 
-    def wake(self) -> None:
-        """Trigger an immediate check for members to remove. Call this when a pod has been deleted."""
-        self._loop.enqueue()
+    async def reconcile(self) -> Result:
+        """If this member leads, remove the members whose pods a scale-down has deleted."""
+        await self._remove_departed_members()
+        return Result(requeue_after=self._timings.check)
 
-    async def run(self) -> None:
-        """While this member leads, remove the members whose pods a scale-down has deleted. Run until cancelled."""
-        while True:
-            self._loop.dequeue()
-            try:
-                await self._remove_departed_members()
-            except KubeError as error:
-                self._loop.report(
-                    "cannot check whether disconnected members should be removed after a scale-down (will retry)", error
-                )
-                await asyncio.sleep(error.retry_after_s)
-            else:
-                self._loop.resolved()
-            await self._loop.wait(self._timings.check)
+    def describe_failure(self, error: KubeError) -> str:
+        return "cannot check whether disconnected members should be removed after a scale-down (will retry)"
 
     async def complete_scaling(self) -> None:
         """Delay this agent's exit until a scale-down in progress has finished. Await this at the end of a shutdown.

@@ -7,20 +7,23 @@ controller's periodic list shows a change that the watch has missed.
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final, NamedTuple
 
-from raftq_k8s.control_loop import ControlLoop
-from raftq_k8s.controllers.label.protocol import LEADER, ObservedPod, ObservedPods, PodSet
+from raftq_k8s.controllers.context import Context
+from raftq_k8s.controllers.label.protocol import LEADER, ObservedPod, PodSet
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import Pod
 from raftq_k8s.kube.resources import PODS
+from raftq_k8s.kube.retry_delays import RetryDelays
+from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.node.handover import PodHealth
 from raftq_k8s.raft.types import MemberId
 
 _WATCH_DELAY_S: Final = 2.0
 """Seconds to wait for a watch event about a changed pod before assuming that the event was lost."""
+_RETRY_S: Final = 32.0
 
 log = logging.getLogger(__name__)
 
@@ -35,18 +38,23 @@ class WatchedPod(NamedTuple):
         return cls(metadata, PodHealth(pod.is_ready, metadata.terminating))
 
 
-class PodReadiness:
-    def __init__(self, client: KubeClient, pod_set: PodSet, listed_pods: Callable[[], ObservedPods]) -> None:
-        """Create the tracker. `listed_pods` returns the pod metadata that the label controller last read."""
+def setup(context: Context) -> None:
+    context.manager.add("pod-readiness", PodReadiness(context.client, context.settings.pods))
+
+
+class PodReadiness(Reconciler):
+    def __init__(self, client: KubeClient, pod_set: PodSet) -> None:
+        super().__init__(log, RetryDelays.between(_RETRY_S, _RETRY_S))
         self._client = client
         self._pod_set = pod_set
-        self._listed_pods = listed_pods
+        self._read: dict[MemberId, ObservedPod] = {}
+        """The pods in the latest responses to `PodController`, against which the watch is checked."""
         self._pods: dict[MemberId, WatchedPod] = {}
         self._changed: set[MemberId] = set()
         """Names of the pods that have had a watch event since the last request to list the pods."""
-        self._events = 0
+        self._is_watch_silent = False
+        """Whether no watch event has arrived since `PodController` last listed the pods."""
         self._listing = asyncio.Lock()
-        self._loop = ControlLoop(log)
         self.on_change: Callable[[], object] = lambda: None
 
     def health(self, name: MemberId) -> PodHealth | None:
@@ -73,7 +81,7 @@ class PodReadiness:
         """Update the stored state of a pod from a watch event."""
         name = pod.metadata.name
         self._changed.add(name)
-        self._events += 1
+        self._is_watch_silent = False
         if deleted:
             self._pods.pop(name, None)
         else:
@@ -92,30 +100,28 @@ class PodReadiness:
             }
         self.on_change()
 
-    def pods_listed(self) -> None:
-        """Schedule a check for missed watch events. Call this after the label controller has listed the pods."""
-        self._loop.enqueue()
+    def pods_listed(self, pods: Iterable[ObservedPod]) -> None:
+        """Record a fresh list of the pods, and schedule a check for missed watch events."""
+        self._read = {pod.name: pod for pod in pods}
+        self._is_watch_silent = True
+        self.enqueue()
 
-    async def run(self) -> None:
-        """List the pods again whenever the watch appears to have missed a change. Run until cancelled."""
-        while True:
-            await self._loop.wait(None)
-            self._loop.dequeue()
-            events = self._events
-            await asyncio.sleep(_WATCH_DELAY_S)
-            if self._events == events:
-                await self.refresh_if_outdated()
+    def pod_read(self, pod: ObservedPod) -> None:
+        """Record a pod from the response to a read or a write."""
+        self._read[pod.name] = pod
 
-    async def refresh_if_outdated(self) -> None:
-        listed = {name: pod for name, pod in self._listed_pods().items() if isinstance(pod, ObservedPod)}
-        if _versions(listed) == _versions({name: pod.metadata for name, pod in self._pods.items()}):
-            return
-        try:
+    async def throttle(self) -> None:
+        await asyncio.sleep(_WATCH_DELAY_S)
+
+    async def reconcile(self) -> Result:
+        """List the pods with their status if the watch appears to have missed a change."""
+        watched = {name: pod.metadata for name, pod in self._pods.items()}
+        if self._is_watch_silent and _versions(self._read) != _versions(watched):
             await self.refresh()
-        except KubeError as error:
-            self._loop.report("cannot read the readiness of the agents' pods (will retry)", error)
-        else:
-            self._loop.resolved()
+        return Result()
+
+    def describe_failure(self, error: KubeError) -> str:
+        return "cannot read the readiness of the agents' pods (will retry)"
 
 
 def _versions(pods: Mapping[MemberId, ObservedPod]) -> dict[MemberId, str]:

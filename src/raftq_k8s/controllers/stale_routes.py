@@ -12,9 +12,11 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable
+from functools import partial
 
-from raftq_k8s.api.connections import ROUTE_CHANGE_S
 from raftq_k8s.control_loop import ControlLoop
+from raftq_k8s.controllers.context import Context
+from raftq_k8s.controllers.leader_routes import ROUTE_CHANGE_S, LeaderRoutes
 from raftq_k8s.kube.errors import KubeError, KubeRejected
 from raftq_k8s.node.errors import NotStarted
 from raftq_k8s.node.raftq import Raftq
@@ -32,6 +34,13 @@ kube-proxy can take this long to reconnect to the API.
 """
 
 log = logging.getLogger(__name__)
+
+
+def setup(context: Context) -> None:
+    is_routed_here = partial(
+        LeaderRoutes(context.client, context.settings.pods.statefulset).include, context.settings.member
+    )
+    context.manager.add("stale-routes", StaleRoutes(context.node, is_routed_here, context.reconnect_clients))
 
 
 class StaleRoutes:

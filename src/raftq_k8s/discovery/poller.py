@@ -1,8 +1,11 @@
 """Periodically discovers the other members, and passes their addresses to the transport.
 
 The source (DNS or a fixed list) is polled every 15 seconds. It is polled every second while an expected peer is
-disconnected or a new pod has not been discovered yet. Every poll reports all the peers that it finds, and dispatches an
-`ackNode` event for each, even if nothing has changed.
+disconnected or a new pod has not been discovered yet, and immediately when `controllers/pods.py` reports a new pod.
+Every poll reports all the peers that it finds, and dispatches an `ackNode` event for each, even if nothing has changed.
+
+These events only inform the node's listeners, because DNS must not decide who is a member. A discovered peer becomes a
+member by asking the leader to join, over the connection that the transport opens (`raft/joining.py`).
 
 A failed or incomplete answer does not remove a known peer, because a missing DNS record does not prove that a pod is
 gone. A peer is reported as gone only if it is missing from the pod list of the Kubernetes API.
@@ -18,6 +21,7 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Mapping
 
 from raftq_k8s import log_markers
+from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.discovery.source import DiscoveredPeer, DiscoveryFailed, PeerSource
 from raftq_k8s.raft.types import MemberId
 
@@ -42,7 +46,7 @@ class DiscoveryPoller:
         all_connected: Callable[[], bool],
         clock: Callable[[], float] = time.monotonic,
         wall_clock: Callable[[], float] = time.time,
-        sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
+        sleep: Callable[[float], Awaitable[object]] | None = None,
     ) -> None:
         """Create a poller for the node `member`.
 
@@ -57,7 +61,8 @@ class DiscoveryPoller:
         self._all_connected = all_connected
         self._clock = clock
         self._wall_clock = wall_clock
-        self._sleep = sleep
+        self._loop = ControlLoop(logger)
+        self._sleep = sleep or self._loop.wait
         self._last_poll: float | None = None
         self._last_message = ""
         self._found: set[MemberId] = set()
@@ -65,7 +70,7 @@ class DiscoveryPoller:
         self._passed_on: set[MemberId] = set()
         """Peers whose addresses have been passed to the transport at least once."""
         self._new_pods: set[MemberId] = set()
-        """Pods that the Kubernetes API has listed, but that discovery has not found yet."""
+        """Pods that the Kubernetes API has reported, but that discovery has not found yet."""
         self._listed: set[MemberId] | None = None
         """The pod names that the Kubernetes API last listed, or `None` if there is no new list to process."""
         self.peer_counts: dict[str, int] = {}
@@ -74,13 +79,22 @@ class DiscoveryPoller:
         The key is `dns`, `static` or `kubernetes`.
         """
 
+    def pod_added(self, name: MemberId) -> None:
+        """Look up a new pod immediately, and then every second until it is found or is missing from a pod list."""
+        if name != self._member:
+            self._new_pods |= {name} - self._found
+            self._loop.enqueue()
+
     def pods_listed(self, names: Collection[MemberId]) -> None:
         """Store the pod names that the Kubernetes API has listed. `run` uses them to detect new and deleted pods."""
         self._listed = set(names) - {self._member}
         self.peer_counts["kubernetes"] = len(self._listed)
+        if self._listed != self._found:
+            self._loop.enqueue()
 
     async def run(self) -> None:
         while True:
+            self._loop.dequeue()
             try:
                 if self._listed is not None:
                     await self._compare_with_pods(self._listed)

@@ -5,6 +5,8 @@ only to read a few kinds of object in one namespace, without cluster scans, peer
 It resumes the watch after timeouts, expired resource versions (410), dead connections and expired service account
 tokens. It is restarted when the API server's CA certificate changes, because it never reloads that certificate.
 
+Each watch costs a thread and about 10 file descriptors, so use `object_watch.py` to watch a single object.
+
 Correctness does not depend on the watch. An event only triggers a reconciliation, so events may be late, repeated or
 lost. If kopf exits with an error, such as a missing RBAC permission, it is restarted after a delay.
 """
@@ -14,14 +16,20 @@ import contextlib
 import logging
 import threading
 from collections.abc import Callable, Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 import aiohttp
+import msgspec
 
 from raftq_k8s.control_loop import ControlLoop
-from raftq_k8s.kube import timeouts
+from raftq_k8s.kube import go_json, timeouts
 from raftq_k8s.kube.api_certificate import TlsOption, api_tls
-from raftq_k8s.kube.client import KubeClientConfig, create_api_socket
+from raftq_k8s.kube.client import KubeClient, KubeClientConfig, create_api_socket
+from raftq_k8s.kube.resources import Resource
+
+if TYPE_CHECKING:
+    import kopf
 
 log = logging.getLogger(__name__)
 
@@ -34,19 +42,14 @@ _REQUEST_DELAYS_S: Final = (0.5, 1.0, 2.0, 5.0)
 """Seconds between kopf's retries of a failed request. If the last retry fails too, kopf exits or restarts the watch."""
 
 
-class WatchedKind(NamedTuple):
-    group: str
-    version: str
-    plural: str
-    decode: Callable[[Any], Any]
-    """Function that converts each raw object to the value that the listener receives. It runs in kopf's thread."""
-    selector: str | None = None
-    name: str | None = None
-    """Name of the only object to watch. `None` means that objects are not filtered by name.
+class CallInAgent(Protocol):
+    """Schedules `function(*arguments)` in the agent's event loop. It is the only way out of kopf's thread."""
 
-    With a name, the watch also works under a Role that is limited with `resourceNames`.
-    """
+    def __call__(self, function: Callable[..., None], /, *arguments: Any) -> None: ...
 
+
+RegisterHandlers: TypeAlias = Callable[["kopf.OperatorRegistry", CallInAgent], None]
+"""A function that adds `kopf.on.event` handlers to a registry. It runs in kopf's thread each time that kopf starts."""
 
 ObjectListener: TypeAlias = Callable[[Any, bool], None]
 """A callback for watch events. Its arguments are the decoded object and whether the object was deleted.
@@ -55,18 +58,39 @@ It is called once for each existing object when the watch starts, and then for e
 """
 
 
+def forward_events(resources: Sequence[Resource[Any]], listener: ObjectListener) -> RegisterHandlers:
+    """Return handlers that decode each object of `resources` into its model, and pass it to `listener`."""
+
+    def register(registry: "kopf.OperatorRegistry", call_in_agent: CallInAgent) -> None:
+        import kopf
+
+        async def on_event(event: kopf.RawEvent, param: Any, **_: Any) -> None:
+            call_in_agent(listener, go_json.convert(event["object"], param), event["type"] == "DELETED")
+
+        for each in resources:
+            kopf.on.event(each.group, each.version, each.plural, registry=registry, param=each.model)(on_event)  # type: ignore[arg-type]
+
+    return register
+
+
 class NamespaceWatch:
     def __init__(
         self,
-        config: KubeClientConfig,
-        kinds: Sequence[WatchedKind],
-        on_event: ObjectListener,
+        client: KubeClient,
+        resources: Sequence[Resource[Any]],
+        handlers: RegisterHandlers,
+        *,
+        labels: str = "",
         first_restart_s: float = _FIRST_RESTART_S,
     ) -> None:
-        """Prepare a watch of `kinds` in the namespace of `config`."""
-        self._config = config
-        self._kinds = kinds
-        self._on_event = on_event
+        """Prepare to run `handlers` for the `resources` in the namespace of `client` that match the selector `labels`.
+
+        kopf opens its own connections, with the credentials of `client`.
+        """
+        self._config = config = msgspec.structs.replace(client.config, namespace=client.namespace)
+        self._resources = resources
+        self._handlers = handlers
+        self._labels = labels
         self._first_restart_s = first_restart_s
         self._tls = api_tls(config.url, config.authority)
         self._loop = ControlLoop(log)
@@ -87,7 +111,7 @@ class NamespaceWatch:
 
     async def _watch(self, tls: TlsOption) -> BaseException | None:
         """Run kopf until it exits or the CA file changes. Return the error that kopf exited with, if any."""
-        thread = _KopfThread(self._config, tls, self._kinds, self._received)
+        thread = _KopfThread(self._config, tls, self._resources, self._labels, self._handlers, self._received)
         thread.start()
         try:
             while not thread.ended.done() and self._tls.get_last_valid() is tls:
@@ -97,14 +121,14 @@ class NamespaceWatch:
             thread.stop()
             await asyncio.wait({thread.ended}, timeout=_STOP_TIMEOUT_S)
 
-    def _received(self, observed: Any, deleted: bool) -> None:
+    def _received(self, function: Callable[..., None], *arguments: Any) -> None:
         self._loop.succeeded()
         self._loop.resolved(f"watching {self._described} again")
-        self._on_event(observed, deleted)
+        function(*arguments)
 
     @property
     def _described(self) -> str:
-        return f"{' and '.join(kind.plural for kind in self._kinds)} in namespace {self._config.namespace}"
+        return f"{' and '.join(each.plural for each in self._resources)} in namespace {self._config.namespace}"
 
 
 def _no_diffs() -> Any:
@@ -143,13 +167,21 @@ class _KopfThread(threading.Thread):
     """A daemon thread that runs kopf until it exits or is stopped. It does not restart kopf."""
 
     def __init__(
-        self, config: KubeClientConfig, tls: TlsOption, kinds: Sequence[WatchedKind], on_event: ObjectListener
+        self,
+        config: KubeClientConfig,
+        tls: TlsOption,
+        resources: Sequence[Resource[Any]],
+        labels: str,
+        handlers: RegisterHandlers,
+        on_event: CallInAgent,
     ) -> None:
-        """Prepare the thread. `on_event` will run in the caller's event loop, not in the new thread."""
+        """Prepare the thread. `on_event` receives the calls of the handlers, in the caller's event loop."""
         super().__init__(name=f"watch-{config.namespace}"[:15], daemon=True)
         self._config = config
         self._tls = tls
-        self._kinds = kinds
+        self._resources = resources
+        self._labels = labels
+        self._handlers = handlers
         self._on_event = on_event
         self._caller = asyncio.get_running_loop()
         self._loop = asyncio.new_event_loop()
@@ -206,11 +238,7 @@ class _KopfThread(threading.Thread):
                 credentials = kopf.AiohttpSession(server=self._config.url, aiohttp_session=self._create_session(token))
             return credentials
 
-        async def changed(event: kopf.RawEvent, param: Callable[[Any], Any], **_: Any) -> None:
-            self._call(self._on_event, param(event["object"]), event["type"] == "DELETED")
-
-        for kind in self._kinds:
-            kopf.on.event(kind.group, kind.version, kind.plural, registry=registry, param=kind.decode)(changed)  # type: ignore[arg-type]
+        self._handlers(registry, partial(self._call, self._on_event))
 
         @kopf.on.cleanup(registry=registry)
         async def ended(**_: Any) -> None:
@@ -221,11 +249,8 @@ class _KopfThread(threading.Thread):
         settings.posting.enabled = False
         settings.process.ultimate_exiting_timeout = None  # otherwise kopf would kill this process
         settings.persistence.diffbase_storage = _no_diffs()
-        for kind in self._kinds:
-            if kind.selector is not None:
-                settings.watching.label_selectors[kind.group, kind.version, kind.plural] = kind.selector
-            if kind.name is not None:
-                settings.watching.field_selectors[kind.group, kind.version, kind.plural] = f"metadata.name={kind.name}"
+        for each in self._resources if self._labels else ():
+            settings.watching.label_selectors[each.group, each.version, each.plural] = self._labels
         settings.networking.connect_timeout = settings.networking.request_timeout = timeouts.LONGEST_LIMIT_S
         settings.networking.error_backoffs = _REQUEST_DELAYS_S
         await kopf.operator(

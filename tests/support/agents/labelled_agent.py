@@ -3,7 +3,7 @@
 import runpy
 import sys
 
-from raftq_k8s.agent import pod_controllers
+from raftq_k8s.agent import operator_setup
 from raftq_k8s.agent.config import ResolvedConfig
 from raftq_k8s.controllers.leases import lease_controller, proof
 from raftq_k8s.controllers.services import namespace_cache
@@ -16,7 +16,7 @@ def _create_client(resolved: ResolvedConfig) -> KubeClient:
     return KubeClient(KubeClientConfig(_url, "test"))
 
 
-pod_controllers._create_client = _create_client
+operator_setup.create_client = _create_client
 namespace_cache.RELIST_S = 1.0  # type: ignore[misc]  # the fake API has no watch of Services
 lease_controller.RELIST_S = 1.0  # type: ignore[misc]
 proof.SETTLED_S = 0.0  # type: ignore[misc]

@@ -28,12 +28,25 @@ async def api():
 @pytest.fixture
 async def readiness(api):
     client = KubeClient(KubeClientConfig(api.url, "test"))
-    yield PodReadiness(client, PODS, lambda: {name: watched(api, name).metadata for name in api.pods})
+    yield PodReadiness(client, PODS)
     await client.close()
 
 
 def watched(api, name):
     return WatchedPod.of(go_json.convert(api.pods[name], Pod), PODS)
+
+
+def list_pods(api, readiness):
+    readiness.pods_listed([watched(api, name).metadata for name in api.pods])
+
+
+async def test_write_that_the_watch_has_missed_is_noticed(api, readiness):
+    await readiness.refresh()
+    list_pods(api, readiness)
+    api.touch("raftq-0", labels={"role": "follower"})
+    readiness.pod_read(watched(api, "raftq-0").metadata)
+    await readiness.reconcile()
+    assert readiness.ready_leaders() == ()
 
 
 async def test_endpoints_are_the_ready_pods_with_the_leader_label(api, readiness):
@@ -50,11 +63,13 @@ async def test_endpoints_are_the_ready_pods_with_the_leader_label(api, readiness
 async def test_pods_are_listed_only_if_the_watch_has_missed_a_change(api, readiness):
     for name in api.pods:
         readiness.pod_changed(watched(api, name), deleted=False)
-    await readiness.refresh_if_outdated()
+    list_pods(api, readiness)
+    await readiness.reconcile()
     assert api.statuses("GET") == []
     api.set_ready("raftq-0", False)
     api.delete("raftq-1")
-    await readiness.refresh_if_outdated()
+    list_pods(api, readiness)
+    await readiness.reconcile()
     assert (readiness.unready(), readiness.health("raftq-1")) == ({"raftq-0"}, None)
 
 
@@ -74,6 +89,6 @@ async def test_silent_watch_is_repaired_after_a_list_of_the_label_controller(api
     monkeypatch.setattr(pod_readiness, "_WATCH_DELAY_S", 0.0)
     running = asyncio.create_task(readiness.run())
     api.set_ready("raftq-0", False)
-    readiness.pods_listed()
+    list_pods(api, readiness)
     await until(lambda: readiness.unready() == {"raftq-0"}, "the list")
     running.cancel()

@@ -5,7 +5,7 @@ from collections import deque
 
 import pytest
 
-from raftq_k8s.api.connections import ROUTE_CHANGE_S
+from raftq_k8s.controllers.leader_routes import ROUTE_CHANGE_S
 from raftq_k8s.controllers.stale_routes import LAST_DELAY_S, PROXY_DELAY_S, REJECTED_DELAY_S, StaleRoutes
 from raftq_k8s.kube.errors import KubeForbidden, KubeUnreachable
 from tests.support.kube.fake_leadership import FakeNode

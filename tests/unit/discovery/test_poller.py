@@ -10,6 +10,7 @@ from raftq_k8s.discovery import poller
 from raftq_k8s.discovery.poller import DiscoveryPoller
 from raftq_k8s.discovery.source import DiscoveredPeer, DiscoveryFailed
 from raftq_k8s.raft.types import MemberId
+from tests.support.waiting import until
 
 A, B, C = (MemberId(f"raftq-{ordinal}") for ordinal in range(3))
 
@@ -105,6 +106,19 @@ async def test_new_pod_is_looked_up_every_second_until_it_is_found(stage: Stage)
     await stage.run(10)
     assert stage.polls == [8]
     assert stage.away == []
+
+
+async def test_added_pod_is_looked_up_without_waiting_for_the_next_poll(stage: Stage, monkeypatch) -> None:
+    monkeypatch.setattr(poller, "POLL_INTERVAL_S", 3600.0)
+    stage.poller._sleep = stage.poller._loop.wait
+    stage.all_connected = True
+    stage.answer = ALL[:2]
+    running = asyncio.create_task(stage.poller.run())
+    await until(lambda: stage.events, "the first poll")
+    stage.answer = ALL
+    stage.poller.pod_added(C)
+    await until(lambda: stage.events[-1][1]["id"] == C, "ackNode for the added pod")
+    running.cancel()
 
 
 async def test_peer_is_away_once_its_pod_is_gone(stage: Stage) -> None:

@@ -24,13 +24,13 @@ async def test_only_a_missing_optional_permission_is_an_info_for_each_namespace(
     caplog.set_level(logging.INFO)
     attempts = []
 
-    async def create_event(name, *_, warning):
-        attempts.append(name)
+    async def create(resource, event):
+        attempts.append(event)
         raise error("refused")
 
     queue = EventRecorder("a start", is_optional=is_optional)
     for namespace in ("shop", "bank", "shop", "bank"):
-        client = SimpleNamespace(namespace=namespace, create_event=create_event)
+        client = SimpleNamespace(namespace=namespace, create=create)
         queue.create(client, ObjectReference("Pod", "jobs-a", Uid("a")), "ProgramStarted", "started")
     running = asyncio.create_task(queue.run())
     await until(lambda: len(attempts) == 4, "an attempt for each Event")

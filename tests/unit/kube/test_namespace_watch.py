@@ -7,8 +7,9 @@ import threading
 
 import pytest
 
-from raftq_k8s.kube.client import KubeClientConfig
-from raftq_k8s.kube.namespace_watch import NamespaceWatch, WatchedKind
+from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from raftq_k8s.kube.namespace_watch import NamespaceWatch, forward_events
+from raftq_k8s.kube.resources import PODS
 from tests.support.kube.cluster_authority import ClusterAuthority
 from tests.support.kube.fake_kube_api import FakeKubeApi
 from tests.support.kube.logged import logged
@@ -41,19 +42,17 @@ async def watching(config):
     """Events of a running watch: name of the pod, and its role; `None` if it was deleted."""
     shown = []
 
-    def decode(pod):
-        return pod["metadata"]["name"], pod["metadata"]["labels"].get("role")
-
     def on_event(pod, deleted):
-        name, role = pod
-        shown.append((name, None if deleted else role))
+        shown.append((pod.metadata.name, None if deleted else pod.metadata.labels.get("role")))
 
-    watch = NamespaceWatch(config, [WatchedKind("", "v1", "pods", decode, "app=raftq")], on_event, first_restart_s=0.05)
+    client = KubeClient(config)
+    watch = NamespaceWatch(client, [PODS], forward_events([PODS], on_event), labels="app=raftq", first_restart_s=0.05)
     task = asyncio.create_task(watch.run())
     yield shown
     task.cancel()
     with contextlib.suppress(asyncio.CancelledError):
         await task
+    await client.close()
     for thread in threading.enumerate():
         if thread.name == "watch-test":
             thread.join(30.0)
@@ -95,7 +94,7 @@ async def test_missing_right_or_outage_is_reported_once_and_ends(api, shown, cap
     refused = api.statuses("GET").count(status)
     await api.until(lambda: api.statuses("GET").count(status) > refused + 3)
     (warning,) = caplog.messages
-    assert logged(caplog, "kube.object_watch") == [warning]
+    assert logged(caplog, "kube.namespace_watch") == [warning]
     assert "pods" in warning
     assert "test" in warning
     api.refuse = lambda request: None
@@ -128,7 +127,7 @@ async def test_rejected_token_is_reported_until_it_is_replaced(api, tmp_path, ca
     token.write_text("expired")
     api.refuse = lambda request: 401 if request.headers["Authorization"] == "Bearer expired" else None
     async with watching(KubeClientConfig(api.url, "test", token)) as shown:
-        await api.until(lambda: logged(caplog, "kube.object_watch"))
+        await api.until(lambda: logged(caplog, "kube.namespace_watch"))
         token.write_text("new")
         await api.until(lambda: shown)
     assert set(api.tokens) == {"Bearer expired", "Bearer new"}

@@ -5,25 +5,30 @@ about every 30 seconds in case the watch missed a change, and sooner after a fai
 already correct. Errors of the Kubernetes API never reach the caller. The agent waits for the controller only at startup
 (`clear_own_label`) and at shutdown (`release`), both times with a timeout. `endpoint_check.py` contains the steps that
 follow once the label is set.
+
+This controller has its own loop instead of that of `kube/runtime.py`, because it must break the runtime's rule 4: a
+deposed leader ignores `Retry-After` until its label is gone, and a change of role ends any such wait.
 """
 
 import asyncio
 import contextlib
 import logging
 from collections import Counter
-from collections.abc import Callable, Collection
 from typing import Final
 
 from raftq_k8s import log_markers
 from raftq_k8s.control_loop import ControlLoop, all_completed, backoff, loop_time
+from raftq_k8s.controllers import object_names
+from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.label import protocol
 from raftq_k8s.controllers.label.endpoint_check import EndpointCheck, EndpointCheckBackoff
-from raftq_k8s.controllers.label.protocol import LEADER, LeaderAnnotations, ObservedPod, PodSet, label_patch
+from raftq_k8s.controllers.label.protocol import LEADER, LeaderAnnotations, ObservedPod, label_patch
+from raftq_k8s.controllers.pods import PodController
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeForbidden, KubeNotFound, KubeRejected, KubeUnreachable
 from raftq_k8s.kube.objects import Uid
-from raftq_k8s.kube.resources import POD_METADATA
 from raftq_k8s.kube.retry_delays import RetryDelays
+from raftq_k8s.kube.runtime import ReconcileMetrics
 from raftq_k8s.node.histograms import Histogram
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, NotLeading, PromotedApplication, serving_role, watch_serving_role
@@ -64,12 +69,27 @@ class LabelTimings(RetryDelays, frozen=True):
     """
 
 
+def setup(context: Context) -> None:
+    settings, manager = context.settings, context.manager
+    controller = LabelController(
+        context.client,
+        context.node,
+        manager.get(PodController),
+        settings.member,
+        settings.pod_uid,
+        service=object_names.leader_service(settings.pods.statefulset),
+        application=context.application,
+    )
+    controller.metrics = manager.metrics["label"]
+    manager.add("label", controller)
+
+
 class LabelController:
     def __init__(
         self,
         client: KubeClient,
         node: Raftq,
-        pods: PodSet,
+        pods: PodController,
         member: MemberId,
         uid: Uid | None = None,
         *,
@@ -84,7 +104,8 @@ class LabelController:
         """
         self._client = client
         self._node = node
-        self._pod_set = pods
+        self._pods = pods
+        self._pod_set = pods.pod_set
         self._member = member
         self.state = protocol.LabelState(member, uid)
         self._service = service
@@ -95,7 +116,7 @@ class LabelController:
         """The last observed role of this member. It is used to detect changes."""
         self._listed_at = 0.0
         """The time at which the pods were last listed, on the event loop's clock."""
-        self._shown: dict[MemberId, ObservedPod | None] = {}
+        self._events: dict[MemberId, ObservedPod | None] = {}
         """The pod states from unprocessed watch events, by pod name. A value of `None` means that the pod was deleted.
         """
         self._may_be_labelled = True
@@ -107,21 +128,19 @@ class LabelController:
         self._loop = ControlLoop(log)
         self._elected_at: float | None = None
         self._foreign_leaders: tuple[str, ...] = ()
-        self._new_leader = EndpointCheck(
+        self._endpoint_check = EndpointCheck(
             client,
             node,
             member,
-            pods.statefulset,
+            self._pod_set.statefulset,
             service,
             EndpointCheckBackoff(timings.endpoints, timings.endpoints_cap),
             leads_in=self._leads_in,
             write_label_again=self._write_label_again,
         )
+        pods.subscribe(self.pod_changed)
 
-        self.on_deletion: Callable[[], object] = lambda: None
-        """Called whenever the Kubernetes API shows that this pod is terminating."""
-        self.on_pods_listed: Callable[[Collection[MemberId]], object] = lambda names: None
-        """Called with the names of the StatefulSet's pods whenever they have been listed."""
+        self.metrics = ReconcileMetrics()
         self.writes: Counter[str] = Counter()
         """Number of label writes by outcome.
 
@@ -185,7 +204,7 @@ class LabelController:
 
     def pod_changed(self, name: MemberId, pod: ObservedPod | None) -> None:
         """Record a watch event for a pod, and wake the controller. `pod` is `None` if the pod was deleted."""
-        self._shown[name] = pod
+        self._events[name] = pod
         if name == self._member and (pod is None or pod.role != LEADER):
             self._fenced.set()
         self._loop.enqueue()
@@ -196,7 +215,7 @@ class LabelController:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(watch_serving_role(self._node, self._application, self._role_changed))
             tasks.create_task(self._reconcile_until_cancelled())
-            tasks.create_task(self._new_leader.run())
+            tasks.create_task(self._endpoint_check.run())
 
     def _role_changed(self) -> None:
         role = self._current_role()
@@ -218,7 +237,8 @@ class LabelController:
             self._loop.dequeue()
             try:
                 async with self._lock:
-                    done = await self._reconcile(refresh)
+                    with self.metrics.measure():
+                        done = await self._reconcile(refresh)
             except KubeError as error:
                 self._loop.report(_describe(error), error)
                 delay_s = self._timings.after_failure(self._loop, error)
@@ -232,7 +252,7 @@ class LabelController:
                 delay_s = max(0.0, next_list_s) if done else self._timings.after_failure(self._loop)
             woken = await self._loop.wait(delay_s)
             # After a change of role, reuse the last known state, so that a deposed leader removes its label quickly.
-            refresh = refresh or not woken or self._take_news()
+            refresh = refresh or not woken or self._consume_events()
 
     async def _wait_as_requested(self, seconds: float) -> None:
         """Wait for the `seconds` that the Kubernetes API requested with `Retry-After`.
@@ -304,15 +324,15 @@ class LabelController:
                 failures += 1
                 await asyncio.sleep(backoff(failures, self._timings.retry, self._timings.retry_cap))
 
-    def _take_news(self) -> bool:
+    def _consume_events(self) -> bool:
         """Clear the queued watch events, and return whether any of them requires listing the pods again.
 
         Events that only confirm this agent's own writes do not count.
         """
-        shown, self._shown = self._shown, {}
-        return any(self._is_news(name, pod) for name, pod in shown.items())
+        events, self._events = self._events, {}
+        return any(self._requires_list(name, pod) for name, pod in events.items())
 
-    def _is_news(self, name: MemberId, pod: ObservedPod | None) -> bool:
+    def _requires_list(self, name: MemberId, pod: ObservedPod | None) -> bool:
         known = self.state.pods.get(name)
         if pod is None or not isinstance(known, ObservedPod):
             return isinstance(known, ObservedPod) is (pod is None)
@@ -327,11 +347,8 @@ class LabelController:
     async def _list_pods(self, role: Leading | NotLeading) -> None:
         self._listed_at = asyncio.get_running_loop().time()
         leadership = self._node.leadership()
-        listed = [
-            self._pod_set.pod(meta) for meta in await self._client.list(POD_METADATA, labels=self._pod_set.selector)
-        ]
+        listed = await self._pods.list()
         self.state.listed(listed, role, leadership.term if leadership.leader is not None else None)
-        self.on_pods_listed([pod.name for pod in listed if pod.ours])
         self._check_own_pod()
         # A pod whose labels were changed may be missing from the list.
         unlisted = {self._member, *(role.voters if isinstance(role, Leading) else ())} - self.state.pods.keys()
@@ -339,11 +356,8 @@ class LabelController:
         self._count_leaders()
 
     async def _read_pod(self, name: MemberId) -> None:
-        try:
-            self.state.read(name, self._pod_set.pod(await self._client.get(POD_METADATA, name)))
-            self._check_own_pod()
-        except KubeNotFound:
-            self.state.read(name, None)
+        self.state.read(name, await self._pods.read(name))
+        self._check_own_pod()
 
     async def _send(self, writes: tuple[protocol.LabelWrite, ...], role: Leading | NotLeading) -> None:
         await all_completed(self._write(write, role) for write in writes)
@@ -355,7 +369,7 @@ class LabelController:
             return
         self._may_be_labelled |= write.name == self._member and write.role == LEADER
         try:
-            written = await self._client.patch(POD_METADATA, write.name, label_patch(write, self._pod_set.label_key))
+            written = await self._pods.patch(write.name, label_patch(write, self._pod_set.label_key))
         except KubeNotFound:
             self.writes["gone"] += 1
             self.state.not_found(write)
@@ -372,7 +386,7 @@ class LabelController:
             raise
         else:
             self.writes["written"] += 1
-            self.state.written(write, self._pod_set.pod(written))
+            self.state.written(write, written)
             self._check_own_pod()
             log.info(
                 "set the label %s=%s on pod %s (step: %s)",
@@ -389,8 +403,6 @@ class LabelController:
         self._may_be_labelled = pod.role == LEADER
         if self.state.own is None:
             self.state.own = protocol.OwnPod(pod.name, pod.uid)
-        if pod.terminating and pod.uid == self.state.own.uid:
-            self.on_deletion()
 
     def _count_leaders(self) -> None:
         pods = self.state.pods.values()
@@ -409,7 +421,7 @@ class LabelController:
         if (pod.role, pod.annotations) == (LEADER, LeaderAnnotations.by(role)):
             self.lag.observe(asyncio.get_running_loop().time() - self._elected_at)
             self._elected_at = None
-            self._new_leader.labelled(role.term, pod.uid)
+            self._endpoint_check.labelled(role.term, pod.uid)
 
     def _leads_in(self, term: Term) -> bool:
         role = self._current_role()

@@ -25,7 +25,7 @@ from raftq_k8s.raft.types import MemberId, Term
 
 log = logging.getLogger(__name__)
 
-_MAX_LOOKS: Final = 60
+_MAX_CHECKS: Final = 60
 """Maximum number of times that a new leader checks whether the Service routes to its pod.
 
 The checks span about 2 minutes, because Kubernetes may need over a minute to resume updating endpoints after an API
@@ -48,7 +48,7 @@ class EndpointCheck:
         member: MemberId,
         statefulset: str,
         service: str | None,
-        looks: EndpointCheckBackoff,
+        delays: EndpointCheckBackoff,
         *,
         leads_in: Callable[[Term], bool],
         write_label_again: Callable[[], Awaitable[bool]],
@@ -65,7 +65,7 @@ class EndpointCheck:
         self._member = member
         self._statefulset = statefulset
         self._service = service
-        self._looks = looks
+        self._delays = delays
         self._leads_in = leads_in
         self._write_label_again = write_label_again
         self._loop = ControlLoop(log)
@@ -101,13 +101,13 @@ class EndpointCheck:
     async def _check_endpoints(self, term: Term, uid: Uid) -> None:
         """Poll the Service's endpoints until they include this pod and no other agent's pod.
 
-        Reapply the leader label each time that the endpoints change but are still wrong. Give up after `_MAX_LOOKS`
+        Reapply the leader label each time that the endpoints change but are still wrong. Give up after `_MAX_CHECKS`
         checks, or when this member stops being the leader.
         """
         seen: set[Uid] | None = None
         requested_s = 0.0
-        for look in range(1, _MAX_LOOKS + 1):
-            await asyncio.sleep(max(requested_s, backoff(look, self._looks.first, self._looks.longest)))
+        for check in range(1, _MAX_CHECKS + 1):
+            await asyncio.sleep(max(requested_s, backoff(check, self._delays.first, self._delays.longest)))
             requested_s = 0.0
             if self._service is None or not self._leads_in(term):
                 return

@@ -4,12 +4,15 @@ import asyncio
 import contextlib
 import logging
 from itertools import groupby
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 
 from raftq_k8s.controllers.label.controller import LabelController, LabelTimings
 from raftq_k8s.controllers.label.protocol import PodSet
+from raftq_k8s.controllers.pods import PodController
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.objects import SERVICE_LABEL, ObjectMeta
 from raftq_k8s.kube.resources import POD_METADATA
@@ -39,18 +42,19 @@ class Member:
         self.client = KubeClient(KubeClientConfig(api.url, "test"), first_limit_s=1)
         self.deletions = []
         self.listed = []
-        self.controller = LabelController(
+        pods = PodController(
             self.client,
-            self.node,
             PodSet("raftq", "app=raftq"),
             name,
             uid,
-            service=SERVICE,
-            application=application,
-            timings=timings,
+            discovery=SimpleNamespace(pods_listed=lambda names: self.listed.append(sorted(names))),
+            members=Mock(),
+            readiness=Mock(),
+            begin_shutdown=lambda reason: self.deletions.append(name),
         )
-        self.controller.on_deletion = lambda: self.deletions.append(name)
-        self.controller.on_pods_listed = self.listed.append
+        self.controller = LabelController(
+            self.client, self.node, pods, name, uid, service=SERVICE, application=application, timings=timings
+        )
         self.task = None
 
     def start(self):

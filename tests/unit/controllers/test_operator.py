@@ -1,20 +1,18 @@
 """The next leader and the route to it, with a fake Kubernetes API."""
 
-from types import SimpleNamespace
-
 import pytest
 
-from raftq_k8s.agent import pod_controllers
-from raftq_k8s.agent.config import AgentConfig, resolve
-from raftq_k8s.agent.pod_controllers import PodControllers, choose_successor, is_routed_to
+from raftq_k8s.agent import operator_setup
 from raftq_k8s.controllers.label.protocol import AbsentPod, LeaderAnnotations, ObservedPod
+from raftq_k8s.controllers.leader_routes import is_routed_to
+from raftq_k8s.controllers.operator import Operator, choose_successor
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.errors import KubeForbidden
 from raftq_k8s.kube.objects import Endpoint, EndpointConditions, EndpointSlice, ObjectMeta, PodReference
 from raftq_k8s.node.status import MemberStatus
 from raftq_k8s.node.transfer_target import MAX_SUCCESSOR_LAG
 from tests.support.kube.fake_kube_api import FakeKubeApi
-from tests.support.kube.fake_leadership import FakeNode
+from tests.support.kube.operators import context_for, resolved_settings
 
 
 def endpoint_slice(service, *pods, ready=True):
@@ -43,7 +41,6 @@ def test_services_route_to_the_successor_alone(slices, is_routed):
 
 
 ME = "raftq-2"
-PEERS = "raftq-0=127.0.0.1:7400"
 
 
 def member(ordinal, kind="voter", connected=True, lag=0):
@@ -116,12 +113,9 @@ async def api():
 
 
 @pytest.fixture
-async def controllers(api, monkeypatch, tmp_path):
-    client = KubeClient(KubeClientConfig(api.url, "test"))
-    monkeypatch.setattr(pod_controllers, "_create_client", lambda resolved: client)
-    config = AgentConfig(name="raftq-0", peers=PEERS, data=str(tmp_path), kubernetes="on", pod_selector="app=raftq")
-    yield PodControllers(resolve(config), FakeNode(), None, SimpleNamespace(join_recovered=None))
-    await client.close()
+async def controllers(api, tmp_path):
+    async with context_for(api, tmp_path) as context:
+        yield Operator(context)
 
 
 @pytest.mark.parametrize(
@@ -129,11 +123,10 @@ async def controllers(api, monkeypatch, tmp_path):
     [("auto", None, True), ("auto", object(), False), ("on", object(), True), ("off", None, False)],
 )
 async def test_readiness_is_followed_unless_the_agent_starts_the_application(
-    controllers, tmp_path, setting, application, is_followed
+    api, tmp_path, setting, application, is_followed
 ):
-    config = AgentConfig(name="raftq-0", peers=PEERS, data=str(tmp_path), follow_pod_readiness=setting)
-    created = PodControllers(resolve(config), FakeNode(), application, SimpleNamespace(join_recovered=None))
-    assert (created.followed_readiness is not None) is is_followed
+    async with context_for(api, tmp_path, application=application, follow_pod_readiness=setting) as context:
+        assert (Operator(context).followed_readiness is not None) is is_followed
 
 
 async def test_pod_that_the_watch_shows_as_unready_is_read_again_before_a_shutdown(api, controllers):
@@ -147,15 +140,15 @@ async def test_pod_that_the_watch_shows_as_unready_is_read_again_before_a_shutdo
 
 async def test_api_that_fails_may_show_the_route_later(api, controllers):
     api.refuse = lambda request: 503
-    assert not await controllers.is_routed_to("raftq-1")
+    assert not await controllers.routes.route_only_to("raftq-1")
     api.refuse = lambda request: None
-    assert await controllers.is_routed_to("raftq-1")
+    assert await controllers.routes.route_only_to("raftq-1")
 
 
 async def test_missing_right_to_read_the_route_is_an_error(api, controllers):
     api.refuse = lambda request: 403
     with pytest.raises(KubeForbidden):
-        await controllers.is_routed_to("raftq-1")
+        await controllers.routes.route_only_to("raftq-1")
 
 
 async def test_only_ready_pods_with_the_leader_label_are_ready_leaders(api, controllers):
@@ -171,23 +164,24 @@ async def test_only_ready_pods_with_the_leader_label_are_ready_leaders(api, cont
 )
 async def test_service_that_leads_here_is_found(api, controllers, service, pod, is_routed):
     api.create_slice(service, pod)
-    assert await controllers.is_routed_here() is is_routed
+    assert await controllers.routes.include("raftq-0") is is_routed
 
 
-async def test_settings_enable_token_reviews_and_the_generated_tokens(api, controllers, tmp_path):
+@pytest.mark.parametrize("setting", ["on", "off"])
+async def test_setting_enables_token_reviews(api, tmp_path, setting):
+    async with context_for(api, tmp_path, pod_token_review=setting) as context:
+        assert (Operator(context).tokens._reviews is not None) is (setting == "on")
+
+
+async def test_settings_enable_the_generated_tokens(api, tmp_path, monkeypatch):
     api.create_secret("raftq-auth")
-    config = AgentConfig(
-        name="raftq-0",
-        peers=PEERS,
-        data=str(tmp_path),
-        kubernetes="on",
+    monkeypatch.setattr(operator_setup, "create_client", lambda _: KubeClient(KubeClientConfig(api.url, "test")))
+    resolved = resolved_settings(
+        tmp_path,
         auth_secret=str(tmp_path / "mount"),
         token_file=str(tmp_path / "raftq.token"),
         admin_token_file=str(tmp_path / "raftq.admin-token"),
         metrics_token_file=str(tmp_path / "raftq.metrics-token"),
-        pod_token_review="on",
     )
-    created = PodControllers(resolve(config), FakeNode(), None, SimpleNamespace(join_recovered=None))
-    assert (controllers.tokens._reviews is None, created.tokens._reviews is None) == (True, False)
-    await pod_controllers.obtain_auth_secret(resolve(config))
+    await operator_setup.obtain_auth_secret(resolved)
     assert api.secrets["raftq-auth"]["data"].keys() == {"secret", "token", "admin-token", "metrics-token"}

@@ -1,0 +1,65 @@
+"""Derives the operator's settings and its Kubernetes API client from the agent's settings."""
+
+from pathlib import Path
+
+from raftq_k8s.agent.config import ConfigError, ResolvedConfig
+from raftq_k8s.agent.recovery import LEADERLESS_ELECTION_TIMEOUTS
+from raftq_k8s.agent.startup_tasks import read_recovery_record
+from raftq_k8s.controllers.auth_secret import AuthSecret
+from raftq_k8s.controllers.context import OperatorSettings
+from raftq_k8s.controllers.label.protocol import PodSet
+from raftq_k8s.kube.client import KubeClient, KubeClientConfig, NotInCluster
+
+
+def operator_settings(resolved: ResolvedConfig, *, has_application: bool) -> OperatorSettings:
+    """Return the settings of the controllers. `has_application` says whether the agent starts an application."""
+    config, follow = resolved.config, resolved.config.follow_pod_readiness
+    return OperatorSettings(
+        member=resolved.name,
+        pod_uid=config.pod_uid or None,
+        pods=_pod_set(resolved),
+        data=Path(config.data),
+        may_lead=config.nofailover == "off",
+        follows_readiness=follow == "on" or (follow == "auto" and not has_application),
+        leaderless_ms=LEADERLESS_ELECTION_TIMEOUTS * resolved.timings.maximum_election,
+        recovered=read_recovery_record(Path(config.data)),
+        direct_route=resolved.direct_route,
+        service_namespaces=resolved.leader_services,
+        released_leases=resolved.released_leases,
+        auth_secret=Path(config.auth_secret) if config.auth_secret else None,
+        token_files=_token_files(resolved),
+        reviews_pod_tokens=config.pod_token_review == "on",
+    )
+
+
+async def obtain_auth_secret(resolved: ResolvedConfig) -> None:
+    """Copy the credentials in the Secret `NAME-auth` to the volume. If the Secret is empty, fill it first.
+
+    Call this before creating an `Agent`. It retries until the volume has a copy. Raise `ConfigError` outside of a pod,
+    and `VolumeUnusable` if the volume cannot be written.
+    """
+    mount, data = Path(resolved.config.auth_secret), Path(resolved.config.data)
+    client = create_client(resolved)
+    try:
+        await AuthSecret(client, _pod_set(resolved), mount, data, token_files=_token_files(resolved)).obtain()
+    finally:
+        await client.close()
+
+
+def create_client(resolved: ResolvedConfig) -> KubeClient:
+    """Create the Kubernetes API client, which the caller must close. Raise `ConfigError` outside of a pod."""
+    try:
+        return KubeClient(KubeClientConfig.in_cluster())
+    except NotInCluster as error:
+        raise ConfigError(
+            f"cannot use the Kubernetes API (the kubernetes setting is {resolved.config.kubernetes}): {error}"
+        ) from error
+
+
+def _token_files(resolved: ResolvedConfig) -> tuple[Path, ...]:
+    return tuple(Path(file) for file in (resolved.config.admin_token_file, resolved.config.metrics_token_file) if file)
+
+
+def _pod_set(resolved: ResolvedConfig) -> PodSet:
+    selector = resolved.config.pod_selector or f"app.kubernetes.io/instance={resolved.name_prefix}"
+    return PodSet(resolved.name_prefix, selector, resolved.config.label_key)

@@ -1,0 +1,40 @@
+"""An `Operator` with all its real controllers, on a fake Kubernetes API and a fake Raft node."""
+
+import contextlib
+from unittest.mock import Mock, create_autospec
+
+from raftq_k8s.agent.config import AgentConfig, resolve
+from raftq_k8s.agent.operator_setup import operator_settings
+from raftq_k8s.controllers.context import Context
+from raftq_k8s.discovery.poller import DiscoveryPoller
+from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from raftq_k8s.kube.runtime import Manager
+from tests.support.kube.fake_leadership import FakeNode
+
+PEERS = "raftq-0=127.0.0.1:1,raftq-1=127.0.0.1:2,raftq-2=127.0.0.1:3"
+
+
+def resolved_settings(data, **settings):
+    defaults = {"name": "raftq-0", "peers": PEERS, "kubernetes": "on", "pod_selector": "app=raftq"}
+    return resolve(AgentConfig(data=str(data), **defaults | settings))
+
+
+@contextlib.asynccontextmanager
+async def context_for(api, data, *, application=None, **settings):
+    """Yield the `Context` of the member raftq-0 with these agent settings. The rest of the agent consists of mocks."""
+    client = KubeClient(KubeClientConfig(api.url, "test"))
+    try:
+        yield Context(
+            settings=operator_settings(resolved_settings(data, **settings), has_application=application is not None),
+            client=client,
+            manager=Manager(),
+            node=FakeNode(),
+            discovery=create_autospec(DiscoveryPoller, instance=True),
+            elections=Mock(),
+            application=application,
+            begin_shutdown=Mock(),
+            reconnect_clients=Mock(),
+            join_recovered=Mock(),
+        )
+    finally:
+        await client.close()

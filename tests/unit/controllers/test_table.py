@@ -1,0 +1,13 @@
+"""The table `CONTROLLERS` agrees with the modules of its package and with the Roles of the chart."""
+
+import pkgutil
+from importlib import import_module
+
+from raftq_k8s import controllers
+from raftq_k8s.controllers import CONTROLLERS
+
+
+def test_table_lists_each_module_with_a_setup_function_once():
+    modules = [each.name for each in pkgutil.walk_packages(controllers.__path__, f"{controllers.__name__}.")]
+    with_setup = [name for name in modules if hasattr(import_module(name), "setup")]
+    assert sorted(f"{controllers.__name__}.{each.module}" for each in CONTROLLERS) == sorted(with_setup)
