@@ -16,12 +16,12 @@ from typing import Any, NamedTuple
 import uvloop
 
 from raftq_k8s.run.agent_address import RELEASE
-from raftq_k8s.run.election_client import Request, Wrapper
-from raftq_k8s.run.http_messages import InvalidResponse, Response, encode_request, parse_response
+from raftq_k8s.run.election_client import CandidateState, ElectionRequest
+from raftq_k8s.run.http_messages import MalformedResponse, Response, encode_request, parse_response
 
 LEASE_MS = 10_000
 """The default of `raftq run --lease`."""
-_FAILURES = (OSError, InvalidResponse)
+_FAILURES = (OSError, MalformedResponse)
 _FLOOD_TIMEOUT_S = 15.0
 _HANDSHAKES = 8
 """Number of the flood's connections that are opened at the same time."""
@@ -45,11 +45,11 @@ class Identity(NamedTuple):
     uid: str
     token: str
 
-    def wrapper(self, container: str = "main") -> Wrapper:
+    def wrapper(self, container: str = "main") -> CandidateState:
         place = {"container": f"{self.uid}/{container}", "pod": self.name, "namespace": self.namespace}
-        return Wrapper(place, secrets.token_hex(16), LEASE_MS, 1000.0, time.time())
+        return CandidateState(place, secrets.token_hex(16), LEASE_MS, 1000.0, time.time())
 
-    def encode(self, address: Address, election: str, request: Request) -> bytes:
+    def encode(self, address: Address, election: str, request: ElectionRequest) -> bytes:
         headers = {"Content-Type": "application/json", **RELEASE}
         if request.action != "renew":
             headers["Authorization"] = f"Bearer {self.token}"
@@ -139,7 +139,7 @@ class SimulatedWrapper:
             for link in links:
                 link.close()
 
-    def record(self, request: Request, answer: Mapping[str, Any] | None, asked_at: float, now: float) -> None:
+    def record(self, request: ElectionRequest, answer: Mapping[str, Any] | None, asked_at: float, now: float) -> None:
         """Apply the outcome of a request. `answer` is `None` if the request failed."""
         wrapper, order = self._wrapper, self._wrapper.order()
         margin_ms = math.inf if order is None else order["terminate_at"] - now

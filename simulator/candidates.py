@@ -14,19 +14,19 @@ from hashlib import sha256
 from typing import Any, Final, NamedTuple, Protocol
 
 from raftq_k8s.programs.coordinator import (
-    Candidate,
     ElectionCoordinator,
+    ElectionProposal,
     Grant,
     Lost,
     PreviousStart,
     ProofMissing,
-    Proposal,
     Refused,
     Renewed,
+    SingletonCandidate,
 )
 from raftq_k8s.programs.lease import RaftView
 from raftq_k8s.raft.types import Instant, Milliseconds
-from raftq_k8s.run.election_client import Request, Wrapper
+from raftq_k8s.run.election_client import CandidateState, ElectionRequest
 from raftq_k8s.run.watchdog_state import Order, WatchdogState
 from raftq_k8s.state.elections import ElectionTable
 
@@ -49,46 +49,46 @@ class Rng(Protocol):
 class Member(Protocol):
     """The interface through which an election coordinator reads its member's state and proposes commands."""
 
-    def look(self) -> RaftView: ...
+    def view(self) -> RaftView: ...
 
     def table(self) -> ElectionTable: ...
 
     def time_of_day(self) -> int:
         """Seconds since the epoch."""
 
-    def propose(self, proposal: Proposal, committed: Callable[[], None]) -> None:
+    def propose(self, proposal: ElectionProposal, committed: Callable[[], None]) -> None:
         """`committed` is called when it is applied, if that is soon."""
 
 
 class _Open(NamedTuple):
-    """A request of a candidate that waits for an invitation."""
+    """A request of a candidate that waits for a grant."""
 
     respond: Callable[[Answer], None]
     is_open: Callable[[], bool]
     """Whether its wrapper still waits for an answer."""
 
 
-class SimulatedDesk:
+class SimulatedCoordinator:
     """Carries out the decisions of one member's election coordinator, for the lifetime of the member's process."""
 
     def __init__(self, member: Member, rng: Rng, vote_refusal_period: Milliseconds) -> None:
-        self.desk = ElectionCoordinator(vote_refusal_period)
+        self.coordinator = ElectionCoordinator(vote_refusal_period)
         self._member = member
         self._rng = rng
         self._requests: dict[bytes, _Open] = {}
-        self._start: tuple[Proposal, Instant] | None = None
+        self._start: tuple[ElectionProposal, Instant] | None = None
         """The start that is proposed and not committed yet, and since when."""
 
-    def _look(self) -> RaftView:
-        raft = self._member.look()
-        self.desk.look(raft)
+    def _observe(self) -> RaftView:
+        raft = self._member.view()
+        self.coordinator.observe(raft)
         return raft
 
-    def receive(self, request: Request, respond: Callable[[Answer], None], is_open: Callable[[], bool]) -> None:
+    def receive(self, request: ElectionRequest, respond: Callable[[Answer], None], is_open: Callable[[], bool]) -> None:
         """Handle a wrapper's request. If the coordinator cannot answer it, as on a follower, no response is sent."""
-        raft, table, body = self._look(), self._member.table(), request.body
+        raft, table, body = self._observe(), self._member.table(), request.body
         if request.action == "renew":
-            renewal = self.desk.renew(raft, table, ELECTION, body["token"], _digest(body["key"]))
+            renewal = self.coordinator.renew(raft, table, ELECTION, body["token"], _digest(body["key"]))
             if isinstance(renewal, Renewed):
                 respond({"lease_ms": renewal.lease_ms, "stop": renewal.stop})
             elif isinstance(renewal, Lost):
@@ -96,7 +96,7 @@ class SimulatedDesk:
         elif raft.leads and request.action == "stopped":
             key, container = _digest(body["key"]) if "key" in body else None, body.get("container", "")
             try:
-                end = self.desk.end(raft, table, ELECTION, body["token"], key_digest=key, container=container)
+                end = self.coordinator.end(raft, table, ELECTION, body["token"], key_digest=key, container=container)
             except ProofMissing:
                 return
             if end is None:
@@ -106,12 +106,12 @@ class SimulatedDesk:
         elif raft.leads and request.action == "recorded":
             holder, digest = table.holders.get(ELECTION), _digest(body["key"])
             if holder is not None and holder.key_digest == digest:
-                end = self.desk.end(raft, table, ELECTION, holder.token, key_digest=digest, container="")
+                end = self.coordinator.end(raft, table, ELECTION, holder.token, key_digest=digest, container="")
                 assert end is not None
                 self._member.propose(end, lambda: None)
         elif raft.leads:
-            candidate = Candidate(_digest(body["key"]), body["container"], "pod", body["stops_within_ms"])
-            known = self.desk.join(raft, table, ELECTION, candidate, began_at=0.0)
+            candidate = SingletonCandidate(_digest(body["key"]), body["container"], "pod", body["stops_within_ms"])
+            known = self.coordinator.join(raft, table, ELECTION, candidate, began_at=0.0)
             if known is None:
                 self._requests[candidate.key_digest] = _Open(respond, is_open)
             else:
@@ -119,32 +119,32 @@ class SimulatedDesk:
 
     def act(self) -> None:
         """Answer candidates, and propose what is possible now."""
-        raft, table = self._look(), self._member.table()
+        raft, table = self._observe(), self._member.table()
         for key in [key for key, each in self._requests.items() if not raft.leads or not each.is_open()]:
             del self._requests[key]
-            self.desk.leave(ELECTION, key)
+            self.coordinator.leave(ELECTION, key)
         if self._start is not None and (not raft.leads or raft.now >= self._start[1] + GIVE_UP):
             self._settle(self._start[0])
-        for key, known in self.desk.answers(raft, table, ELECTION).items():
+        for key, known in self.coordinator.answers(raft, table, ELECTION).items():
             self._requests.pop(key).respond(_joined(known))
         if self._rng.uniform(0.0, 1.0) < 0.05:
             self._disturb(raft, table)
-        start = self.desk.next_start(raft, table, ELECTION, self._member.time_of_day())
-        if isinstance(start, Proposal):
+        start = self.coordinator.next_start(raft, table, ELECTION, self._member.time_of_day())
+        if isinstance(start, ElectionProposal):
             self._start = start, raft.now
             self._member.propose(start, partial(self._settle, start))
 
-    def _settle(self, start: Proposal) -> None:
+    def _settle(self, start: ElectionProposal) -> None:
         if self._start is not None and self._start[0] is start:
             self._start = None
-            self.desk.settled(ELECTION, start)
+            self.coordinator.settled(ELECTION, start)
 
     def _disturb(self, raft: RaftView, table: ElectionTable) -> None:
         """Simulate either a request to move the singleton or the hourly clean-up."""
         if raft.leads and self._rng.uniform(0.0, 1.0) < 0.5:
             with suppress(Refused):
-                self.desk.move(table, ELECTION, None)
-        elif (end := self.desk.forget(raft, table, ELECTION)) is not None:
+                self.coordinator.move(table, ELECTION, None)
+        elif (end := self.coordinator.forget(raft, table, ELECTION)) is not None:
             self._member.propose(end, lambda: None)
 
 
@@ -153,10 +153,10 @@ def _digest(key: str) -> bytes:
 
 
 def _joined(found: Grant | PreviousStart) -> Answer:
-    is_invitation = isinstance(found, Grant)
+    is_grant = isinstance(found, Grant)
     return {
-        "token": found.token if is_invitation else None,
-        "previous": None if is_invitation else found.token,
+        "token": found.token if is_grant else None,
+        "previous": None if is_grant else found.token,
         "namespace": "shop",
     }
 
@@ -169,7 +169,7 @@ class SimulatedContainer:
         name: str,
         rng: Rng,
         now: Callable[[], Instant],
-        send: Callable[[Request, Callable[[Answer], None], Callable[[], bool]], None],
+        send: Callable[[ElectionRequest, Callable[[Answer], None], Callable[[], bool]], None],
     ) -> None:
         """Create a container.
 
@@ -191,14 +191,14 @@ class SimulatedContainer:
         The termination log of the previous instance identifies the program that it ran (see `programs/program_end.py`).
         """
         if self.name and (key := self._wrapper.unreported_key) is not None:
-            self._send(Request("recorded", {"key": key}, 0.0), lambda answer: None, lambda: False)
+            self._send(ElectionRequest("recorded", {"key": key}, 0.0), lambda answer: None, lambda: False)
         self._create_instance()
 
     def _create_instance(self) -> None:
         place = {"container": self.name, "pod": "pod", "namespace": ""}
-        self._wrapper = Wrapper(place, f"{self._rng.uniform(0.0, 1.0)}", LEASE, 2 * LEASE, began_at=0.0)
+        self._wrapper = CandidateState(place, f"{self._rng.uniform(0.0, 1.0)}", LEASE, 2 * LEASE, began_at=0.0)
         self._watchdog = WatchdogState()
-        self._request: Request | None = None
+        self._request: ElectionRequest | None = None
         self._asked_at: Instant = 0.0
         self._reports: list[dict[str, Any]] = []
         self._stops = self._ignores_sigterm = False
@@ -251,7 +251,7 @@ class SimulatedContainer:
             if self._now() >= self.cut_until:
                 self._send(request, partial(self._answered, request, now), lambda: self._request is request)
 
-    def _answered(self, request: Request, asked_at: Instant, answer: Answer) -> None:
+    def _answered(self, request: ElectionRequest, asked_at: Instant, answer: Answer) -> None:
         if self._request is request:  # otherwise nobody waits for it any more
             self._request = None
             self._change(partial(self._wrapper.answered, request, answer, asked_at))

@@ -7,13 +7,13 @@ from itertools import count
 import msgspec
 
 from raftq_k8s.node.transport import ProposalOutcome, ProposalRejected, ProposalUnknown
-from raftq_k8s.programs.coordinator import Proposal
+from raftq_k8s.programs.coordinator import ElectionProposal
 from raftq_k8s.programs.lease import RaftView, view_raft
 from raftq_k8s.raft.config import ELECTION_VERSION
 from raftq_k8s.raft.types import Milliseconds
-from raftq_k8s.run.election_client import Request
+from raftq_k8s.run.election_client import ElectionRequest
 from raftq_k8s.state.elections import ElectionTable
-from simulator.candidates import Answer, SimulatedContainer, SimulatedDesk
+from simulator.candidates import Answer, SimulatedContainer, SimulatedCoordinator
 from simulator.clients import SimulatedClients
 from simulator.determinism import EventRecorder, SimulationRng
 from simulator.faults import FaultPlan
@@ -39,7 +39,7 @@ class _Member:
         self._machine, self._clients, self._rng = machine, clients, rng
         self._has_run_programs = has_run_programs
 
-    def look(self) -> RaftView:
+    def view(self) -> RaftView:
         now, record = self._machine.clock, self._machine.disk.contents.bootstrap_record
         first_term = 0 if record is None else record.first_term
         latest_start = max(self.table().latest_term, first_term if self._has_run_programs else 0)
@@ -54,7 +54,7 @@ class _Member:
     def time_of_day(self) -> int:
         return int(self._machine.clock / 1000)
 
-    def propose(self, proposal: Proposal, committed: Callable[[], None]) -> None:
+    def propose(self, proposal: ElectionProposal, committed: Callable[[], None]) -> None:
         def resolved(outcome: ProposalOutcome) -> None:
             if not isinstance(outcome, ProposalRejected | ProposalUnknown):
                 committed()
@@ -77,7 +77,7 @@ class SimulatedElection:
     ) -> None:
         self._events, self._machines, self._clients, self._rng = events, machines, clients, rng
         self._has_run_programs = rng.chance(0.8)
-        self._desks: dict[tuple[str, int], SimulatedDesk] = {}
+        self._coordinators: dict[tuple[str, int], SimulatedCoordinator] = {}
         """By member and start of its process."""
         self.containers = [
             SimulatedContainer(f"uid-{number}/main" if number else "", rng, lambda: events.now, self._send)
@@ -102,7 +102,7 @@ class SimulatedElection:
                 container.watch()
         for machine in self._machines:
             if machine.up and not machine.frozen and not self._clients.stopped:
-                self._desk(machine).act()
+                self._coordinator(machine).act()
         self._check()
         self._events.after(rng.uniform(*_TICK), self._tick)
 
@@ -111,14 +111,14 @@ class SimulatedElection:
         if len(running) > 1:
             raise Violation(Invariant.ONE_PROGRAM, f"the singleton runs simultaneously in {' and '.join(running)}")
 
-    def _desk(self, machine: SimulatedMachine) -> SimulatedDesk:
+    def _coordinator(self, machine: SimulatedMachine) -> SimulatedCoordinator:
         process = machine.name, machine.boot
-        if process not in self._desks:
+        if process not in self._coordinators:
             member = _Member(machine, self._clients, self._rng, has_run_programs=self._has_run_programs)
-            self._desks[process] = SimulatedDesk(member, self._rng, machine.config.vote_refusal_period)
-        return self._desks[process]
+            self._coordinators[process] = SimulatedCoordinator(member, self._rng, machine.config.vote_refusal_period)
+        return self._coordinators[process]
 
-    def _send(self, request: Request, respond: Callable[[Answer], None], is_open: Callable[[], bool]) -> None:
+    def _send(self, request: ElectionRequest, respond: Callable[[Answer], None], is_open: Callable[[], bool]) -> None:
         leaders = [machine for machine in self._machines if machine.is_leader]
         machine = self._rng.choice(leaders if leaders and self._rng.chance(0.8) else self._machines)
         self._later(self._deliver, machine, request, lambda answer: self._later(respond, answer), is_open)
@@ -126,14 +126,14 @@ class SimulatedElection:
     def _deliver(
         self,
         machine: SimulatedMachine,
-        request: Request,
+        request: ElectionRequest,
         respond: Callable[[Answer], None],
         is_open: Callable[[], bool],
     ) -> None:
         if machine.frozen:
             self._later(partial(self._deliver, machine, request, respond, is_open))
         elif machine.up and not self._clients.stopped:
-            self._desk(machine).receive(request, respond, is_open)
+            self._coordinator(machine).receive(request, respond, is_open)
 
     def _later(self, act: Callable[..., None], *arguments: object) -> None:
         self._events.after(self._rng.choice(_DELAYS), act, *arguments)

@@ -139,7 +139,7 @@ def test_rollout_moves_the_program_once(release: Release, jobs: ElectedWorkload,
     eventually(lambda: (run := jobs.current()) and run.pod not in old, "a program in a new pod")
     runs = [run for run in reports.of(jobs.name) if run.started > before.started]
     unused_tokens = max(run.term for run in runs) - before.term - len(runs)
-    # A new pod that does not begin within a second of its invitation is passed over. Its token stays unused.
+    # A new pod that does not begin within a second of its grant is passed over. Its token stays unused.
     assert len(runs) <= 1 + unused_tokens, (before, runs)
 
 

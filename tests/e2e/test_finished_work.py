@@ -38,7 +38,7 @@ def test_program_finishes_its_work_in_a_rollout(
     in_shop("rollout", "status", f"deployment/{name}", f"--timeout={timeouts.RECOVERY_S:g}s")
 
     def working() -> str | None:
-        """A pod that was only invited may be passed over."""
+        """A pod that has only received a grant may be passed over."""
         holder = release.listed("elections").get(name, {}).get("holder")
         return holder if holder and "begins" in in_shop("logs", holder) else None
 

@@ -291,7 +291,7 @@ async def namespace_wants_too_many_singletons(watched, repair):
         leader = await watched.cluster.leader()
         return await leader.request("POST", f"/v1/elections/{election}/join", json.dumps(body).encode())
 
-    async def join_in_vain():
+    async def join_repeatedly():
         while True:
             with suppress(RequestNotSent, NoResponse):
                 await join("second")
@@ -303,7 +303,7 @@ async def namespace_wants_too_many_singletons(watched, repair):
     token = await until(granted, "a fencing token")
     report = json.dumps({"key": "fedcba9876543210", "namespace": "crowded", "token": token}).encode()
     repair.push_async_callback(watched.cluster.agents[0].request, "POST", "/v1/elections/first/stopped", report)
-    repair.callback(asyncio.create_task(join_in_vain()).cancel)
+    repair.callback(asyncio.create_task(join_repeatedly()).cancel)
 
 
 # ---------------------------------------------------------------------------------------------------------------- tests

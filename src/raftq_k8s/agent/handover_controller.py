@@ -21,10 +21,10 @@ from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
 from raftq_k8s.node.handover import (
     HandOver,
+    KeepLeadership,
     LeaderHealth,
     Peer,
     PodHealth,
-    Stay,
     StayReason,
     decide_handover,
     find_cause,
@@ -32,7 +32,7 @@ from raftq_k8s.node.handover import (
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import leads_for_sure, watch_serving_role
 from raftq_k8s.node.status import MemberStatus, TransferCause
-from raftq_k8s.node.transfer_target import Candidate, best_successor, successor_candidates
+from raftq_k8s.node.transfer_target import TransferTarget, best_successor, successor_candidates
 from raftq_k8s.programs.application_controller import ApplicationController
 from raftq_k8s.programs.health_watch import PermanentApplicationWatch
 from raftq_k8s.raft.consensus import InvalidTransferTarget
@@ -97,7 +97,7 @@ class HandoverController:
         self.blocked: StayReason | None = None
         """The reason why this member keeps its leadership although it is unhealthy, or `None` if there is none."""
         if pods is not None:
-            pods.on_change = self._pods_changed
+            pods.on_change = self._on_pod_change
         if health_check is not None:
             health_check.on_failure = self._loop.enqueue
 
@@ -121,24 +121,24 @@ class HandoverController:
         if self._pods is None or self._pods.unready().isdisjoint(each.name for each in candidates):
             return None
         peers = self._peers(candidates, await self._ask_members())
-        return best_successor(Candidate(peer.name) for peer in peers if peer.pod == PodHealth(ready=True))
+        return best_successor(TransferTarget(peer.name) for peer in peers if peer.pod == PodHealth(ready=True))
 
     async def run(self) -> None:
-        """Call `check` whenever pod readiness or leadership changes, or the application fails its health check.
+        """Call `reconcile` whenever pod readiness or leadership changes, or the application fails its health check.
 
         This runs until it is cancelled.
 
-        While this member is an unhealthy leader, `check` is also called every second.
+        While this member is an unhealthy leader, `reconcile` is also called every second.
         """
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(watch_serving_role(self._node, None, self._loop.enqueue))
             while True:
                 self._loop.dequeue()
-                await self.check()
+                await self.reconcile()
                 is_unhealthy_leader = self._node.leadership().role == "leader" and find_cause(self._leader_health())
                 await self._loop.wait(_POLL_S if is_unhealthy_leader else None)
 
-    async def check(self) -> None:
+    async def reconcile(self) -> None:
         """If this member is the leader and is unhealthy, try to transfer leadership to another member.
 
         `decide_handover` decides whether to transfer, and to which member.
@@ -169,7 +169,7 @@ class HandoverController:
         status = self._node.status()
         return leads_for_sure(status) and not status.transferring and self._may_lead()
 
-    def _pods_changed(self) -> None:
+    def _on_pod_change(self) -> None:
         pod = self._pod(self._member)
         self._ready_until = math.inf if pod is not None and pod.ready else min(self._ready_until, self._clock())
         self._loop.enqueue()
@@ -198,7 +198,7 @@ class HandoverController:
         answers = await asyncio.gather(*(self._ask(address, timeout_s) for address in addresses.values()))
         return dict(zip(addresses, answers, strict=True))
 
-    def _decide(self, answers: Mapping[MemberId, PeerHealth | None]) -> HandOver | Stay | None:
+    def _decide(self, answers: Mapping[MemberId, PeerHealth | None]) -> HandOver | KeepLeadership | None:
         if not self._leads():
             return None
         candidates = successor_candidates(self._member, self._node.members.statuses())

@@ -28,7 +28,7 @@ from raftq_k8s.node.errors import NotLeader, NotStarted, TransferFailed
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import Leading, serving_role
 from raftq_k8s.node.status import Failover, MemberStatus, TransferCause
-from raftq_k8s.node.transfer_target import Candidate, best_successor, successor_candidates
+from raftq_k8s.node.transfer_target import TransferTarget, best_successor, successor_candidates
 from raftq_k8s.programs.application_controller import ApplicationController
 from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.types import MemberId
@@ -66,7 +66,7 @@ def preferred_leader(
     Return `None` if no healthy voter has a higher `rank` than the current leader `me`.
     """
     healthy = (each for each in successor_candidates(me, members) if each.lag is not None and not each.volume_full)
-    best = best_successor(Candidate(each.name, preference=rank(each.name)) for each in healthy)
+    best = best_successor(TransferTarget(each.name, preference=rank(each.name)) for each in healthy)
     return best if best is not None and rank(best) > rank(me) else None
 
 
@@ -121,12 +121,12 @@ class PreferenceController:
         """Number of failed leadership transfers to the member that is currently preferred."""
 
     async def run(self) -> None:
-        """Call `check` periodically until cancelled."""
+        """Call `reconcile` periodically until cancelled."""
         while True:
-            await self.check()
+            await self.reconcile()
             await asyncio.sleep(_CHECK_INTERVAL_S)
 
-    async def check(self) -> None:
+    async def reconcile(self) -> None:
         """Transfer leadership to another member if that member has been the preferred leader for long enough.
 
         `stable_time` computes the required time, which is at least 60 seconds.

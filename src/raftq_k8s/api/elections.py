@@ -29,7 +29,7 @@ from raftq_k8s.api.problems import RETRY_AFTER, Problem, from_error, too_many_co
 from raftq_k8s.api.request_limits import RequestLimits
 from raftq_k8s.controllers.tokens.pod_tokens import PodTokens
 from raftq_k8s.node.raftq import Raftq
-from raftq_k8s.programs.coordinator import Candidate, Refused, namespace_of
+from raftq_k8s.programs.coordinator import Refused, SingletonCandidate, namespace_of
 from raftq_k8s.programs.election_calls import Call, JoinCall, RenewCall, Reply, StopCall
 from raftq_k8s.programs.election_controller import Elections, NotServing
 from raftq_k8s.programs.election_relay import ElectionRelay, Peers
@@ -245,7 +245,9 @@ class ElectionApi:
             )
             raise Problem(422, "bad-lease", "Invalid lease duration", detail)
         pod, container = await self._callers.identify(request, asked.namespace, asked.pod, asked.container)
-        candidate = Candidate(_digest(asked.key), container, pod.name, asked.stops_within_ms, _version(request))
+        candidate = SingletonCandidate(
+            _digest(asked.key), container, pod.name, asked.stops_within_ms, _version(request)
+        )
         _end_with_connection(request)
         is_crowded = isinstance(request.protocol, Connection) and request.protocol.connections.is_crowded
         hold_ms = 0.0 if is_crowded else asked.hold_ms

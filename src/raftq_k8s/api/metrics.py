@@ -285,12 +285,12 @@ def _election_metrics(elections: Elections, *, leads: bool) -> Iterator[Metric]:
     yield _metrics("raftq_election_starts_total", elections.starts)
 
 
-def _application_metrics(sidecar: ApplicationController) -> Iterator[Metric]:
-    current = sidecar.state().state
+def _application_metrics(application: ApplicationController) -> Iterator[Metric]:
+    current = application.state().state
     yield _metrics(
         "raftq_application_state", {state: int(state == current) for state in get_args(ApplicationCondition)}
     )
-    yield _metrics("raftq_application_hooks_total", sidecar.hook_calls)
+    yield _metrics("raftq_application_hooks_total", application.hook_calls)
 
 
 def _part_metrics(parts: AgentParts) -> Iterator[Metric]:

@@ -31,7 +31,7 @@ import msgspec
 
 from raftq_k8s.control_loop import backoff
 from raftq_k8s.node.status import TransferCause
-from raftq_k8s.node.transfer_target import Candidate, best_successor
+from raftq_k8s.node.transfer_target import TransferTarget, best_successor
 from raftq_k8s.raft.types import MemberId
 
 FIRST_BACK_OFF_S: Final = 10.0
@@ -126,7 +126,7 @@ _DESCRIPTIONS: Final = {
 }
 
 
-class Stay(msgspec.Struct, frozen=True):
+class KeepLeadership(msgspec.Struct, frozen=True):
     reason: StayReason
 
 
@@ -151,7 +151,7 @@ def find_cause(leader: LeaderHealth) -> TransferCause | None:
 
 def decide_handover(
     leader: LeaderHealth, peers: Sequence[Peer], handover_ages_s: Iterable[float]
-) -> HandOver | Stay | None:
+) -> HandOver | KeepLeadership | None:
     """Decide whether an unhealthy leader should transfer its leadership, and to which of `peers`.
 
     Return `None` if the leader is healthy. `handover_ages_s` contains the seconds since each recent handover in the
@@ -161,18 +161,18 @@ def decide_handover(
     if cause is None:
         return None
     if leader.paused:
-        return Stay(StayReason.PAUSED)
+        return KeepLeadership(StayReason.PAUSED)
     better = [peer for peer in peers if peer.application_healthy and not (peer.pod and peer.pod.terminating)]
     if cause is TransferCause.POD_NOT_READY:
         if _awaits_first_probe(leader):
-            return Stay(StayReason.STARTING)
+            return KeepLeadership(StayReason.STARTING)
         better = [peer for peer in better if _is_ready_as_follower(peer, leader)]
     successor = best_successor(map(_as_candidate, better))
     if successor is None:
-        return Stay(StayReason.NO_SUCCESSOR)
+        return KeepLeadership(StayReason.NO_SUCCESSOR)
     was_broken_before = cause is TransferCause.POD_NOT_READY and leader.was_elected_unready
     if not was_broken_before and back_off_left_s(handover_ages_s) > 0:
-        return Stay(StayReason.BACK_OFF)
+        return KeepLeadership(StayReason.BACK_OFF)
     return HandOver(successor, cause)
 
 
@@ -199,6 +199,6 @@ def _is_ready_as_follower(peer: Peer, leader: LeaderHealth) -> bool:
     return not leader.was_elected_unready or peer.since_leading_s >= ROLE_CHANGE_S
 
 
-def _as_candidate(peer: Peer) -> Candidate:
+def _as_candidate(peer: Peer) -> TransferTarget:
     unready = peer.pod is not None and not peer.pod.ready
-    return Candidate(peer.name, unready=unready, last_tried=-min(peer.since_leading_s, peer.since_attempt_s))
+    return TransferTarget(peer.name, unready=unready, last_tried=-min(peer.since_leading_s, peer.since_attempt_s))

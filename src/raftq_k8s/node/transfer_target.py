@@ -30,7 +30,7 @@ The limit is needed because writes wait during a leadership transfer until the v
 """
 
 
-class Candidate(msgspec.Struct, frozen=True):
+class TransferTarget(msgspec.Struct, frozen=True):
     """A member that could become the next leader, with the facts that are used to rank it."""
 
     name: MemberId
@@ -57,12 +57,12 @@ def successor_candidates(me: MemberId, members: Sequence[MemberStatus]) -> list[
     return [member for member in others if (member.lag or 0) <= MAX_SUCCESSOR_LAG]
 
 
-def best_successor(candidates: Iterable[Candidate]) -> MemberId | None:
+def best_successor(candidates: Iterable[TransferTarget]) -> MemberId | None:
     best = min(candidates, key=_rank, default=None)
     return None if best is None else best.name
 
 
-def _rank(member: Candidate) -> tuple[object, ...]:
+def _rank(member: TransferTarget) -> tuple[object, ...]:
     """Return the sort key of a candidate. The lowest key is the best."""
     priority, in_zone = member.preference
     ordinal = int(member.name.rpartition("-")[2])

@@ -20,13 +20,13 @@ from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.node.errors import NoLeader, NotLeader, NotStarted, OutcomeUnknown, Overloaded, TransferFailed
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import TransferCause
-from raftq_k8s.node.transfer_target import Candidate, best_successor, successor_candidates
+from raftq_k8s.node.transfer_target import TransferTarget, best_successor, successor_candidates
 from raftq_k8s.programs import application_lease as rules
 from raftq_k8s.programs import hooks
 from raftq_k8s.programs.application_lease import ApplicationLease
 from raftq_k8s.programs.hook_runner import HookCall, HookRunner
 from raftq_k8s.programs.hooks import ApplicationState, Hook, HookFailed, HttpHook, RoleNotice
-from raftq_k8s.programs.lease import FIRST_TERM, LONGEST_LEASE, Lease, view_raft
+from raftq_k8s.programs.lease import FIRST_TERM, LONGEST_LEASE, LeaseDeadlines, view_raft
 from raftq_k8s.programs.program_record import ProgramRecord
 from raftq_k8s.programs.program_requests import ProgramRequests
 from raftq_k8s.raft.consensus import InvalidTransferTarget
@@ -127,12 +127,12 @@ class ApplicationController:
         holder = self._node.state.application
         if holder is not None and holder.holder == UNKNOWN_HOLDER:
             holder = None
-        wanted = isinstance(phase, rules.Running) and not self._stopping and lease is not None
+        wanted = isinstance(phase, rules.ApplicationRunning) and not self._stopping and lease is not None
         renew_deadline_ms = max(0.0, lease.terminate_at - now) if lease and wanted else 0.0
         return ApplicationState(
             wanted="running" if wanted else "stopped",
             state=_condition(phase, self._stopping),
-            term=phase.term if isinstance(phase, rules.Running) else None,
+            term=phase.term if isinstance(phase, rules.ApplicationRunning) else None,
             lease_left_ms=max(0.0, lease.kill_at - now) if lease and wanted else 0.0,
             renew_deadline_ms=renew_deadline_ms,
             ask_left_ms=renew_deadline_ms,
@@ -273,7 +273,7 @@ class ApplicationController:
                 self._lease_released.set()
             await self._carry_out(action, raft)
 
-    async def _carry_out(self, action: rules.SidecarAction, raft: rules.ApplicationView) -> None:
+    async def _carry_out(self, action: rules.ApplicationAction, raft: rules.ApplicationView) -> None:
         match action:
             case rules.Wait(until):
                 await self._wait(until, raft)
@@ -301,7 +301,7 @@ class ApplicationController:
 
     async def _wait(self, until: Instant, raft: rules.ApplicationView) -> None:
         match self._lease.phase:
-            case rules.Running() if self._lease.lease is not None:
+            case rules.ApplicationRunning() if self._lease.lease is not None:
                 self._renew(self._lease.lease)
                 until = min(until, raft.now + self._timeouts.renew)
             case rules.NotRunning() if raft.leads and not self._lease.suspended:
@@ -358,7 +358,7 @@ class ApplicationController:
 
     def _choose_successor(self, term: Term) -> MemberId | None:
         successor = best_successor(
-            Candidate(each.name, each.volume_full, last_tried=self._tried.get(each.name, NO_TERM))
+            TransferTarget(each.name, each.volume_full, last_tried=self._tried.get(each.name, NO_TERM))
             for each in successor_candidates(self._member, self._node.members.statuses())
         )
         if successor is not None:
@@ -378,7 +378,7 @@ class ApplicationController:
         self._stopping = self._told_to_stop = False
         self._start_task = asyncio.create_task(self._start_hooks(self._notice("leader", raft.term), lease))
 
-    async def _start_hooks(self, notice: RoleNotice, lease: Lease) -> None:
+    async def _start_hooks(self, notice: RoleNotice, lease: LeaseDeadlines) -> None:
         log.info("starting the application, because this member is the leader in Raft term %d", notice.term)
         try:
             async with asyncio.timeout(self._timeouts.start):
@@ -410,7 +410,7 @@ class ApplicationController:
         await self._hooks.call(lambda hook: hook.stop(notice))
         self._told_to_stop = True
 
-    def _renew(self, lease: Lease) -> None:
+    def _renew(self, lease: LeaseDeadlines) -> None:
         if self._start_task is not None and (self._notify_task is None or self._notify_task.done()):
             notice = self._notice("leader", lease.term)
             self._notify_task = asyncio.create_task(self._notify(lambda hook: hook.renew(notice, lease)))
@@ -452,7 +452,7 @@ def _condition(phase: rules.ApplicationPhase, stopping: bool) -> hooks.Applicati
     match phase:
         case rules.NotRunning():
             return "stopped"
-        case rules.Running(_, promoted) if not stopping:
+        case rules.ApplicationRunning(_, promoted) if not stopping:
             return "promoted" if promoted else "starting"
-        case rules.Running() | rules.MaybeRunning():
+        case rules.ApplicationRunning() | rules.MaybeRunning():
             return "stopping"

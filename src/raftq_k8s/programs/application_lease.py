@@ -1,7 +1,7 @@
 """Decides whether a member should start its application, stop it, or transfer the leadership.
 
 `lease.py` has the rules that apply to every program, and their proof. The Raft leader runs the application itself, so
-it grants time to itself, until `Lease.kill_at`. These additional rules apply to the application:
+it grants time to itself, until `LeaseDeadlines.kill_at`. These additional rules apply to the application:
 
  1. *The log records one holder.* A leader acquires the application lease (`ApplicationStarting`) only after it has
     applied everything that was committed before its term, and only if the previous holder's exit is recorded or its
@@ -38,7 +38,7 @@ from raftq_k8s.control_loop import backoff
 from raftq_k8s.programs.lease import (
     CLOCK_RATE_MARGIN,
     LONGEST_LEASE,
-    Lease,
+    LeaseDeadlines,
     RaftView,
     ends_at,
     forgotten_until,
@@ -94,7 +94,7 @@ class NotRunning(msgspec.Struct, frozen=True):
     pass
 
 
-class Running(msgspec.Struct, frozen=True):
+class ApplicationRunning(msgspec.Struct, frozen=True):
     """Phase in which the application is starting or running as the leader of `term`.
 
     The phase begins before the start hooks are called, and lasts until a stop has succeeded or failed.
@@ -105,7 +105,7 @@ class Running(msgspec.Struct, frozen=True):
     """Whether all start hooks have succeeded, so that the application serves as the leader."""
 
 
-ApplicationPhase: TypeAlias = MaybeRunning | NotRunning | Running
+ApplicationPhase: TypeAlias = MaybeRunning | NotRunning | ApplicationRunning
 
 
 # -------------------------------------------------------------------------------------------------------------- actions
@@ -153,7 +153,9 @@ class TransferLeadership(msgspec.Struct, frozen=True):
     term: Term
 
 
-SidecarAction: TypeAlias = Wait | AcquireLease | StartApplication | StopApplication | ReleaseLease | TransferLeadership
+ApplicationAction: TypeAlias = (
+    Wait | AcquireLease | StartApplication | StopApplication | ReleaseLease | TransferLeadership
+)
 
 
 class ApplicationLease:
@@ -166,7 +168,7 @@ class ApplicationLease:
         self._holder = holder
         self._timings = timings
         self.phase: ApplicationPhase = MaybeRunning()
-        self.lease: Lease | None = None
+        self.lease: LeaseDeadlines | None = None
         """Current lease of the application. `None` before the application starts and after it has stopped."""
         self._led_term: Term = NO_TERM
         """Latest term in which this node was seen to be the leader."""
@@ -188,17 +190,17 @@ class ApplicationLease:
 
     def promoted_in(self) -> Term | None:
         """Return the term in which the application serves as the leader, or `None` if it does not."""
-        return self.phase.term if isinstance(self.phase, Running) and self.phase.promoted else None
+        return self.phase.term if isinstance(self.phase, ApplicationRunning) and self.phase.promoted else None
 
     # ------------------------------------------------------------------------------------------------------------ rules
 
-    def next_action(self, raft: ApplicationView) -> SidecarAction:
+    def next_action(self, raft: ApplicationView) -> ApplicationAction:
         self._update(raft)
         match self.phase:
-            case Running(term) if self._may_continue(raft, term):
+            case ApplicationRunning(term) if self._may_continue(raft, term):
                 return Wait(self._unhealthy_deadline())
-            case Running(term):
-                self.phase = Running(term)
+            case ApplicationRunning(term):
+                self.phase = ApplicationRunning(term)
                 return StopApplication(self._stop_deadline(raft.now))
             case MaybeRunning() if self._should_move and raft.leads and not self.suspended:
                 return TransferLeadership(raft.term)
@@ -213,7 +215,7 @@ class ApplicationLease:
         """Return whether the application is stopped and this agent no longer holds the application lease."""
         return isinstance(self.phase, NotRunning) and not self._holds(raft.holder)
 
-    def _next_while_not_running(self, raft: ApplicationView) -> SidecarAction:
+    def _next_while_not_running(self, raft: ApplicationView) -> ApplicationAction:
         holder = raft.holder
         may_start = raft.leads and not self.suspended and not self._should_move and raft.term != self._released_term
         if holder is not None and self._holds(holder) and not (may_start and holder.term == raft.term):
@@ -265,7 +267,7 @@ class ApplicationLease:
         if raft.term != self._led_term:
             self._led_term, self._elected_at = raft.term, raft.now
             self._should_move = False
-        if isinstance(self.phase, Running) and self.phase.term == raft.term:
+        if isinstance(self.phase, ApplicationRunning) and self.phase.term == raft.term:
             self._should_move = self._should_move or raft.now >= self._unhealthy_deadline()
             self._renew(raft)
 
@@ -273,25 +275,25 @@ class ApplicationLease:
         kill_at = granted_until(raft, self._timings.vote_refusal_period, self._timings.stop_timeout)
         if self.lease is None or kill_at > self.lease.kill_at:
             terminate_at = kill_at - CLOCK_RATE_MARGIN * self._timings.stop_timeout / 2
-            self.lease = Lease(raft.term, terminate_at, kill_at)
+            self.lease = LeaseDeadlines(raft.term, terminate_at, kill_at)
 
     # --------------------------------------------------------------------------------------------- results of the hooks
 
     def starting(self, raft: ApplicationView) -> None:
-        self.phase = Running(raft.term)
+        self.phase = ApplicationRunning(raft.term)
         self._unhealthy_since = math.inf
         self._renew(raft)
 
     def promoted(self, term: Term) -> None:
-        if isinstance(self.phase, Running) and self.phase.term == term:
-            self.phase = Running(term, promoted=True)
+        if isinstance(self.phase, ApplicationRunning) and self.phase.term == term:
+            self.phase = ApplicationRunning(term, promoted=True)
 
     def start_failed(self, term: Term) -> None:
         """Record that the application failed to start or has exited.
 
         It must still be stopped, because some of its processes may be running.
         """
-        if isinstance(self.phase, Running) and self.phase.term == term:
+        if isinstance(self.phase, ApplicationRunning) and self.phase.term == term:
             self._should_move = True
 
     def stopped(self) -> None:

@@ -5,16 +5,16 @@ the Raft leader, whose coordinator decides according to the rules in `lease.py`.
 `election_controller.py` reads the Raft state and the log, commits the coordinator's proposals, and responds to the
 candidates. The simulator and the tests drive the same coordinator with simulated environments.
 
- 1. *A candidate joins the election and waits for an invitation.* The coordinator proposes the start of one candidate at
-    a time. Once that start is in the log, it invites the candidate by sending it the fencing token. An invitation
-    grants no running time, because it may be stale when it arrives. The program starts after the first successful
+ 1. *A candidate joins the election and waits for a grant.* The coordinator proposes the start of one candidate at
+    a time. Once that start is in the log, it sends the candidate a grant, which contains the fencing token. A grant
+    gives no running time, because it may be stale when it arrives. The program starts after the first successful
     renewal of the fencing token, and runs for as long as renewals allow. The candidate measures each lease on its own
     clock, from just before it sent the request.
- 2. *An invitation is valid for 1 second.* After that, another candidate is invited and gets twice as long, and so on up
+ 2. *A grant is valid for 1 second.* After that, another candidate is chosen and gets twice as long, and so on up
     to the default lease of 10 seconds. This keeps slow candidates from replacing each other indefinitely.
  3. *A program's exit is reported with its fencing token.* The report comes either from its wrapper, which holds the
     random key of that start, or from the next instance of its container. Such an instance is told the fencing token
-    that is in the log, reports that token as stopped, and only then waits for an invitation. A late report carries an
+    that is in the log, reports that token as stopped, and only then waits for a grant. A late report carries an
     old token, so it does not affect a newer start. While neither reporter is present, the leader looks for the
     kubelet's record of the exit (`singletons/crashes.py`).
  4. *Fencing tokens only increase*, across all elections of a cluster. If the log may have lost earlier starts, the
@@ -38,7 +38,7 @@ from raftq_k8s.state.elections import MAX_ELECTIONS, ElectionTable
 
 MAX_WAITING: Final = 100
 """Maximum number of candidates that may wait in one election."""
-INVITATION: Final[Milliseconds] = 1000.0
+GRANT_TIMEOUT: Final[Milliseconds] = 1000.0
 """Milliseconds that a chosen candidate has to send its first lease renewal. After that, it may be replaced.
 
 The time doubles after each candidate that does not respond, up to `USUAL_LEASE`.
@@ -65,7 +65,7 @@ class ProofMissing(Exception):
     """
 
 
-class Candidate(msgspec.Struct, frozen=True):
+class SingletonCandidate(msgspec.Struct, frozen=True):
     """A `raftq run --election` process that offers to run a singleton."""
 
     key_digest: bytes
@@ -81,8 +81,8 @@ class Candidate(msgspec.Struct, frozen=True):
     """Version of raftq that the wrapper runs. Empty for the first 0.2.0 release, which does not send it."""
 
 
-class Waiting(msgspec.Struct, frozen=True):
-    candidate: Candidate
+class WaitingCandidate(msgspec.Struct, frozen=True):
+    candidate: SingletonCandidate
     began_at: float
     """Start time of the `raftq run` process in seconds since the epoch, according to the clock of its machine."""
     since: Instant
@@ -117,7 +117,7 @@ class Renewed(msgspec.Struct, frozen=True):
     """Whether the program should stop, because another candidate is to take over."""
 
 
-class NotLeading(msgspec.Struct, frozen=True):
+class NotRaftLeader(msgspec.Struct, frozen=True):
     """A lease renewal failed because this member is not the Raft leader.
 
     The program keeps running on its current lease while its wrapper tries another member.
@@ -128,10 +128,10 @@ class Lost(msgspec.Struct, frozen=True):
     """A lease renewal failed because the caller no longer holds the election. Its program must stop."""
 
 
-Renewal: TypeAlias = Renewed | NotLeading | Lost
+Renewal: TypeAlias = Renewed | NotRaftLeader | Lost
 
 
-class Proposal(msgspec.Struct, frozen=True):
+class ElectionProposal(msgspec.Struct, frozen=True):
     """A Raft log command that records the start or exit of a singleton. Only the leader of `term` may append it.
 
     The command must not be forwarded to a later leader, because each leader does its own waiting for leases to expire.
@@ -170,7 +170,7 @@ class Leadership(msgspec.Struct, frozen=True):
 class Election(msgspec.Struct, frozen=True):
     """The Raft leader's in-memory state for one singleton's election, such as the list of standbys."""
 
-    waiting: tuple[Waiting, ...] = ()
+    waiting: tuple[WaitingCandidate, ...] = ()
     started: int | None = None
     """Fencing token that this Raft leader last proposed for the singleton.
 
@@ -178,11 +178,11 @@ class Election(msgspec.Struct, frozen=True):
     """
     is_starting: bool = False
     """Whether the Raft leader has chosen a candidate and is waiting for that choice to be committed."""
-    invited_at: Instant = NEVER
+    grant_sent_at: Instant = NEVER
     """Time at which the most recently chosen candidate was first sent its fencing token, or `NEVER`."""
-    in_vain: int = 0
+    unclaimed_grants: int = 0
     """Number of consecutive candidates that were chosen but never renewed their lease."""
-    granted_at: Instant = NEVER
+    renewed_at: Instant = NEVER
     """Time at which this Raft leader last renewed the current holder's lease, or `NEVER`."""
     move: Move | None = None
     last_pod: str | None = None
@@ -195,7 +195,7 @@ _NEW: Final = Election()
 class ElectionCoordinator:
     """The election coordinator: decides which candidate may run each singleton, and for how long.
 
-    Call `look` before each decision. The argument `table` contains the holders that the Raft log records.
+    Call `observe` before each decision. The argument `table` contains the holders that the Raft log records.
     """
 
     def __init__(self, vote_refusal_period: Milliseconds, limits: NamespaceLimits = NamespaceLimits()) -> None:  # noqa: B008
@@ -208,7 +208,7 @@ class ElectionCoordinator:
         self.leadership = Leadership()
         self.elections: dict[str, Election] = {}
 
-    def look(self, raft: RaftView) -> None:
+    def observe(self, raft: RaftView) -> None:
         """Reset the in-memory state of all singleton elections if this member has just become the Raft leader.
 
         The waiting candidates are kept.
@@ -224,16 +224,16 @@ class ElectionCoordinator:
     # ------------------------------------------------------------------------------------------------------- candidates
 
     def join(
-        self, raft: RaftView, table: ElectionTable, name: str, candidate: Candidate, began_at: float
+        self, raft: RaftView, table: ElectionTable, name: str, candidate: SingletonCandidate, began_at: float
     ) -> Grant | PreviousStart | None:
         """Handle a candidate's request to run the singleton `name`.
 
-        Return an `Grant` if the candidate has been chosen, or a `PreviousStart` if its container was the holder
+        Return a `Grant` if the candidate has been chosen, or a `PreviousStart` if its container was the holder
         before it restarted. Otherwise add the candidate to the waiting list and return `None`. Raise `Refused` if there
         are too many candidates or elections, and `LimitReached` if the namespace has too many.
         """
         if (known := self._find_start(table, name, candidate)) is not None:
-            self._note_invitation(raft, name, known)
+            self._note_grant(raft, name, known)
             return known
         waiting = self._of(name).waiting
         earlier = next((each for each in waiting if each.candidate.key_digest == candidate.key_digest), None)
@@ -241,7 +241,7 @@ class ElectionCoordinator:
             self._check_room(table, name)
         others = tuple(each for each in waiting if each is not earlier)
         since = raft.now if earlier is None else earlier.since
-        self._change(name, waiting=(*others, Waiting(candidate, began_at, since)))
+        self._change(name, waiting=(*others, WaitingCandidate(candidate, began_at, since)))
         return None
 
     def _check_room(self, table: ElectionTable, name: str) -> None:
@@ -285,7 +285,7 @@ class ElectionCoordinator:
     def answers(self, raft: RaftView, table: ElectionTable, name: str) -> Mapping[bytes, Grant | PreviousStart]:
         """Return the responses that are ready for waiting candidates.
 
-        A chosen candidate gets an `Grant`. A candidate gets a `PreviousStart` if its container was the holder
+        A chosen candidate gets a `Grant`. A candidate gets a `PreviousStart` if its container was the holder
         before it restarted.
 
         The keys of the result are the candidates' key digests. Those candidates are removed from the waiting list.
@@ -294,23 +294,25 @@ class ElectionCoordinator:
         found = {key: known for key, each in keys.items() if (known := self._find_start(table, name, each)) is not None}
         for key, known in found.items():
             self.leave(name, key)
-            self._note_invitation(raft, name, known)
+            self._note_grant(raft, name, known)
         return found
 
-    def _note_invitation(self, raft: RaftView, name: str, known: Grant | PreviousStart) -> None:
+    def _note_grant(self, raft: RaftView, name: str, known: Grant | PreviousStart) -> None:
         """Record when the candidate was first told that it has been chosen to run the singleton.
 
         Repeated requests therefore do not extend the time that it has to begin renewing its lease.
         """
-        if isinstance(known, Grant) and self._of(name).invited_at == NEVER:
-            self._change(name, invited_at=raft.now)
+        if isinstance(known, Grant) and self._of(name).grant_sent_at == NEVER:
+            self._change(name, grant_sent_at=raft.now)
 
-    def _find_start(self, table: ElectionTable, name: str, candidate: Candidate) -> Grant | PreviousStart | None:
+    def _find_start(
+        self, table: ElectionTable, name: str, candidate: SingletonCandidate
+    ) -> Grant | PreviousStart | None:
         holder = table.holders.get(name)
         if holder is None:
             return None
         if holder.key_digest == candidate.key_digest:
-            return Grant(holder.token) if self._grants(name, holder) else None
+            return Grant(holder.token) if self._may_renew(name, holder) else None
         is_same_container = candidate.container != "" and holder.container == candidate.container
         return PreviousStart(holder.token) if is_same_container else None
 
@@ -318,7 +320,7 @@ class ElectionCoordinator:
 
     def next_start(
         self, raft: RaftView, table: ElectionTable, name: str, time_of_day: int
-    ) -> Proposal | Instant | None:
+    ) -> ElectionProposal | Instant | None:
         """Choose the next candidate to run the singleton, and return the proposal for the Raft log.
 
         If it is too early to choose one, return the time at which to try again.
@@ -343,14 +345,14 @@ class ElectionCoordinator:
             name,
             started=token,
             is_starting=True,
-            invited_at=NEVER,
-            in_vain=election.in_vain + int(election.invited_at > election.granted_at),
-            granted_at=NEVER,
+            grant_sent_at=NEVER,
+            unclaimed_grants=election.unclaimed_grants + int(election.grant_sent_at > election.renewed_at),
+            renewed_at=NEVER,
         )
         where = candidate.container, candidate.pod, candidate.stops_within_ms, candidate.key_digest
-        return Proposal(ElectionStarting(name, token, raft.term, *where, time_of_day), raft.term)
+        return ElectionProposal(ElectionStarting(name, token, raft.term, *where, time_of_day), raft.term)
 
-    def settled(self, name: str, start: Proposal) -> None:
+    def settled(self, name: str, start: ElectionProposal) -> None:
         """Record that the attempt to commit a singleton's new holder has finished, successfully or not."""
         if start.term == self.leadership.term:
             self._change(name, is_starting=False)
@@ -373,11 +375,11 @@ class ElectionCoordinator:
         if holder is None:
             return forgotten
         may_be_granted_by_others = holder.term != self.leadership.term
-        ended = ends_at(holder.stops_within_ms, elected_at if may_be_granted_by_others else NEVER, election.granted_at)
-        patience = min(INVITATION * 2.0 ** min(election.in_vain, 16), USUAL_LEASE)
-        return max(forgotten, ended, election.invited_at + patience)
+        ended = ends_at(holder.stops_within_ms, elected_at if may_be_granted_by_others else NEVER, election.renewed_at)
+        grant_timeout = min(GRANT_TIMEOUT * 2.0 ** min(election.unclaimed_grants, 16), USUAL_LEASE)
+        return max(forgotten, ended, election.grant_sent_at + grant_timeout)
 
-    def _grants(self, name: str, holder: ElectionStarting) -> bool:
+    def _may_renew(self, name: str, holder: ElectionStarting) -> bool:
         """Return whether this Raft leader may renew the lease of the singleton's current holder.
 
         It must not once it has proposed another holder or this holder's exit (rule 3 in `lease.py`).
@@ -388,20 +390,24 @@ class ElectionCoordinator:
 
     def renew(self, raft: RaftView, table: ElectionTable, name: str, token: int, key_digest: bytes) -> Renewal:
         if not raft.leads:
-            return NotLeading()
+            return NotRaftLeader()
         holder, election = table.holders.get(name), self._of(name)
-        if holder is None or (holder.token, holder.key_digest) != (token, key_digest) or not self._grants(name, holder):
+        if (
+            holder is None
+            or (holder.token, holder.key_digest) != (token, key_digest)
+            or not self._may_renew(name, holder)
+        ):
             return Lost()
         move = election.move if election.move is not None and election.move.token == token else None
         self._change(
             name,
-            granted_at=raft.now,
-            in_vain=0,
+            renewed_at=raft.now,
+            unclaimed_grants=0,
             last_pod=holder.pod,
             move=move and msgspec.structs.replace(move, is_told=True),
         )
         lease_ms = granted_until(raft, self._vote_refusal_period, holder.stops_within_ms) - raft.now
-        return Renewed(lease_ms, is_first=election.granted_at == NEVER, stop=move is not None)
+        return Renewed(lease_ms, is_first=election.renewed_at == NEVER, stop=move is not None)
 
     def may_wait(self, table: ElectionTable, name: str, token: int) -> bool:
         """Return whether the response to a lease renewal may be delayed, as in a long poll.
@@ -410,11 +416,11 @@ class ElectionCoordinator:
         """
         holder, move = table.holders.get(name), self._of(name).move
         is_told = move is None or move.token != token or move.is_told
-        return holder is not None and holder.token == token and self._grants(name, holder) and is_told
+        return holder is not None and holder.token == token and self._may_renew(name, holder) and is_told
 
     def end(
         self, raft: RaftView, table: ElectionTable, name: str, token: int, *, key_digest: bytes | None, container: str
-    ) -> Proposal | None:
+    ) -> ElectionProposal | None:
         """Handle a report that a singleton has exited, and return the proposal that records the exit.
 
         Return `None` if `token` is not the current holder's. Raise `ProofMissing` if neither `key_digest` nor
@@ -427,10 +433,10 @@ class ElectionCoordinator:
             raise ProofMissing
         return self._propose_end(raft, holder)
 
-    def _propose_end(self, raft: RaftView, holder: ElectionStarting) -> Proposal:
-        started = 0 if self._grants(holder.election, holder) else self._of(holder.election).started
+    def _propose_end(self, raft: RaftView, holder: ElectionStarting) -> ElectionProposal:
+        started = 0 if self._may_renew(holder.election, holder) else self._of(holder.election).started
         self._change(holder.election, started=started, last_pod=holder.pod)
-        return Proposal(ElectionStopped(holder.election, holder.token), raft.term)
+        return ElectionProposal(ElectionStopped(holder.election, holder.token), raft.term)
 
     # --------------------------------------------------------------------------------------------------------- clean-up
 
@@ -440,7 +446,7 @@ class ElectionCoordinator:
         is_wanted = bool(election.waiting) or election.is_starting
         return name in table.holders and not is_wanted and self.may_start_at(raft, table, name) <= raft.now
 
-    def forget(self, raft: RaftView, table: ElectionTable, name: str) -> Proposal | None:
+    def forget(self, raft: RaftView, table: ElectionTable, name: str) -> ElectionProposal | None:
         """Clean up a singleton's election if it is no longer in use.
 
         If the holder's lease has expired and this member is the leader, return a proposal that records the program's
@@ -485,7 +491,7 @@ class ElectionCoordinator:
         holder = table.holders.get(name)
         return holder is not None and holder.token != token and self._of(name).move is None
 
-    def release(self, raft: RaftView, table: ElectionTable, name: str) -> Proposal:
+    def release(self, raft: RaftView, table: ElectionTable, name: str) -> ElectionProposal:
         """Handle `raftq elections release`, and return the proposal that records the program's exit.
 
         Raise `Refused` if there is no holder, if it does not use `--on-outage keep`, or if `silent_ms` is less than 10
@@ -513,7 +519,7 @@ class ElectionCoordinator:
 
         If it has not renewed with this Raft leader, count from this leader's election.
         """
-        return raft.now - max(self.leadership.elected_at, self._of(name).granted_at)
+        return raft.now - max(self.leadership.elected_at, self._of(name).renewed_at)
 
     def _of(self, name: str) -> Election:
         return self.elections.get(name, _NEW)
@@ -531,7 +537,9 @@ def _in_namespace(by_election: Mapping[str, _T], namespace: str) -> Iterator[tup
     return ((name, each) for name, each in by_election.items() if namespace_of(name) == namespace)
 
 
-def next_candidate(waiting: Iterable[Waiting], last_pod: str | None, wanted_pod: str | None = None) -> Waiting | None:
+def next_candidate(
+    waiting: Iterable[WaitingCandidate], last_pod: str | None, wanted_pod: str | None = None
+) -> WaitingCandidate | None:
     """Return the candidate that should run the program next, or `None` if no candidate is waiting.
 
     The criteria are, in order of priority:
@@ -558,5 +566,5 @@ def next_candidate(waiting: Iterable[Waiting], last_pod: str | None, wanted_pod:
     )
 
 
-def _workload(waiting: Waiting) -> str:
+def _workload(waiting: WaitingCandidate) -> str:
     return waiting.candidate.pod.rpartition("-")[0]

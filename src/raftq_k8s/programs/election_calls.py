@@ -9,14 +9,14 @@ from typing import TypeAlias
 
 import msgspec
 
-from raftq_k8s.programs.coordinator import Candidate, Grant, NotLeading, PreviousStart, Renewed
+from raftq_k8s.programs.coordinator import Grant, NotRaftLeader, PreviousStart, Renewed, SingletonCandidate
 from raftq_k8s.programs.election_controller import Elections, NotServing
 from raftq_k8s.raft.types import Milliseconds
 
 
 class JoinCall(msgspec.Struct, frozen=True, tag="join"):
     election: str
-    candidate: Candidate
+    candidate: SingletonCandidate
     began_at: float
     hold_ms: Milliseconds
 
@@ -63,7 +63,7 @@ async def carry_out(elections: Elections, call: Call) -> Reply:
                     return Reply(problem=elections.find_conflict(name))
         case RenewCall(name, token, key_digest, version, hold_ms):
             renewal = await elections.renew(name, token, key_digest, hold_ms / 1000, version)
-            if isinstance(renewal, NotLeading):
+            if isinstance(renewal, NotRaftLeader):
                 raise NotServing
             return Reply(lease_ms=renewal.lease_ms, stop=renewal.stop) if isinstance(renewal, Renewed) else Reply()
         case StopCall(name, token, key_digest, container):

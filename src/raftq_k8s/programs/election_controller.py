@@ -23,15 +23,15 @@ from raftq_k8s.boottime import boottime
 from raftq_k8s.node.errors import NotStarted, OutcomeUnknown
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.programs.coordinator import (
-    Candidate,
     ElectionCoordinator,
+    ElectionProposal,
     Grant,
     PreviousStart,
     ProofMissing,
-    Proposal,
     Refused,
     Renewal,
     Renewed,
+    SingletonCandidate,
     namespace_of,
 )
 from raftq_k8s.programs.election_status import ElectionStatus
@@ -77,7 +77,7 @@ class _Requests:
     def __init__(self) -> None:
         self.candidates: dict[bytes, asyncio.Future[Grant | PreviousStart]] = {}
         """Pending answers to `join` requests, by the digest of the candidate's key."""
-        self.changed = asyncio.Event()
+        self.enqueued = asyncio.Event()
         """Event that wakes this election's background task.
 
         It is set when a candidate, holder or Raft leader changes.
@@ -106,7 +106,7 @@ class Elections:
         """Whether the agents have the RBAC permission to watch pods, by namespace. `singletons/crashes.py` fills it."""
         self._node = node
         self._joins = RateLimit(limits.joins_per_s)
-        self._desk = ElectionCoordinator(vote_refusal_period, limits)
+        self._coordinator = ElectionCoordinator(vote_refusal_period, limits)
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._swept_at = NEVER
         self._on_started = on_started
@@ -131,9 +131,9 @@ class Elections:
         leadership = self._node.leadership()
         with contextlib.suppress(NotStarted):
             while True:
-                self._look()  # the wait for earlier programs counts from the Raft election, not from the first request
+                self._observe()  # the wait for earlier programs counts from the Raft election, not the first request
                 for requests in self._requests.values():
-                    requests.changed.set()
+                    requests.enqueued.set()
                     _release(requests.held)
                 leadership = await self._node.next_leadership(leadership)
 
@@ -147,31 +147,37 @@ class Elections:
 
         Record the exit of each holder whose lease has expired, and discard in-memory state that is no longer needed.
         """
-        raft = self._look()
+        raft = self._observe()
         self._swept_at = raft.now
-        for name in {*self._table.holders, *self._desk.elections, *self.starts, *self._requests, *self._wrappers}:
-            proposal = self._desk.forget(raft, self._table, name)
+        for name in {
+            *self._table.holders,
+            *self._coordinator.elections,
+            *self.starts,
+            *self._requests,
+            *self._wrappers,
+        }:
+            proposal = self._coordinator.forget(raft, self._table, name)
             if proposal is not None:
                 with contextlib.suppress(*COMMIT_ERRORS):
                     await self._commit(proposal)
-                raft = self._look()
-            elif name not in self._table.holders and name not in self._desk.elections:
+                raft = self._observe()
+            elif name not in self._table.holders and name not in self._coordinator.elections:
                 self.starts.pop(name, None)
                 self._wrappers.pop(name, None)
                 if (requests := self._requests.get(name)) is not None and not requests.candidates and not requests.held:
                     del self._requests[name]
 
-    async def _commit(self, proposal: Proposal) -> None:
+    async def _commit(self, proposal: ElectionProposal) -> None:
         """Commit a proposal, but only if this member still leads in its term. May raise one of `COMMIT_ERRORS`."""
         await self._node.submit(proposal.command, _COMMIT_TIMEOUT_S, only_in=proposal.term)
 
-    def _look(self) -> RaftView:
+    def _observe(self) -> RaftView:
         now = self._clock()
         raft = view_raft(now, self._node.status(), self._node.bootstrap_record, self._table.latest_term)
-        self._desk.look(raft)
+        self._coordinator.observe(raft)
         return raft
 
-    async def _look_as_leader(self) -> RaftView:
+    async def _observe_as_leader(self) -> RaftView:
         """Return the current Raft state, or raise `NotServing` if this member is not the leader.
 
         During a Raft election, first wait up to 0.5 seconds for the result. Otherwise hundreds of wrappers would retry
@@ -180,7 +186,9 @@ class Elections:
         leadership = self._node.leadership()
         with contextlib.suppress(TimeoutError, NotStarted):
             async with asyncio.timeout(ELECTION_S):
-                while not (raft := self._look()).leads and (leadership.leader is None or leadership.role == "leader"):
+                while not (raft := self._observe()).leads and (
+                    leadership.leader is None or leadership.role == "leader"
+                ):
                     leadership = await self._node.next_leadership(leadership)
         if not raft.leads:
             raise NotServing
@@ -189,7 +197,7 @@ class Elections:
     # ------------------------------------------------------------------------------------------------------- candidates
 
     async def join(
-        self, name: str, candidate: Candidate, *, began_at: float, hold_s: float
+        self, name: str, candidate: SingletonCandidate, *, began_at: float, hold_s: float
     ) -> Grant | PreviousStart | None:
         """Add a candidate to the election, and wait up to `hold_s` seconds for it to be chosen.
 
@@ -205,7 +213,7 @@ class Elections:
                 f"cannot join the election now, because this namespace sends more than {self._joins.per_s} such "
                 "requests per second: run fewer replicas, or ask an administrator to raise the limit",
             )
-        await self._look_as_leader()
+        await self._observe_as_leader()
         await self._allow_elections()
         known = await self._admit(name, candidate, began_at)
         if known is not None:
@@ -213,7 +221,7 @@ class Elections:
         requests = self._requests.setdefault(name, _Requests())
         loop, key = asyncio.get_running_loop(), candidate.key_digest
         answer = requests.candidates[key] = loop.create_future()
-        requests.changed.set()
+        requests.enqueued.set()
         if requests.serving is None or requests.serving.done():
             requests.serving = asyncio.create_task(self._serve(name, requests))
         try:
@@ -235,26 +243,26 @@ class Elections:
         async with self._turns.setdefault(namespace, asyncio.Lock()):
             await asyncio.sleep(0)
 
-    async def _admit(self, name: str, candidate: Candidate, began_at: float) -> Grant | PreviousStart | None:
+    async def _admit(self, name: str, candidate: SingletonCandidate, began_at: float) -> Grant | PreviousStart | None:
         """Pass a candidate to the coordinator. If there is no room, first clean up, unless that was done recently."""
-        raft = await self._look_as_leader()
+        raft = await self._observe_as_leader()
         may_sweep = raft.now >= self._swept_at + _SWEEP_INTERVAL
         if not may_sweep or len(self._requests) < 2 * MAX_ELECTIONS:  # most of so many entries are no longer in use
             try:
-                return self._desk.join(raft, self._table, name, candidate, began_at)
+                return self._coordinator.join(raft, self._table, name, candidate, began_at)
             except (Refused, LimitReached):
                 if not may_sweep:
                     raise
         await self._forget()
-        return self._desk.join(await self._look_as_leader(), self._table, name, candidate, began_at)
+        return self._coordinator.join(await self._observe_as_leader(), self._table, name, candidate, began_at)
 
     def _leave(self, name: str, key: bytes, answer: "asyncio.Future[Grant | PreviousStart]") -> None:
         """Remove a candidate whose `join` request has finished. If it has sent a newer request, keep it waiting."""
         requests = self._requests.get(name)
         if requests is not None and requests.candidates.get(key) is answer:
             del requests.candidates[key]
-            self._desk.leave(name, key)
-            requests.changed.set()
+            self._coordinator.leave(name, key)
+            requests.enqueued.set()
 
     async def _allow_elections(self) -> None:
         """Upgrade the cluster version, if necessary, so that it supports singletons. Raise `Refused` if that fails."""
@@ -272,27 +280,27 @@ class Elections:
         Return when no request is left.
         """
         while requests.candidates:
-            requests.changed.clear()
-            raft = self._look()
+            requests.enqueued.clear()
+            raft = self._observe()
             if not raft.leads:
                 for answer in requests.candidates.values():
                     _resolve(answer, NotServing())
                 return
-            for key, known in self._desk.answers(raft, self._table, name).items():
+            for key, known in self._coordinator.answers(raft, self._table, name).items():
                 _resolve(requests.candidates.pop(key), known)
-            match self._desk.next_start(raft, self._table, name, int(time.time())):
-                case Proposal() as start:
+            match self._coordinator.next_start(raft, self._table, name, int(time.time())):
+                case ElectionProposal() as start:
                     await self._propose(name, start)
                     if not requests.candidates:
                         await self._end_start_of_nobody(name)
                 case None:
-                    await requests.changed.wait()
+                    await requests.enqueued.wait()
                 case at:
                     with contextlib.suppress(TimeoutError):
                         async with asyncio.timeout((at - raft.now) / 1000):
-                            await requests.changed.wait()
+                            await requests.enqueued.wait()
 
-    async def _propose(self, name: str, start: Proposal) -> None:
+    async def _propose(self, name: str, start: ElectionProposal) -> None:
         try:
             await self._commit(start)
         except OutcomeUnknown:
@@ -300,9 +308,9 @@ class Elections:
         except COMMIT_ERRORS:
             await asyncio.sleep(_RETRY_S)
         finally:
-            self._desk.settled(name, start)
+            self._coordinator.settled(name, start)
 
-    async def _await_start(self, start: Proposal) -> None:
+    async def _await_start(self, start: ElectionProposal) -> None:
         """Keep waiting for a singleton's start to be committed, although the commit has timed out.
 
         The wait lasts up to 10 seconds.
@@ -316,7 +324,7 @@ class Elections:
             await asyncio.sleep(_RETRY_S)
 
     def _leads_in(self, term: Term) -> bool:
-        raft = self._look()
+        raft = self._observe()
         return raft.leads and raft.term == term
 
     async def _end_start_of_nobody(self, name: str) -> None:
@@ -325,8 +333,8 @@ class Elections:
         Without this step, the next leader would wait for that holder's lease to expire. With `--on-outage keep`, it
         would wait for an operator.
         """
-        raft = self._look()
-        if name in self._table.holders and (end := self._desk.forget(raft, self._table, name)) is not None:
+        raft = self._observe()
+        if name in self._table.holders and (end := self._coordinator.forget(raft, self._table, name)) is not None:
             with contextlib.suppress(*COMMIT_ERRORS):
                 await self._commit(end)
 
@@ -351,9 +359,9 @@ class Elections:
     async def _renew(self, name: str, token: int, key_digest: bytes, hold_s: float) -> Renewal:
         # A long poll with a wrong key must not reveal whether the election and its fencing token exist.
         is_holder = name in self._table.holders and self._table.holders[name].key_digest == key_digest
-        if hold_s > 0 and is_holder and self._look().leads and self._desk.may_wait(self._table, name, token):
+        if hold_s > 0 and is_holder and self._observe().leads and self._coordinator.may_wait(self._table, name, token):
             await _hold(self._requests.setdefault(name, _Requests()).held, hold_s)
-        renewal = self._desk.renew(await self._look_as_leader(), self._table, name, token, key_digest)
+        renewal = self._coordinator.renew(await self._observe_as_leader(), self._table, name, token, key_digest)
         if isinstance(renewal, Renewed) and renewal.is_first:
             self._note_start(self._table.holders[name])
         return renewal
@@ -372,9 +380,9 @@ class Elections:
         Do nothing if `token` is not the current holder's. Raise `Refused` if neither `key_digest` nor `container`
         matches the holder. May also raise `NotServing` or the errors of `Raftq.submit`.
         """
-        raft = await self._look_as_leader()
+        raft = await self._observe_as_leader()
         try:
-            end = self._desk.end(raft, self._table, name, token, key_digest=key_digest, container=container)
+            end = self._coordinator.end(raft, self._table, name, token, key_digest=key_digest, container=container)
         except ProofMissing:
             raise Refused(
                 "rejected the request to record the singleton's exit: neither its `key` nor its `container` matches "
@@ -382,11 +390,11 @@ class Elections:
             ) from None
         if end is not None:
             await self._commit(end)
-        self._wake(name)
+        self._enqueue(name)
 
     def holders(self) -> tuple[ElectionStarting, ...]:
         """Return the current holders of all elections. The result is empty on a follower."""
-        return tuple(self._table.holders.values()) if self._look().leads else ()
+        return tuple(self._table.holders.values()) if self._observe().leads else ()
 
     def silent_starts(self) -> tuple[ElectionStarting, ...]:
         """Return the holders that may have crashed: their lease is still valid, but they have stopped renewing it.
@@ -396,15 +404,17 @@ class Elections:
         """
         heard_of = set(self._renewals.values())
         silent = [start for start in self._table.holders.values() if start.key_digest not in heard_of]
-        if not silent or not (raft := self._look()).leads:
+        if not silent or not (raft := self._observe()).leads:
             return ()
-        if raft.now < self._desk.leadership.elected_at + _RECONNECTED:
+        if raft.now < self._coordinator.leadership.elected_at + _RECONNECTED:
             return ()
-        return tuple(each for each in silent if self._desk.may_start_at(raft, self._table, each.election) > raft.now)
+        return tuple(
+            each for each in silent if self._coordinator.may_start_at(raft, self._table, each.election) > raft.now
+        )
 
-    def _wake(self, name: str) -> None:
+    def _enqueue(self, name: str) -> None:
         if (requests := self._requests.get(name)) is not None:
-            requests.changed.set()
+            requests.enqueued.set()
 
     # -------------------------------------------------------------------------------------------------------- operators
 
@@ -413,11 +423,11 @@ class Elections:
 
         May raise `NotServing` or `Refused`.
         """
-        term = (await self._look_as_leader()).term
-        token = self._desk.move(self._table, name, to)
+        term = (await self._observe_as_leader()).term
+        token = self._coordinator.move(self._table, name, to)
         held = self._requests.setdefault(name, _Requests()).held
         _release(held)
-        while token is not None and not self._desk.has_moved(self._table, name, token):
+        while token is not None and not self._coordinator.has_moved(self._table, name, token):
             await _hold(held, _RETRY_S)
             if not self._leads_in(term):  # a pending move is lost with the term, even if this member is re-elected
                 raise NotServing
@@ -430,11 +440,11 @@ class Elections:
 
         Return the singleton's pod. May raise `NotServing`, `Refused`, or the errors of `Raftq.submit`.
         """
-        raft = await self._look_as_leader()
-        end = self._desk.release(raft, self._table, name)
+        raft = await self._observe_as_leader()
+        end = self._coordinator.release(raft, self._table, name)
         pod = self._table.holders[name].pod
         await self._commit(end)
-        self._wake(name)
+        self._enqueue(name)
         return pod
 
     def list(self, namespace: str | None = None) -> tuple[ElectionStatus, ...]:
@@ -442,17 +452,17 @@ class Elections:
 
         Only the Raft leader knows the standbys.
         """
-        raft, waiting = self._look(), (name for name, each in self._desk.elections.items() if each.waiting)
+        raft, waiting = self._observe(), (name for name, each in self._coordinator.elections.items() if each.waiting)
         names = sorted(name for name in {*self._table.holders, *waiting} if namespace in (None, namespace_of(name)))
         versions = dict(self._wrappers.values())
-        for election in self._desk.elections.values():
+        for election in self._coordinator.elections.values():
             versions |= {each.candidate.key_digest: each.candidate.version for each in election.waiting}
-        described = (describe(self._desk, raft, self._table, name, versions) for name in names)
+        described = (describe(self._coordinator, raft, self._table, name, versions) for name in names)
         return tuple(replace(each, may_watch_pods=self.may_watch_pods.get(each.namespace)) for each in described)
 
     def find_conflict(self, name: str) -> str | None:
         """Return a warning if pods of different workloads appear to share the election, or `None` otherwise."""
-        holder, election = self._table.holders.get(name), self._desk.elections.get(name)
+        holder, election = self._table.holders.get(name), self._coordinator.elections.get(name)
         return None if holder is None or election is None else find_conflict(holder, election.waiting)
 
 

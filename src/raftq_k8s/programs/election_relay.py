@@ -42,7 +42,7 @@ _REPLY_S: Final = 3.0
 log = logging.getLogger(__name__)
 
 
-class Failure(msgspec.Struct, frozen=True, omit_defaults=True, tag="failure"):
+class CallFailure(msgspec.Struct, frozen=True, omit_defaults=True, tag="failure"):
     """The leader has not served a call. If `reason` is `None`, the call may be sent again."""
 
     reason: str | None = None
@@ -62,7 +62,7 @@ class Cancelled(msgspec.Struct, frozen=True, tag="cancel"):
 
 class Answered(msgspec.Struct, frozen=True, tag="answer"):
     id: int
-    outcome: Reply | Failure
+    outcome: Reply | CallFailure
 
 
 Relayed: TypeAlias = Forwarded | Cancelled | Answered
@@ -74,7 +74,7 @@ _decoder: msgspec.msgpack.Decoder[Relayed] = msgspec.msgpack.Decoder(Relayed)
 class _Pending(NamedTuple):
     """A call that this member has forwarded."""
 
-    outcome: "asyncio.Future[Reply | Failure]"
+    outcome: "asyncio.Future[Reply | CallFailure]"
     replaced: "asyncio.Task[None]"
     """Ends when the leader to which the call was sent is no longer this member's leader."""
 
@@ -114,9 +114,9 @@ class ElectionRelay:
                 match await self._forward(leadership, rest):
                     case Reply() as reply:
                         return reply
-                    case Failure(str() as reason, limit):
+                    case CallFailure(str() as reason, limit):
                         raise Refused(reason) if limit is None else LimitReached(limit, reason)
-                    case Failure():
+                    case CallFailure():
                         pass
             rest = _for_next_leader(call, loop_time() - began_at)
         raise NotServing
@@ -129,28 +129,28 @@ class ElectionRelay:
 
     # --------------------------------------------------------------------------------------------------------- follower
 
-    async def _forward(self, leadership: LeadershipState, call: Call) -> Reply | Failure:
+    async def _forward(self, leadership: LeadershipState, call: Call) -> Reply | CallFailure:
         """Send `call` to the leader of `leadership`, and return the outcome.
 
-        Return a `Failure` without a reason if that leader has been replaced. Raise `NotServing` if no other member is
-        the leader, or if the leader does not serve the call.
+        Return a `CallFailure` without a reason if that leader has been replaced. Raise `NotServing` if no other member
+        is the leader, or if the leader does not serve the call.
         """
         leader, number = leadership.leader, secrets.randbits(63)
         if leader is None or self._is_closed or self._peers is None:
             raise NotServing
         if not self._peers.relay(leader, _encode(Forwarded(number, call))):  # also if this member is the leader
             raise NotServing
-        outcome: asyncio.Future[Reply | Failure] = asyncio.get_running_loop().create_future()
+        outcome: asyncio.Future[Reply | CallFailure] = asyncio.get_running_loop().create_future()
         replaced = asyncio.create_task(self._wait_until_replaced(leadership))
         self._sent[leader, number] = _Pending(outcome, replaced)
         try:
             timeout_s = getattr(call, "hold_ms", 0.0) / 1000 + _REPLY_S
             await asyncio.wait((outcome, replaced), timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
-            if outcome.done() and outcome.result() != Failure():
+            if outcome.done() and outcome.result() != CallFailure():
                 return outcome.result()
             if not (await asyncio.wait((replaced,), timeout=ELECTION_S))[0]:
                 raise NotServing
-            return Failure()
+            return CallFailure()
         finally:
             replaced.cancel()
             del self._sent[leader, number]
@@ -167,15 +167,15 @@ class ElectionRelay:
     # ----------------------------------------------------------------------------------------------------------- leader
 
     async def _answer(self, follower: MemberId, forwarded: Forwarded) -> None:
-        outcome: Reply | Failure
+        outcome: Reply | CallFailure
         try:
             outcome = await carry_out(self._elections, forwarded.call)
         except LimitReached as error:
-            outcome = Failure(str(error), error.setting)
+            outcome = CallFailure(str(error), error.setting)
         except Refused as error:
-            outcome = Failure(str(error))
+            outcome = CallFailure(str(error))
         except (NotServing, *COMMIT_ERRORS):
-            outcome = Failure()
+            outcome = CallFailure()
         assert self._peers is not None
         self._peers.relay(follower, _encode(Answered(forwarded.id, outcome)))
 
@@ -208,7 +208,7 @@ class ElectionRelay:
                 task.cancel()
         for (leader, _), (outcome, _) in self._sent.items():
             if leader == peer and not outcome.done():
-                outcome.set_result(Failure())
+                outcome.set_result(CallFailure())
 
 
 def _for_next_leader(call: Call, waited_s: float) -> Call:

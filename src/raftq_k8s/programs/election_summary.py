@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from raftq_k8s.programs.coordinator import ElectionCoordinator, Waiting, next_candidate
+from raftq_k8s.programs.coordinator import ElectionCoordinator, WaitingCandidate, next_candidate
 from raftq_k8s.programs.election_status import SILENT_MS, ElectionStatus
 from raftq_k8s.programs.lease import LONGEST_LEASE, RaftView
 from raftq_k8s.raft.types import Milliseconds
@@ -13,13 +13,13 @@ from raftq_k8s.timestamp import rfc3339
 
 
 def describe(
-    desk: ElectionCoordinator, raft: RaftView, table: ElectionTable, name: str, wrappers: Mapping[bytes, str]
+    coordinator: ElectionCoordinator, raft: RaftView, table: ElectionTable, name: str, wrappers: Mapping[bytes, str]
 ) -> ElectionStatus:
     """Return the status of an election. `name` includes the namespace. Call this only on the Raft leader.
 
     `wrappers` contains the raftq version of each candidate, by key digest.
     """
-    holder, election = table.holders.get(name), desk.elections.get(name)
+    holder, election = table.holders.get(name), coordinator.elections.get(name)
     waiting = [] if election is None else list(_in_order(election.waiting, election.last_pod))
     namespace, _, short_name = name.rpartition("/")
     everyone = {each.candidate.key_digest: each.candidate.pod for each in waiting}
@@ -33,10 +33,10 @@ def describe(
             since=None,
             waiting=_pods(waiting),
             stops_within_ms=None,
-            problem=_describe_wait(desk.may_start_at(raft, table, name) - raft.now),
-            earlier_wrappers=_earlier_wrappers(everyone, wrappers),
+            problem=_describe_wait(coordinator.may_start_at(raft, table, name) - raft.now),
+            earlier_wrappers=_legacy_wrappers(everyone, wrappers),
         )
-    has_ended, silent_ms = desk.has_ended(raft, table, name), desk.silent_ms(raft, name)
+    has_ended, silent_ms = coordinator.has_ended(raft, table, name), coordinator.silent_ms(raft, name)
     keeps = holder.stops_within_ms > LONGEST_LEASE
     return ElectionStatus(
         namespace,
@@ -49,11 +49,11 @@ def describe(
         stops_within_ms=None if keeps else holder.stops_within_ms,
         problem=_describe_problem(holder, waiting, has_ended=has_ended, lost_ms=silent_ms if keeps else 0.0),
         silent_ms=silent_ms,
-        earlier_wrappers=_earlier_wrappers({holder.key_digest: holder.pod, **everyone}, wrappers),
+        earlier_wrappers=_legacy_wrappers({holder.key_digest: holder.pod, **everyone}, wrappers),
     )
 
 
-def _earlier_wrappers(pods: Mapping[bytes, str], wrappers: Mapping[bytes, str]) -> tuple[str, ...]:
+def _legacy_wrappers(pods: Mapping[bytes, str], wrappers: Mapping[bytes, str]) -> tuple[str, ...]:
     return tuple(pod for key, pod in pods.items() if key in wrappers and _order(wrappers[key]) < _order(VERSION))
 
 
@@ -72,11 +72,11 @@ def _describe_wait(left_ms: Milliseconds) -> str:
     )
 
 
-def _pods(waiting: Sequence[Waiting]) -> tuple[str, ...]:
+def _pods(waiting: Sequence[WaitingCandidate]) -> tuple[str, ...]:
     return tuple(each.candidate.pod for each in waiting)
 
 
-def _in_order(waiting: Sequence[Waiting], last_pod: str | None) -> Iterator[Waiting]:
+def _in_order(waiting: Sequence[WaitingCandidate], last_pod: str | None) -> Iterator[WaitingCandidate]:
     """Yield the waiting candidates in the order in which they would take over."""
     left = list(waiting)
     while (chosen := next_candidate(left, last_pod)) is not None:
@@ -85,7 +85,7 @@ def _in_order(waiting: Sequence[Waiting], last_pod: str | None) -> Iterator[Wait
 
 
 def _describe_problem(
-    holder: ElectionStarting, waiting: Sequence[Waiting], *, has_ended: bool, lost_ms: Milliseconds
+    holder: ElectionStarting, waiting: Sequence[WaitingCandidate], *, has_ended: bool, lost_ms: Milliseconds
 ) -> str | None:
     """Describe the problem with an election that has a holder, or return `None` if there is none.
 
@@ -104,7 +104,7 @@ def _describe_problem(
     return find_conflict(holder, waiting)
 
 
-def find_conflict(holder: ElectionStarting, waiting: Sequence[Waiting]) -> str | None:
+def find_conflict(holder: ElectionStarting, waiting: Sequence[WaitingCandidate]) -> str | None:
     """Return a warning if pods of different workloads appear to share this election, or `None` otherwise."""
     if "/" not in holder.election:
         return None  # outside Kubernetes, host names do not identify a workload

@@ -13,7 +13,7 @@ import msgspec
 
 from raftq_k8s.boottime import boottime
 from raftq_k8s.programs.hooks import Hook, HookFailed, RoleNotice
-from raftq_k8s.programs.lease import Lease
+from raftq_k8s.programs.lease import LeaseDeadlines
 from raftq_k8s.raft.types import Instant, MemberId, Milliseconds, Term
 
 
@@ -55,7 +55,7 @@ class FileHook(Hook):
         self._writer = ThreadPoolExecutor(1, "file-hook")
         """A single writer thread, so that writes stay in order on a slow disk."""
 
-    async def start(self, notice: RoleNotice, lease: Lease) -> None:
+    async def start(self, notice: RoleNotice, lease: LeaseDeadlines) -> None:
         self._serves_until = lease.kill_at  # a renewal may be cancelled before this is written
         await self._write(notice, lease)
 
@@ -64,7 +64,7 @@ class FileHook(Hook):
 
     announce_leader = stop
 
-    async def renew(self, notice: RoleNotice, lease: Lease) -> None:
+    async def renew(self, notice: RoleNotice, lease: LeaseDeadlines) -> None:
         try:
             await self._write(notice, lease)
         finally:
@@ -74,7 +74,7 @@ class FileHook(Hook):
     async def wait_stopped(self) -> None:
         await asyncio.sleep(max(0.0, self._valid_until - boottime()) / 1000)
 
-    async def _write(self, notice: RoleNotice, lease: Lease | None) -> None:
+    async def _write(self, notice: RoleNotice, lease: LeaseDeadlines | None) -> None:
         if lease is not None:
             self._valid_until = max(self._valid_until, lease.kill_at)
         try:
@@ -87,7 +87,7 @@ class FileHook(Hook):
                 "give each member its own file, and restart this agent"
             )
 
-    def _replace(self, notice: RoleNotice, lease: Lease | None) -> None:
+    def _replace(self, notice: RoleNotice, lease: LeaseDeadlines | None) -> None:
         """Replace the file atomically, without fsync. Its content would be outdated after a machine crash anyway."""
         found = self._read()
         if self._has_written and found is not None and found.member != notice.member:
@@ -117,7 +117,7 @@ class FileHook(Hook):
         return boottime() if found is None or found.valid_until_boottime is None else found.valid_until_boottime * 1000
 
 
-def _leader_file(notice: RoleNotice, lease: Lease | None) -> LeaderFile:
+def _leader_file(notice: RoleNotice, lease: LeaseDeadlines | None) -> LeaderFile:
     until = None if lease is None else lease.kill_at / 1000
     return LeaderFile(
         **msgspec.structs.asdict(notice),

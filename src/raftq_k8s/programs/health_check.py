@@ -10,7 +10,7 @@ import aiohttp
 from raftq_k8s.uvloop_workaround import create_client_socket
 
 
-class HealthCheck:
+class ApplicationHealthCheck:
     """An HTTP or TCP health check.
 
     A URL is healthy if it responds with a status from 200 to 399, as with Kubernetes probes. `HOST:PORT` is healthy if

@@ -15,7 +15,7 @@ import aiohttp
 import msgspec
 
 from raftq_k8s.boottime import boottime
-from raftq_k8s.programs.lease import Lease
+from raftq_k8s.programs.lease import LeaseDeadlines
 from raftq_k8s.programs.program_claim import ProgramClaim
 from raftq_k8s.raft.types import Instant, MemberId, Milliseconds, Term
 from raftq_k8s.uvloop_workaround import create_client_socket
@@ -51,7 +51,7 @@ class Hook:
 
     name: str
 
-    async def start(self, notice: RoleNotice, lease: Lease) -> None:
+    async def start(self, notice: RoleNotice, lease: LeaseDeadlines) -> None:
         """Start the application, and return once it serves as the leader."""
         raise NotImplementedError
 
@@ -65,14 +65,14 @@ class Hook:
     async def announce_leader(self, notice: RoleNotice) -> None:
         """Tell the application on a follower which member is the leader. By default, do nothing."""
 
-    async def renew(self, notice: RoleNotice, lease: Lease) -> None:
+    async def renew(self, notice: RoleNotice, lease: LeaseDeadlines) -> None:
         """Extend the lease of the running application. By default, do nothing."""
 
 
 class NotifyHook(Hook):
     """Base class of the hooks that send a `RoleNotice` for each start, stop and change of leader."""
 
-    async def start(self, notice: RoleNotice, lease: Lease) -> None:
+    async def start(self, notice: RoleNotice, lease: LeaseDeadlines) -> None:
         await self._notify(notice)
 
     async def stop(self, notice: RoleNotice) -> None:
@@ -206,7 +206,7 @@ class HttpHook(Hook):
         self._term: Term | None = None
         self._lease_until: Instant = 0.0
 
-    async def start(self, notice: RoleNotice, lease: Lease) -> None:
+    async def start(self, notice: RoleNotice, lease: LeaseDeadlines) -> None:
         self._term, self._lease_until = notice.term, lease.kill_at
         self._stopped.clear()
         if self.claim is not None:
@@ -226,7 +226,7 @@ class HttpHook(Hook):
         if self.claim is not None:
             self.claim.ended()
 
-    async def renew(self, notice: RoleNotice, lease: Lease) -> None:
+    async def renew(self, notice: RoleNotice, lease: LeaseDeadlines) -> None:
         self._lease_until = lease.kill_at
         if self.claim is not None and self.claim.is_silent(boottime()):
             log.warning(

@@ -100,7 +100,7 @@ class RaftView(msgspec.Struct, frozen=True):
         return self.latest_start < self.first_term
 
 
-class Lease(msgspec.Struct, frozen=True):
+class LeaseDeadlines(msgspec.Struct, frozen=True):
     """The deadlines of an application lease. If the lease is not renewed, the application is stopped at these times."""
 
     term: Term

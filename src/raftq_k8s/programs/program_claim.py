@@ -24,7 +24,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from raftq_k8s.programs.lease import Lease
+from raftq_k8s.programs.lease import LeaseDeadlines
 from raftq_k8s.raft.types import Instant, Milliseconds
 
 _KEYS_REMEMBERED: Final[Milliseconds] = 3000.0
@@ -32,7 +32,7 @@ _KEYS_REMEMBERED: Final[Milliseconds] = 3000.0
 _PLAIN: Final = r"^[A-Za-z0-9_./-]*\Z"
 
 
-class Program(msgspec.Struct, frozen=True):
+class ProgramIdentity(msgspec.Struct, frozen=True):
     """The identity of a program that polls the agent or reports to it."""
 
     key: Annotated[str, msgspec.Meta(max_length=64, pattern=_PLAIN)] = ""
@@ -45,7 +45,7 @@ class Program(msgspec.Struct, frozen=True):
     instance: Instant = 0.0
     """Start time of the sending process in milliseconds since boot. A restarted container has a higher value."""
 
-    def replaces(self, former: "Program") -> bool:
+    def replaces(self, former: "ProgramIdentity") -> bool:
         """Return whether this program runs in a newer instance of `former`'s container. If so, `former` has exited."""
         return former.container != "" and former.container == self.container and former.instance < self.instance
 
@@ -54,10 +54,10 @@ class ProgramClaim:
     """Tracks which of the programs that poll `/v1/application` is allowed to run. Only one may run at a time."""
 
     def __init__(self) -> None:
-        self._program: Program | None = None
+        self._program: ProgramIdentity | None = None
         self._asked_at: Instant = 0.0
         """Time of the latest request from the program that is allowed to run."""
-        self._told: Lease | None = None
+        self._told: LeaseDeadlines | None = None
         """Latest lease that was sent to the program that is allowed to run."""
         self._is_promoted = False
         self._key_seen_at: Instant | None = None
@@ -67,7 +67,7 @@ class ProgramClaim:
         """Record that the application should run from `now` on."""
         self._wanted_since = now
 
-    def admits(self, program: Program, now: Instant) -> bool:
+    def admits(self, program: ProgramIdentity, now: Instant) -> bool:
         """Record a poll from `program`, and return whether it is the one program that may run.
 
         The first program to poll is chosen. The caller must record it in the Raft log before telling it to run.
@@ -76,28 +76,28 @@ class ProgramClaim:
             self._key_seen_at = now
         elif not self._is_promoted and self._key_seen_at is not None and now < self._key_seen_at + _KEYS_REMEMBERED:
             return False
-        if self._program is None or self._only_looked(now):
+        if self._program is None or self._only_polled(now):
             self._program, self._told = program, None
         if self._program.key != program.key:
             return False
         self._asked_at = now
         return True
 
-    def told(self, lease: Lease) -> None:
+    def told(self, lease: LeaseDeadlines) -> None:
         """Remember the lease deadlines that the agent is sending to the running program."""
         self._told = lease
 
     def promoted(self) -> None:
         self._is_promoted = True
 
-    def belongs_to(self, program: Program) -> bool:
+    def belongs_to(self, program: ProgramIdentity) -> bool:
         """Return whether `program` has the same key as the program that is allowed to run.
 
         If no program has been chosen, only a program without a key matches.
         """
         return program.key == ("" if self._program is None else self._program.key)
 
-    def is_replaced_by(self, program: Program) -> bool:
+    def is_replaced_by(self, program: ProgramIdentity) -> bool:
         """Return whether `program` runs in a newer instance of the running program's container."""
         return self._program is not None and program.replaces(self._program)
 
@@ -129,5 +129,5 @@ class ProgramClaim:
     def _has_key(self) -> bool:
         return self._program is not None and self._program.key != ""
 
-    def _only_looked(self, now: Instant) -> bool:
+    def _only_polled(self, now: Instant) -> bool:
         return not self._has_key and not self._is_promoted and self._told is not None and now >= self._told.kill_at

@@ -23,7 +23,7 @@ import msgspec
 from raftq_k8s.node.errors import NoLeader, NotLeader, NotStarted, OutcomeUnknown, Overloaded
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.programs.application_lease import PROGRAM_SEPARATOR
-from raftq_k8s.programs.program_claim import Program
+from raftq_k8s.programs.program_claim import ProgramIdentity
 from raftq_k8s.raft.types import Term
 from raftq_k8s.state.commands import ApplicationStarting, ApplicationStopped
 from raftq_k8s.state.machine import ApplicationHolder
@@ -44,7 +44,7 @@ class ProgramRecord:
         self._agent = agent
         self._stops_within_ms = stops_within_ms
 
-    async def names(self, program: Program, term: Term) -> bool:
+    async def names(self, program: ProgramIdentity, term: Term) -> bool:
         """Try to record in the Raft log that `program` will run in `term`. Return whether it is recorded."""
         holder = ApplicationHolder(term, _holder(self._agent, program), self._stops_within_ms)
         if self._node.state.application != holder:
@@ -53,12 +53,12 @@ class ProgramRecord:
                 await self._node.submit(command, _TIMEOUT_S)
         return self._node.state.application == holder and self._node.status().term == term
 
-    def is_about(self, program: Program) -> bool:
+    def is_about(self, program: ProgramIdentity) -> bool:
         """Return whether `program` holds the application lease according to the Raft log."""
         named = _program_of(self._node.state.application)
         return named is not None and named.key == program.key
 
-    async def release(self, asks: Program, *, has_stopped: bool) -> bool:
+    async def release(self, asks: ProgramIdentity, *, has_stopped: bool) -> bool:
         """Release the application lease if a program's request proves that the holder has exited.
 
         This applies only to a holder that was started in an earlier term.
@@ -81,15 +81,15 @@ class ProgramRecord:
         return False
 
 
-def _holder(agent: str, program: Program) -> str:
+def _holder(agent: str, program: ProgramIdentity) -> str:
     return f"{agent}{PROGRAM_SEPARATOR}{msgspec.json.encode(program).decode()}" if program.key else agent
 
 
-def _program_of(holder: ApplicationHolder | None) -> Program | None:
+def _program_of(holder: ApplicationHolder | None) -> ProgramIdentity | None:
     program = "" if holder is None else holder.holder.partition(PROGRAM_SEPARATOR)[2]
-    return msgspec.json.decode(program, type=Program) if program else None
+    return msgspec.json.decode(program, type=ProgramIdentity) if program else None
 
 
-def _proves_end(asks: Program, holder: ApplicationHolder | None, has_stopped: bool) -> bool:
+def _proves_end(asks: ProgramIdentity, holder: ApplicationHolder | None, has_stopped: bool) -> bool:
     former = _program_of(holder)
     return former is not None and (asks.replaces(former) or (has_stopped and asks.key == former.key))

@@ -17,7 +17,7 @@ from raftq_k8s.node.serving_role import leads_for_sure
 from raftq_k8s.programs.application_lease import ApplicationLease
 from raftq_k8s.programs.hooks import ApplicationReport, ApplicationState, HttpHook, ReportRejected
 from raftq_k8s.programs.lease import CLOCK_RATE_MARGIN
-from raftq_k8s.programs.program_claim import Program
+from raftq_k8s.programs.program_claim import ProgramIdentity
 from raftq_k8s.programs.program_record import COMMIT_ERRORS, ProgramRecord
 from raftq_k8s.raft.types import NO_TERM, Instant, Term
 
@@ -56,7 +56,7 @@ class ProgramRequests:
         self._record = record
         self._clock = clock
 
-    async def answer(self, program: Program) -> ApplicationState:
+    async def answer(self, program: ProgramIdentity) -> ApplicationState:
         """Return the state that tells a polling program whether to run.
 
         Only one program is told to run, but all get the same `state` and `holder`. A new leader that cannot start the
@@ -67,7 +67,7 @@ class ProgramRequests:
             await _wait_until_begun(self._hook)
         return await self._answer_now(program)
 
-    async def report(self, report: ApplicationReport, program: Program) -> ApplicationState:
+    async def report(self, report: ApplicationReport, program: ProgramIdentity) -> ApplicationState:
         """Handle a status report (`PUT /v1/application`), and return the application's resulting state.
 
         Raise `ReportRejected` if the report cannot be accepted, for example because its term is outdated. The errors of
@@ -82,7 +82,7 @@ class ProgramRequests:
         await asyncio.sleep(0)
         return await self._answer_now(program, has_stopped=report.state == "stopped")
 
-    def _may_start_soon(self, program: Program) -> bool:
+    def _may_start_soon(self, program: ProgramIdentity) -> bool:
         """Return whether the program may soon be allowed to start, so that delaying the response is useful.
 
         This is never true for the program that the Raft log records. It may still be running, and must learn
@@ -91,7 +91,7 @@ class ProgramRequests:
         leads = leads_for_sure(self._node.status())
         return leads and not self._lease.suspended and not self._record.is_about(program)
 
-    async def _accept_proof(self, program: Program) -> None:
+    async def _accept_proof(self, program: ProgramIdentity) -> None:
         """Check whether the program's container has restarted. If so, record that the previous program has exited.
 
         This works even if an earlier agent process started the previous program.
@@ -104,7 +104,7 @@ class ProgramRequests:
             with contextlib.suppress(*COMMIT_ERRORS):
                 await self._record.release(program, has_stopped=False)
 
-    async def _answer_now(self, program: Program, *, has_stopped: bool = False) -> ApplicationState:
+    async def _answer_now(self, program: ProgramIdentity, *, has_stopped: bool = False) -> ApplicationState:
         """Return the response that tells `program` whether to run. Unlike `answer`, do not wait for a pending start.
 
         Pass `has_stopped` if the request is an exit report, so that the program is not told to run again.
@@ -126,7 +126,9 @@ class ProgramRequests:
         state = self._application.state()
         return state.term if state.wanted == "running" else None
 
-    async def _handle_state(self, state: Literal["promoted", "stopped"], term: Term | None, program: Program) -> None:
+    async def _handle_state(
+        self, state: Literal["promoted", "stopped"], term: Term | None, program: ProgramIdentity
+    ) -> None:
         if self._hook is None:
             raise ReportRejected(
                 "this agent is not configured to accept `state` in PUT /v1/application: set application_status_source "

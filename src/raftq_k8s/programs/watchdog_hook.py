@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from raftq_k8s.boottime import boottime
 from raftq_k8s.programs.hooks import Hook, HookFailed, RoleNotice, environment
-from raftq_k8s.programs.lease import Lease
+from raftq_k8s.programs.lease import LeaseDeadlines
 from raftq_k8s.raft.types import Instant, Milliseconds, Term
 from raftq_k8s.run.watchdog import PACKET_BYTES
 
@@ -52,7 +52,7 @@ class WatchdogHook(Hook):
         self._reported = asyncio.Event()
         self._listening = False
 
-    async def start(self, notice: RoleNotice, lease: Lease) -> None:
+    async def start(self, notice: RoleNotice, lease: LeaseDeadlines) -> None:
         self._start, self._term, self._running = next(self._starts), notice.term, None
         self._environment = environment(notice)
         while self._running is None:
@@ -71,10 +71,10 @@ class WatchdogHook(Hook):
             self._order_stop()
             await self._next_report()
 
-    async def renew(self, notice: RoleNotice, lease: Lease) -> None:
+    async def renew(self, notice: RoleNotice, lease: LeaseDeadlines) -> None:
         self._order_run(lease)
 
-    def _order_run(self, lease: Lease) -> None:
+    def _order_run(self, lease: LeaseDeadlines) -> None:
         self._kill_at = lease.kill_at
         order = {"start": self._start, "terminate_at": lease.terminate_at, "kill_at": lease.kill_at}
         self._send(order | {"environment": self._environment})

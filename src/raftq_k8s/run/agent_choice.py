@@ -43,7 +43,7 @@ _SILENT_MS = 3000.0
 """Milliseconds for which an address counts as having just timed out. A Raft election is normally over by then."""
 
 
-class Failure(Enum):
+class AgentFailure(Enum):
     DECLINED = auto()
     """An agent of the wrapper's cluster responded with an error."""
     NO_AGENT = auto()
@@ -75,7 +75,7 @@ class AgentChoice:
         """Cluster ID in the response that arrived at `_listed_at`."""
         self._asks_server = self._asks_listed = False
         """Whether rule 1 and rule 3 apply to the open request."""
-        self._failures: dict[Address, Failure] = {}
+        self._failures: dict[Address, AgentFailure] = {}
         """Addresses that have failed in this round."""
         self._hints: set[Address] = set()
         """Addresses of Raft leaders to which hints have led in this round."""
@@ -142,11 +142,11 @@ class AgentChoice:
         """Whether the next request begins a round. A round finishes when one address succeeds or all have failed."""
         return not self._failures
 
-    def fail(self, now: float, failure: Failure, leader: Address | None = None) -> None:
+    def fail(self, now: float, failure: AgentFailure, leader: Address | None = None) -> None:
         """Select the next address after a failure. `leader` is the Raft leader's address, if the agent reported it."""
         failed = self.address
         self._failures[failed] = failure
-        if failure is Failure.TIMEOUT:
+        if failure is AgentFailure.TIMEOUT:
             self._timed_out_at[failed] = now
         self._timed_out_at = {each: at for each, at in self._timed_out_at.items() if now < at + _SILENT_MS}
         if failed == self.server:
@@ -158,11 +158,11 @@ class AgentChoice:
             return
         failures = self._failures.values()
         may_be_behind_mesh = self.server not in self.members and all(
-            self._failures.get(each) is not Failure.DECLINED for each in self.members
+            self._failures.get(each) is not AgentFailure.DECLINED for each in self.members
         )
         addresses = sorted((*self.members, *self.given), key=lambda each: self._timed_out_at.get(each, -math.inf))
         left = [each for each in addresses if each not in self._failures]
-        if Failure.TIMEOUT in failures and Failure.DECLINED in failures:
+        if AgentFailure.TIMEOUT in failures and AgentFailure.DECLINED in failures:
             left = [each for each in left if each not in self._timed_out_at]
         if not left:
             self._begin_round()

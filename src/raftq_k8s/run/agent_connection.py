@@ -27,7 +27,7 @@ def load_tls(ca_file: str | None) -> "AgentTls":
 
 
 class AgentConnection:
-    """A connection with at most one open request. Its methods may raise `OSError` or `InvalidResponse`."""
+    """A connection with at most one open request. Its methods may raise `OSError` or `MalformedResponse`."""
 
     def __init__(
         self, connected: socket.socket, address: tuple[str, int], timeout_s: float, tls: "AgentTls | None", name: str

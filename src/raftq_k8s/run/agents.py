@@ -20,11 +20,11 @@ from raftq_k8s.run.agent_address import (
     describe_other_server,
     parse_address,
 )
-from raftq_k8s.run.agent_choice import Address, AgentChoice, Failure
+from raftq_k8s.run.agent_choice import Address, AgentChoice, AgentFailure
 from raftq_k8s.run.agent_connection import AgentConnection
 from raftq_k8s.run.connect_timeout import ConnectTimeout
-from raftq_k8s.run.election_client import Request
-from raftq_k8s.run.http_messages import ConnectionClosed, InvalidResponse, Response
+from raftq_k8s.run.election_client import ElectionRequest
+from raftq_k8s.run.http_messages import IncompleteResponse, MalformedResponse, Response
 from raftq_k8s.run.names import Names
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ class AgentUnavailable(Exception):
     """The agent could not be reached or could not handle the request. The caller should try the next agent."""
 
 
-class RequestRefused(Exception):
+class ElectionRequestRefused(Exception):
     """An agent rejected the request, or the token file could not be read.
 
     The message gives the cause.
@@ -84,9 +84,9 @@ def _describe_failure(error: Exception, scheme: str, port: int) -> str:
     other_server = _OTHER_SERVER.format(scheme=scheme)
     if isinstance(error, socket.gaierror):
         return f"{error.strerror}. If the agents are in another namespace, use {scheme}://SERVICE.NAMESPACE:{port}"
-    if isinstance(error, ConnectionClosed):
+    if isinstance(error, IncompleteResponse):
         return f"{error}. If the server is not a raftq agent, {other_server}"
-    if isinstance(error, InvalidResponse):
+    if isinstance(error, MalformedResponse):
         return f"{error}; {other_server}"
     return (error.strerror if isinstance(error, OSError) else None) or str(error)
 
@@ -99,7 +99,7 @@ def _retry_after_ms(response: Response) -> float:
         return 1000.0 * shortest
 
 
-class Agents:
+class AgentsClient:
     """HTTP client for the agents of one cluster. It uses one agent at a time, and has at most one open request."""
 
     def __init__(
@@ -148,10 +148,11 @@ class Agents:
         """ID of the agents' cluster, if it is known."""
         return self._choice.cluster
 
-    def send(self, request: Request, *, urgent: bool) -> socket.socket:
+    def send(self, request: ElectionRequest, *, urgent: bool) -> socket.socket:
         """Send a request, and return the socket on which the response will arrive.
 
-        An `urgent` request never waits for a DNS lookup. Raise `AgentUnavailable` or `RequestRefused` on failure.
+        An `urgent` request never waits for a DNS lookup. Raise `AgentUnavailable` or `ElectionRequestRefused` on
+        failure.
         """
         headers = {"Content-Type": "application/json", **RELEASE}
         self._action = request.action
@@ -160,8 +161,8 @@ class Agents:
             if request.action != "renew":
                 headers |= authorization(self._token_file)
         except ValueError as error:
-            self._fail(Failure.DECLINED)
-            raise RequestRefused(str(error)) from error
+            self._fail(AgentFailure.DECLINED)
+            raise ElectionRequestRefused(str(error)) from error
         is_long_poll = bool(request.body.get("hold_ms"))
         if is_long_poll and self._choice.return_to_server(boottime()):
             self.drop()
@@ -203,18 +204,18 @@ class Agents:
         assert self._connection is not None
         try:
             return self._connection.poll() is not None
-        except (OSError, InvalidResponse) as error:
+        except (OSError, MalformedResponse) as error:
             raise self._broken(error) from error
 
     def receive(self) -> dict[str, Any]:
         """Return the JSON response. This blocks, unless `has_response` has returned true.
 
-        May raise `AgentUnavailable` or `RequestRefused`.
+        May raise `AgentUnavailable` or `ElectionRequestRefused`.
         """
         assert self._connection is not None
         try:
             response = self._connection.receive()
-        except (OSError, InvalidResponse) as error:
+        except (OSError, MalformedResponse) as error:
             raise self._broken(error) from error
         if response.closes:
             self.drop()
@@ -240,7 +241,7 @@ class Agents:
             if answer.get("type") == f"{_PROBLEM}not-leader":
                 reason = "that agent is not the Raft leader; the cluster may currently have no leader"
             self._keep_connection()
-            raise self._unavailable(str(reason), Failure.DECLINED, leader)
+            raise self._unavailable(str(reason), AgentFailure.DECLINED, leader)
         self._timeout.end_round(has_failed=False)
         while self._idle:
             _, (idle, _) = self._idle.popitem()
@@ -260,10 +261,10 @@ class Agents:
 
     def timed_out(self) -> AgentUnavailable:
         """Give up the open request, and select the next agent. Return the error to report."""
-        return self._unavailable("the request timed out", Failure.TIMEOUT)
+        return self._unavailable("the request timed out", AgentFailure.TIMEOUT)
 
     def _broken(self, error: Exception) -> AgentUnavailable:
-        failure = Failure.TIMEOUT if isinstance(error, TimeoutError) else Failure.NO_AGENT
+        failure = AgentFailure.TIMEOUT if isinstance(error, TimeoutError) else AgentFailure.NO_AGENT
         return self._unavailable(_describe_failure(error, self._scheme, self._choice.address[1]), failure)
 
     def _other_cluster(self, cluster: str | None) -> AgentUnavailable:
@@ -274,7 +275,7 @@ class Agents:
             "this singleton's agents. Another raftq installation may be using the address now"
         )
 
-    def _refused(self, answer: Mapping[str, Any], response: Response) -> RequestRefused:
+    def _refused(self, answer: Mapping[str, Any], response: Response) -> ElectionRequestRefused:
         """Handle a rejected request: close the connection, and return the exception to raise.
 
         Another agent may accept the request, for example because it has the keys to verify the service account token.
@@ -285,20 +286,20 @@ class Agents:
             self.drop()
             self._choice.stay()
             self._timeout.end_round(has_failed=False)
-            return RequestRefused(reason, response.status, _retry_after_ms(response))
-        self._fail(Failure.DECLINED)
-        return RequestRefused(reason, response.status)
+            return ElectionRequestRefused(reason, response.status, _retry_after_ms(response))
+        self._fail(AgentFailure.DECLINED)
+        return ElectionRequestRefused(reason, response.status)
 
     def _unavailable(
-        self, reason: str, failure: Failure = Failure.NO_AGENT, leader: Address | None = None
+        self, reason: str, failure: AgentFailure = AgentFailure.NO_AGENT, leader: Address | None = None
     ) -> AgentUnavailable:
         host, port = self._choice.address
         self._fail(failure, leader)
         return AgentUnavailable(f"request to the agent at {host}:{port} failed: {reason}")
 
-    def _fail(self, failure: Failure, leader: Address | None = None) -> None:
+    def _fail(self, failure: AgentFailure, leader: Address | None = None) -> None:
         self.drop()
-        if failure is not Failure.DECLINED:
+        if failure is not AgentFailure.DECLINED:
             # The cached address may be out of date even if it accepts connections, as a service mesh's proxy does.
             # Besides, `--server` can introduce another cluster only after a current lookup.
             host, _ = self._choice.address

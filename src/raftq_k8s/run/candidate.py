@@ -22,11 +22,11 @@ from raftq_k8s import nonblocking_output
 from raftq_k8s.boottime import boottime
 from raftq_k8s.run.agent_address import parse_address, uses_tls
 from raftq_k8s.run.agent_connection import load_tls
-from raftq_k8s.run.agents import Agents, AgentUnavailable, RequestRefused
+from raftq_k8s.run.agents import AgentsClient, AgentUnavailable, ElectionRequestRefused
 from raftq_k8s.run.container import container_of_watchdog, find_termination_log
-from raftq_k8s.run.election_client import Request, Wrapper
+from raftq_k8s.run.election_client import CandidateState, ElectionRequest
 from raftq_k8s.run.image_variables import variables_for_command
-from raftq_k8s.run.program_health import HealthCheck, HealthWatch, parse_health_check
+from raftq_k8s.run.program_health import HealthWatch, ProgramHealthCheck, parse_health_check
 from raftq_k8s.run.termination_log import TerminationLog
 from raftq_k8s.run.watchdog import PACKET_BYTES
 
@@ -76,21 +76,21 @@ _WHY_NOT_EXECUTED = {
 class RunCandidate:
     def __init__(
         self,
-        wrapper: Wrapper,
-        agents: Agents,
+        state: CandidateState,
+        agents: AgentsClient,
         watchdog: socket.socket,
-        health_check: HealthCheck | None = None,
+        health_check: ProgramHealthCheck | None = None,
         termination_log: TerminationLog | None = None,
     ) -> None:
         """Create the main loop of a `raftq run --election` candidate.
 
         Pass `termination_log` only if the program cannot outlive this container.
         """
-        self._wrapper = wrapper
+        self._state = state
         self._agents = agents
         self._watchdog = watchdog
         self._termination_log = termination_log
-        self._request: Request | None = None
+        self._request: ElectionRequest | None = None
         """The request that has been sent and not yet answered, if any."""
         self._answers = watchdog
         """Socket on which the response to the pending request arrives. The watchdog's socket if none is pending."""
@@ -123,9 +123,9 @@ class RunCandidate:
         self._signal_writer.setblocking(False)
         signal.set_wakeup_fd(self._signal_writer.fileno())
         signal.signal(signal.SIGTERM, self._end)
-        while not (self._is_ending and (self._wrapper.is_released or boottime() >= self._exit_by)):
+        while not (self._is_ending and (self._state.is_released or boottime() >= self._exit_by)):
             now = boottime()
-            request = self._wrapper.next_request(now)
+            request = self._state.next_request(now)
             if self._request is None and request is not None and now >= self._retry_at:
                 self._send(request, now)
             else:
@@ -140,9 +140,9 @@ class RunCandidate:
         if self._health is not None and not self._is_ending and not self._failed_rounds:
             self._end_hanging_program(self._health.problem)
         if self._is_ending:
-            self._change(lambda: self._wrapper.end(now))
+            self._change(lambda: self._state.end(now))
             if not self._program_runs:
-                report_ms = _KEEPS_REPORT_MS if self._wrapper.keeps else _REPORT_MS
+                report_ms = _KEEPS_REPORT_MS if self._state.keeps else _REPORT_MS
                 self._exit_by = min(self._exit_by, now + report_ms)
         due_at = self._retry_at if self._request is None else max(now, self._answer_by)
         if self._request is None and due_at <= now:
@@ -162,12 +162,12 @@ class RunCandidate:
 
     # --------------------------------------------------------------------------------------------------------- requests
 
-    def _send(self, request: Request, now: float) -> None:
+    def _send(self, request: ElectionRequest, now: float) -> None:
         try:
             self._answers = self._agents.send(request, urgent=self._is_urgent)
         except AgentUnavailable as error:
             self._failed(error)
-        except RequestRefused as error:
+        except ElectionRequestRefused as error:
             self._refused(request, error)
         else:
             self._request, self._asked_at = request, now
@@ -183,7 +183,7 @@ class RunCandidate:
         except AgentUnavailable as error:
             self._forget_request()
             self._failed(error)
-        except RequestRefused as error:
+        except ElectionRequestRefused as error:
             self._forget_request()
             self._refused(request, error)
         else:
@@ -191,13 +191,13 @@ class RunCandidate:
             self._note_cluster(self._agents.cluster)
             self._failed_rounds = 0
             now = boottime()
-            self._change(lambda: self._wrapper.answered(request, answer, self._asked_at, now))
+            self._change(lambda: self._state.answered(request, answer, self._asked_at, now))
             if request.action == "renew" and answer["lease_ms"] is None:
                 self._retry_at = now + _RETRY_MS[-1]  # the Raft log may still record the refused start for a moment
             elif request.action == "renew" and answer["stop"] and self._program_runs:
-                self._retry_at = now + self._wrapper.renewal_interval_ms  # the agent would repeat `stop` immediately
+                self._retry_at = now + self._state.renewal_interval_ms  # the agent would repeat `stop` immediately
             if not self._is_ending:
-                self._log(self._wrapper.doing)
+                self._log(self._state.doing)
 
     def _note_cluster(self, cluster: str | None) -> None:
         if cluster is not None and self._cluster not in (None, cluster):
@@ -212,26 +212,26 @@ class RunCandidate:
 
     def _failed(self, error: AgentUnavailable) -> None:
         if self._agents.begins_round:
-            self._retry_at = self._wrapper.retry_at(boottime(), _RETRY_MS[min(self._failed_rounds, len(_RETRY_MS) - 1)])
+            self._retry_at = self._state.retry_at(boottime(), _RETRY_MS[min(self._failed_rounds, len(_RETRY_MS) - 1)])
             self._failed_rounds += 1
             if self._failed_rounds > _QUIET_ROUNDS:
                 self._log_problem(f"{error}; retrying")
-            if self._is_urgent and (self._wrapper.keeps or not self._program_runs):
+            if self._is_urgent and (self._state.keeps or not self._program_runs):
                 self._agents.search()  # the agents that have declined may no longer be those behind `--server`
-            if self._wrapper.keeps and self._is_ending and not self._program_runs:
+            if self._state.keeps and self._is_ending and not self._program_runs:
                 self._log_problem(_REPORTS_ON)
 
-    def _refused(self, request: Request, error: RequestRefused) -> None:
+    def _refused(self, request: ElectionRequest, error: ElectionRequestRefused) -> None:
         if request.action == "stopped" and error.status == _CONFLICT:
-            self._wrapper.answered(request, {}, self._asked_at)  # a newer cluster has given this token to another start
+            self._state.answered(request, {}, self._asked_at)  # a newer cluster has given this token to another start
             self._retry_at = boottime() + _RETRY_MS[-1]
             return
-        is_unknown = self._wrapper.keeps and "stops_within_ms" in str(error)
+        is_unknown = self._state.keeps and "stops_within_ms" in str(error)
         self._log_problem(_KEEP_IS_UNKNOWN if is_unknown else f"{error}; retrying")
         if error.retry_after_ms is not None:
             self._retry_at = boottime() + error.retry_after_ms * (1 + _JITTER * urandom(1)[0] / 255)
         elif self._agents.begins_round:
-            self._retry_at = self._wrapper.retry_at(boottime(), _RETRY_MS[-1])
+            self._retry_at = self._state.retry_at(boottime(), _RETRY_MS[-1])
 
     def _log(self, message: str) -> None:
         """Log a status message. A repeated message is skipped, unless a problem has been logged in between."""
@@ -251,7 +251,7 @@ class RunCandidate:
     @property
     def _program_runs(self) -> bool:
         """Whether the program may be running, as far as this process knows."""
-        return self._wrapper.order() is not None
+        return self._state.order() is not None
 
     @property
     def _is_urgent(self) -> bool:
@@ -268,21 +268,21 @@ class RunCandidate:
         """
         change()
         if self._termination_log is not None:
-            self._termination_log.name_start(self._wrapper.unreported_key)  # must be written before the program starts
-        if (order := self._wrapper.order()) is not None:
+            self._termination_log.name_start(self._state.unreported_key)  # must be written before the program starts
+        if (order := self._state.order()) is not None:
             self._watchdog.send(json.dumps(order).encode())
         self._follow_health()
-        if self._request is not None and self._wrapper.next_request(self._asked_at) != self._request:
+        if self._request is not None and self._state.next_request(self._asked_at) != self._request:
             self._agents.drop()
             self._forget_request()
 
     def _follow_health(self) -> None:
         """Start the health checker when the program starts, and stop it when the program is told to stop."""
-        if self._health is not None and not self._wrapper.is_wanted:
+        if self._health is not None and not self._state.is_wanted:
             self._health.end()
             self._health = None
-        elif self._health is None and self._health_check is not None and self._wrapper.is_wanted:
-            self._health = HealthWatch(self._health_check.find_problem, self._wake)
+        elif self._health is None and self._health_check is not None and self._state.is_wanted:
+            self._health = HealthWatch(self._health_check.find_problem, self._interrupt_wait)
 
     def _end_hanging_program(self, problem: str | None) -> None:
         """If the program's health check has failed (`problem`), begin to shut down with a non-zero exit code.
@@ -294,7 +294,7 @@ class RunCandidate:
             self._log_problem(f"stopping the program so that another pod can run it, because {problem}")
             self._is_ending, self._exit_code = True, 1
 
-    def _wake(self) -> None:
+    def _interrupt_wait(self) -> None:
         """Interrupt the current `_wait`. This may be called from other threads."""
         with contextlib.suppress(BlockingIOError):  # a full buffer already wakes the reader
             self._signal_writer.send(b"\0")
@@ -304,20 +304,20 @@ class RunCandidate:
         if not packet:  # the watchdog has exited, and the program with it
             sys.exit(1)
         report = json.loads(packet)
-        if not self._wrapper.ends_start(report):
+        if not self._state.ends_start(report):
             if report.get("running"):
                 self._started_at = boottime()
             return
         has_exited = report["start"] != 0 and not report["asked"]
         if has_exited or "error" in report:
             self._log_exit(report)
-        if self._wrapper.is_wanted and not has_exited:
+        if self._state.is_wanted and not has_exited:
             self._log("stopped the program because no agent renewed its lease in time; rejoining the election")
         self._is_ending = self._is_ending or has_exited
         if self._is_ending:
             self._exit_code = report.get("exit", 0) or self._exit_code  # an unhealthy program's exit code 0 becomes 1
         self._retry_at = 0.0
-        self._change(self._wrapper.ended)
+        self._change(self._state.ended)
 
     def _log_exit(self, report: dict[str, Any]) -> None:
         """Log the program's exit. Add a hint if it failed to start, or exited on its own within 10 seconds."""
@@ -352,13 +352,13 @@ def main() -> int:
         return 2
     key = urandom(16).hex()
     lease_ms, stop_timeout_ms = options["lease_ms"], options["stop_timeout_ms"]
-    wrapper = Wrapper(_place(), key, lease_ms, stop_timeout_ms, time.time(), variables_for_command())
+    state = CandidateState(_place(), key, lease_ms, stop_timeout_ms, time.time(), variables_for_command())
     token_path = Path(token_file) if token_file else None
-    agents = Agents(addresses, options["election"], token_path, connect_ms=wrapper.connect_timeout_ms, tls=tls)
+    agents = AgentsClient(addresses, options["election"], token_path, connect_ms=state.connect_timeout_ms, tls=tls)
     health_check = parse_health_check(options["health_check"]) if options["health_check"] else None
     log_file = find_termination_log() if container_of_watchdog() else None
     termination_log = None if log_file is None else TerminationLog(log_file)
-    return RunCandidate(wrapper, agents, socket.socket(fileno=int(sys.argv[2])), health_check, termination_log).run()
+    return RunCandidate(state, agents, socket.socket(fileno=int(sys.argv[2])), health_check, termination_log).run()
 
 
 if __name__ == "__main__":

@@ -88,7 +88,7 @@ def main(arguments: Sequence[str]) -> int:
             return 2
         candidacy = "pod" if _is_in_pod() else "machine"
     elif "--server" in options:
-        controller = _follower_command(own, stop_signal)
+        controller = _sidecar_client_command(own, stop_signal)
     else:
         controller = [*_INTERPRETER, "-m", "raftq_k8s.cli.main", "agent", *own, "--application-watchdog"]
     return _become_watchdog(command, controller, container, variables, stop_signal, candidacy)
@@ -243,7 +243,7 @@ def _find_escapes() -> str | None:
     return None
 
 
-def _follower_command(own: list[str], stop_signal: int) -> list[str]:
+def _sidecar_client_command(own: list[str], stop_signal: int) -> list[str]:
     parser = _Parser()
     parser.add_argument("--server", required=True)
     parser.add_argument("--token-file", default=os.environ.get("RAFTQ_TOKEN_FILE", ""))

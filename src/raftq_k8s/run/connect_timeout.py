@@ -8,7 +8,7 @@ however, no attempt would ever succeed. The timeout therefore grows to at most 1
    opens new connections while its program runs.
 """
 
-from raftq_k8s.run.agent_choice import Failure
+from raftq_k8s.run.agent_choice import AgentFailure
 
 _PATIENT_MS = 1000.0
 
@@ -18,7 +18,7 @@ class ConnectTimeout:
         self._usual_ms = usual_ms
         self._needed_ms = 0.0
         """Twice the duration of the latest connection attempt that succeeded, if it had a longer timeout than usual."""
-        self._failures: set[Failure] = set()
+        self._failures: set[AgentFailure] = set()
         """Kinds of failure in this round."""
         self._has_round_timed_out = False
 
@@ -32,11 +32,11 @@ class ConnectTimeout:
         if timeout_ms > self._usual_ms:
             self._needed_ms = 2 * took_ms
 
-    def failed(self, failure: Failure) -> None:
+    def failed(self, failure: AgentFailure) -> None:
         self._failures.add(failure)
 
     def end_round(self, *, has_failed: bool) -> None:
         """Record the end of a round. `has_failed` is false if the wrapper stays with the agent that has responded."""
-        is_silent = Failure.TIMEOUT in self._failures and Failure.DECLINED not in self._failures
+        is_silent = AgentFailure.TIMEOUT in self._failures and AgentFailure.DECLINED not in self._failures
         self._has_round_timed_out = has_failed and is_silent
         self._failures.clear()

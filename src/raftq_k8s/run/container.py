@@ -30,7 +30,7 @@ from raftq_k8s.nonblocking_output import print_unless_full
 PROGRAM_HEADER = "Raftq-Program"
 """HTTP header in which `raftq run --server` identifies its program.
 
-The value is a JSON object with the fields of `Program` (`programs/program_claim.py`).
+The value is a JSON object with the fields of `ProgramIdentity` (`programs/program_claim.py`).
 """
 IDENTITY_VARIABLE = "_RAFTQ_CONTAINER"
 """Internal environment variable with the container's identity. `raftq run` sets it for its controller process.

@@ -54,7 +54,7 @@ _LATE_SHARE = 0.7
 """Fraction of the lease that must remain for a renewal to use long polling. With less, it is renewed immediately."""
 
 
-class Request(NamedTuple):
+class ElectionRequest(NamedTuple):
     action: str
     """Last segment of the request path: `join`, `renew` or `stopped`."""
     body: dict[str, Any]
@@ -62,7 +62,7 @@ class Request(NamedTuple):
     """Milliseconds to wait for the response before trying another agent."""
 
 
-class Wrapper:
+class CandidateState:
     def __init__(
         self,
         place: Mapping[str, Any],
@@ -117,24 +117,24 @@ class Wrapper:
 
     # --------------------------------------------------------------------------------------------------------- requests
 
-    def next_request(self, now: float) -> Request | None:
+    def next_request(self, now: float) -> ElectionRequest | None:
         """Return the next request to send, or `None` if there is nothing to send in the current state."""
         if self._unreported:
-            return Request("stopped", self._unreported[0], _ANSWER_MS)
+            return ElectionRequest("stopped", self._unreported[0], _ANSWER_MS)
         if self._token is not None:
             if self._is_lost or (self._stop_by is not None and now >= self._stop_by):
                 return None  # the watchdog kills the program at its deadline
             is_on_time = self._may_run and self._kill_at - now > _LATE_SHARE * self._lease_ms
             hold_ms = self.renewal_interval_ms if is_on_time else 0.0
             renewal = {**self._election_of_start, "hold_ms": hold_ms}
-            return Request(
+            return ElectionRequest(
                 "renew", renewal, hold_ms + min(_ANSWER_MS, max(_SHORTEST_ANSWER_MS, self.renewal_interval_ms))
             )
         if self._may_run or self._is_ending:
             return None
         hold_ms = self._pace_ms / 2
         candidate = {"key": self._key, "stops_within_ms": self._lease_ms, "began_at": self._began_at}
-        return Request("join", {**candidate, **self._place, "hold_ms": hold_ms}, hold_ms + _ANSWER_MS)
+        return ElectionRequest("join", {**candidate, **self._place, "hold_ms": hold_ms}, hold_ms + _ANSWER_MS)
 
     @property
     def renewal_interval_ms(self) -> float:
@@ -162,7 +162,7 @@ class Wrapper:
         return {"token": self._token, "key": self._key, "namespace": self._place["namespace"]}
 
     def answered(
-        self, request: Request, answer: Mapping[str, Any], asked_at: float, heard_at: float | None = None
+        self, request: ElectionRequest, answer: Mapping[str, Any], asked_at: float, heard_at: float | None = None
     ) -> None:
         """Update the state with an agent's response to `request`.
 

@@ -15,11 +15,11 @@ _INTERIM = re.compile(rb"\A(HTTP/1\.1 1[0-9][0-9][^\n]*\n([^\r\n]+\r?\n)*\r?\n)+
 _CHUNK_SIZE = re.compile(rb"([0-9A-Fa-f]+)[^\r\n]*\r\n")
 
 
-class InvalidResponse(Exception):
+class MalformedResponse(Exception):
     """The server sent something other than a complete HTTP response of a reasonable size."""
 
 
-class ConnectionClosed(InvalidResponse):
+class IncompleteResponse(MalformedResponse):
     """The server closed the connection before its response was complete."""
 
 
@@ -42,18 +42,18 @@ def encode_request(method: str, address: tuple[str, int], path: str, headers: Ma
 
 
 def parse_response(received: bytes, *, is_closed: bool) -> Response | None:
-    """Return the response in `received`, or `None` if more bytes are needed. May raise `InvalidResponse`.
+    """Return the response in `received`, or `None` if more bytes are needed. May raise `MalformedResponse`.
 
     `is_closed` is whether the server has closed the connection. The result is then never `None`.
     """
     if not b"HTTP/1.".startswith(received[:7]):
-        raise InvalidResponse("the server at that address is not a raftq agent (it does not speak HTTP)")
+        raise MalformedResponse("the server at that address is not a raftq agent (it does not speak HTTP)")
     if len(received) > MAX_RESPONSE_BYTES:
-        raise InvalidResponse("the server at that address is not a raftq agent (its response is too large)")
+        raise MalformedResponse("the server at that address is not a raftq agent (its response is too large)")
     response = _parse(_INTERIM.sub(b"", received, count=1), is_closed)
     if response is None and is_closed:
         when = "before the response was complete" if received else "without a response"
-        raise ConnectionClosed(f"the connection was closed {when}")
+        raise IncompleteResponse(f"the connection was closed {when}")
     return response
 
 
@@ -66,7 +66,7 @@ def _parse(received: bytes, is_closed: bool) -> Response | None:
     headers = {name.strip().lower(): value.strip() for name, _, value in fields}
     length = headers.get("content-length", "0")
     if (status_line := _STATUS_LINE.match(first)) is None or not re.fullmatch("[0-9]{1,18}", length):
-        raise InvalidResponse("the server at that address is not a raftq agent (its response is not valid HTTP)")
+        raise MalformedResponse("the server at that address is not a raftq agent (its response is not valid HTTP)")
     status = int(status_line[2])
     body: bytes | None
     if "chunked" in headers.get("transfer-encoding", "").lower():  # a proxy may choose this encoding

@@ -49,7 +49,7 @@ def _parent_of(process: int) -> int | None:
         return None
 
 
-class NotExecuted(Exception):
+class ExecFailed(Exception):
     """COMMAND could not be started."""
 
     def __init__(self, code: int, reason: str) -> None:
@@ -72,9 +72,9 @@ class ProcessTree:
         return None if self._process is None else self._process.pid
 
     def start(self, environment: dict[str, str], prepare: Callable[[], None]) -> None:
-        """Start COMMAND, with `prepare` as its `preexec_fn`. Raise `NotExecuted` on failure."""
+        """Start COMMAND, with `prepare` as its `preexec_fn`. Raise `ExecFailed` on failure."""
         if os.getpid() not in _processes():
-            raise NotExecuted(_NOT_EXECUTABLE, f"{self._command[0]}: not started, because /proc is not mounted")
+            raise ExecFailed(_NOT_EXECUTABLE, f"{self._command[0]}: not started, because /proc is not mounted")
         try:
             self._process = subprocess.Popen(
                 self._command,
@@ -84,7 +84,7 @@ class ProcessTree:
             )
         except OSError as error:
             code = _NOT_FOUND if isinstance(error, FileNotFoundError) else _NOT_EXECUTABLE
-            raise NotExecuted(code, f"{self._command[0]}: {error.strerror}") from error
+            raise ExecFailed(code, f"{self._command[0]}: {error.strerror}") from error
 
     def signal(self, number: int) -> None:
         """Send a signal to COMMAND, but not to its descendants."""

@@ -37,7 +37,7 @@ _MAX_LINES = 200
 _CONTINUE = 100
 
 
-class HealthCheck(NamedTuple):
+class ProgramHealthCheck(NamedTuple):
     """An HTTP, HTTPS or TCP health check.
 
     A URL is healthy if it responds with a status from 200 to 399. `HOST:PORT` is healthy if it accepts a connection.
@@ -120,7 +120,7 @@ def _unverified_context() -> "ssl.SSLContext":
     return context
 
 
-def parse_health_check(text: str) -> HealthCheck:
+def parse_health_check(text: str) -> ProgramHealthCheck:
     """Parse the value of `--health-check`. Raise `ValueError` if it is malformed or is not in this pod."""
     target = trim(text)
     try:
@@ -136,7 +136,7 @@ def parse_health_check(text: str) -> HealthCheck:
     if not _is_local(host):
         raise ValueError(f"cannot check {target!r}: the host must be localhost or an IP address of this pod")
     path = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
-    return HealthCheck(
+    return ProgramHealthCheck(
         target, host, port or _DEFAULT_PORTS[parts.scheme], path if is_url else None, parts.scheme == "https"
     )
 

@@ -35,7 +35,7 @@ from raftq_k8s.run.agent_address import (
 )
 from raftq_k8s.run.agent_connection import AgentConnection, load_tls
 from raftq_k8s.run.container import PROGRAM_HEADER, container_of_watchdog
-from raftq_k8s.run.http_messages import InvalidResponse, Response
+from raftq_k8s.run.http_messages import MalformedResponse, Response
 from raftq_k8s.run.image_variables import variables_for_command
 from raftq_k8s.run.watchdog import PACKET_BYTES
 from raftq_k8s.text_input import trim
@@ -50,15 +50,15 @@ _TIMEOUT_S = 1.0
 _AFTER_REPORT_S = 0.01
 
 
-class AgentUnavailable(Exception):
+class LocalAgentUnavailable(Exception):
     """The agent cannot be reached, or its response is not usable."""
 
 
-class AgentEnded(AgentUnavailable):
+class AgentEnded(LocalAgentUnavailable):
     """The agent's address refused the connection, so the agent has probably exited."""
 
 
-class ReportRefused(AgentUnavailable):
+class ReportRefused(LocalAgentUnavailable):
     """The agent responded to a `promoted` or `stopped` report with 409 Conflict.
 
     For example, the report is outdated or another program is running.
@@ -76,11 +76,11 @@ class ApplicationClient:
         self._place = {"container": container_of_watchdog() or "", "instance": boottime()}
 
     def state(self, key: str) -> dict[str, Any]:
-        """Return the response of `GET /v1/application`. May raise `AgentUnavailable`."""
+        """Return the response of `GET /v1/application`. May raise `LocalAgentUnavailable`."""
         return self._request("GET", key, "")
 
     def report(self, key: str, **report: object) -> None:
-        """Report the program's state with `PUT /v1/application`. May raise `AgentUnavailable` or `ReportRefused`."""
+        """Report the state with `PUT /v1/application`. May raise `LocalAgentUnavailable` or `ReportRefused`."""
         self._request("PUT", key, json.dumps(report))
 
     def _request(self, method: str, key: str, body: str) -> dict[str, Any]:
@@ -91,27 +91,27 @@ class ApplicationClient:
             try:
                 content = dict(json.loads(response.body))
             except (ValueError, TypeError):
-                raise AgentUnavailable(
+                raise LocalAgentUnavailable(
                     f"cannot use {self._host}:{self._port} as --server: "
                     f"{describe_other_server(response.status, response.body)}"
                 ) from None
             if response.status == 401:
-                raise AgentUnavailable(f"{content.get('detail', response.status)} ({SET_TOKEN})")
+                raise LocalAgentUnavailable(f"{content.get('detail', response.status)} ({SET_TOKEN})")
             if content.get("type") == TLS_REQUIRED:
-                raise AgentUnavailable(f"{content.get('detail', response.status)} ({USE_HTTPS})")
+                raise LocalAgentUnavailable(f"{content.get('detail', response.status)} ({USE_HTTPS})")
             if response.status == 404:
-                raise AgentUnavailable(
+                raise LocalAgentUnavailable(
                     "the agent is not configured to manage an application: set its application_mode to exclusive and "
                     "its application_status_source to put"
                 )
             if response.status == 409:
                 raise ReportRefused(str(content.get("detail", response.status)))
             if response.status != 200:
-                raise AgentUnavailable(str(content.get("detail", response.status)))
+                raise LocalAgentUnavailable(str(content.get("detail", response.status)))
             return content
-        except (OSError, InvalidResponse, ValueError) as error:
+        except (OSError, MalformedResponse, ValueError) as error:
             reason = (error.strerror if isinstance(error, OSError) else None) or error
-            kind = AgentEnded if isinstance(error, ConnectionRefusedError) else AgentUnavailable
+            kind = AgentEnded if isinstance(error, ConnectionRefusedError) else LocalAgentUnavailable
             raise kind(f"no response from the agent at {self._host}:{self._port}: {reason}; retrying") from error
 
     def _exchange(self, method: str, headers: dict[str, str], body: str) -> Response:
@@ -123,11 +123,11 @@ class ApplicationClient:
 
 
 def _authorization(token_file: Path | None) -> dict[str, str]:
-    """Return the `Authorization` header, if any. Raise `AgentUnavailable` if the token file cannot be read."""
+    """Return the `Authorization` header, if any. Raise `LocalAgentUnavailable` if the token file cannot be read."""
     try:
         return authorization(token_file)
     except ValueError as error:
-        raise AgentUnavailable(str(error)) from error
+        raise LocalAgentUnavailable(str(error)) from error
 
 
 class SidecarClient:
@@ -159,7 +159,7 @@ class SidecarClient:
             try:
                 self._log_change(self._poll())
                 has_ended = False
-            except AgentUnavailable as error:
+            except LocalAgentUnavailable as error:
                 self._log_change(str(error))
                 had_ended, has_ended = has_ended, isinstance(error, AgentEnded)
                 if has_ended:
@@ -231,7 +231,7 @@ class SidecarClient:
             self._unreported = self._key, self._term
             self._key = urandom(8).hex()
         self._may_run = self._runs = False
-        with contextlib.suppress(AgentUnavailable):  # the next poll retries the report
+        with contextlib.suppress(LocalAgentUnavailable):  # the next poll retries the report
             self._report_end()
 
     def _report_end(self) -> None:
@@ -239,7 +239,7 @@ class SidecarClient:
 
         The next leader then need not wait for the application lease to expire.
 
-        May raise `AgentUnavailable`.
+        May raise `LocalAgentUnavailable`.
         """
         if self._unreported is not None:
             key, term = self._unreported

@@ -53,7 +53,7 @@ if __name__ == "__main__":  # when run as a script, the interpreter has only the
     sys.path.append(str(Path(__file__).parents[2]))
 
 from raftq_k8s.boottime import boottime
-from raftq_k8s.run.process_tree import NotExecuted, ProcessTree
+from raftq_k8s.run.process_tree import ExecFailed, ProcessTree
 from raftq_k8s.run.signal_reader import SignalReader
 from raftq_k8s.run.stop_signal import FORWARDED_SIGNALS, Candidacy, SignalRules
 from raftq_k8s.run.watchdog_state import MIN_POLL_MS, Order, WatchdogState
@@ -259,7 +259,7 @@ class Watchdog:
                 order = self._state.started()
                 try:
                     self._tree.start(order.environment, self._prepare_child())
-                except NotExecuted as failure:
+                except ExecFailed as failure:
                     self._ended(failure.code, error=str(failure))
                 else:
                     self._report({"start": order.start, "running": True})

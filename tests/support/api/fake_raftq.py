@@ -20,7 +20,7 @@ from raftq_k8s.node.histograms import Histogram, NodeHistograms
 from raftq_k8s.node.status import Failover, MemberStatus, NodeStatus, RaftRole
 from raftq_k8s.programs.election_status import ElectionStatus
 from raftq_k8s.programs.hooks import ApplicationReport, ApplicationState, ReportRejected
-from raftq_k8s.programs.program_claim import Program
+from raftq_k8s.programs.program_claim import ProgramIdentity
 from raftq_k8s.raft.membership import ConfigurationChange
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.raft.types import ClusterId, Incarnation, Index, MemberId, Term
@@ -229,7 +229,7 @@ class FakeSidecar:
     def __init__(self) -> None:
         self.calls: list[object] = []
         self.programs = self
-        self.asked: list[Program] = []
+        self.asked: list[ProgramIdentity] = []
         self.error: ReportRejected | None = None
         self.promoted: Term | None = Term(7)
         self.hook_calls = {("exec", "done"): 3}
@@ -248,14 +248,14 @@ class FakeSidecar:
     def state(self) -> ApplicationState:
         return self._state
 
-    async def answer(self, program: Program) -> ApplicationState:
+    async def answer(self, program: ProgramIdentity) -> ApplicationState:
         self.asked.append(program)
         return self._state
 
     def promoted_in(self) -> Term | None:
         return self.promoted
 
-    async def report(self, report: ApplicationReport, program: Program) -> ApplicationState:
+    async def report(self, report: ApplicationReport, program: ProgramIdentity) -> ApplicationState:
         self.asked.append(program)
         if self.error is not None:
             raise self.error

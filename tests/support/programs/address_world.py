@@ -1,8 +1,8 @@
 """A model of two clusters and two wrappers, in which one cluster can inherit the address of the other's agent.
 
-`AgentChoice`, `Wrapper` and `ElectionCoordinator` are the real code. The model replaces the I/O of `run/agents.py` and
-the HTTP API. Any agent serves a request, and proposals are committed at once. `--server` always leads to the first
-cluster, and fails while that cluster is stopped. Time passes in ticks of half a lease.
+`AgentChoice`, `CandidateState` and `ElectionCoordinator` are the real code. The model replaces the I/O of
+`run/agents.py` and the HTTP API. Any agent serves a request, and proposals are committed at once. `--server` always
+leads to the first cluster, and fails while that cluster is stopped. Time passes in ticks of half a lease.
 """
 
 from copy import copy
@@ -13,18 +13,18 @@ from typing import NamedTuple
 import msgspec
 
 from raftq_k8s.programs.coordinator import (
-    Candidate,
     Election,
     ElectionCoordinator,
+    ElectionProposal,
     Grant,
     Leadership,
-    Proposal,
     Renewed,
+    SingletonCandidate,
 )
 from raftq_k8s.programs.lease import RaftView
 from raftq_k8s.raft.types import Index, Term
-from raftq_k8s.run.agent_choice import AgentChoice, Failure
-from raftq_k8s.run.election_client import Wrapper
+from raftq_k8s.run.agent_choice import AgentChoice, AgentFailure
+from raftq_k8s.run.election_client import CandidateState
 from raftq_k8s.state.elections import ElectionsSnapshot, ElectionTable
 
 NAME = "shop/orders"
@@ -73,7 +73,9 @@ class Pod:
 
     def __init__(self, name):
         self.name = name
-        self.wrapper = Wrapper({"container": "", "pod": name, "namespace": "shop"}, name, LEASE, LEASE, began_at=0.0)
+        self.wrapper = CandidateState(
+            {"container": "", "pod": name, "namespace": "shop"}, name, LEASE, LEASE, began_at=0.0
+        )
         self.choice = AgentChoice([SERVER])
         self.request = self.asked_at = self.named = None
         """The open request, the time at which it was sent, and the cluster ID in its header."""
@@ -104,7 +106,7 @@ class Pod:
     def receive(self, now, response):
         if response.body is None or not self.choice.accepts(response.cluster):
             self.choice.reject(response.cluster)
-            self.fail(now, Failure.NO_AGENT)
+            self.fail(now, AgentFailure.NO_AGENT)
             return
         self.choice.learn(now, response.cluster, response.members, is_success=True)
         self.wrapper.answered(self.request, dict(response.body), self.asked_at, now)
@@ -117,7 +119,7 @@ class Pod:
     def wait_until(self, now):
         """Let the open request time out, and kill the program at its deadline. The program never exits earlier."""
         if self.request is not None and now >= self.asked_at + self.request.timeout_ms:
-            self.fail(now, Failure.TIMEOUT)
+            self.fail(now, AgentFailure.TIMEOUT)
         if self.runs and now >= self.wrapper.order()["kill_at"]:
             self.wrapper.ended()
             self._close()
@@ -191,7 +193,7 @@ class World:
             if pod.request is not None:
                 yield self._receive(state, position)
                 if state.done.breaks < self.bounds.breaks:
-                    broken = state.with_pod(position, self._changed(pod, Pod.fail, state.now, Failure.NO_AGENT))
+                    broken = state.with_pod(position, self._changed(pod, Pod.fail, state.now, AgentFailure.NO_AGENT))
                     yield f"the connection of {pod.name} breaks", broken.counting("breaks")
             elif pod.wrapper.next_request(state.now) is not None:
                 yield self._send(state, position)
@@ -237,7 +239,7 @@ class World:
         owner = {REUSED: state.owner, FOREIGN: OTHER}.get(address, FIRST)
         step = f"{pod.name} sends {pod.request.action} to {address[0]}"
         if owner == FIRST and not (state.is_up and (address != REUSED or state.is_listed)):
-            failed = self._changed(pod, Pod.fail, state.now, Failure.NO_AGENT)
+            failed = self._changed(pod, Pod.fail, state.now, AgentFailure.NO_AGENT)
             return f"{step}, which is down", state.with_pod(position, failed)
         identity = None if owner == OTHER and self.other_is_old else owner
         if identity is not None and pod.named not in (None, identity):
@@ -260,26 +262,26 @@ class World:
 
     def _serve(self, cluster, pod, now):
         """Let a cluster handle the pod's request, and return the resulting cluster and the body of the response."""
-        desk, table, body = ElectionCoordinator(REFUSAL), ElectionTable(cluster.log), pod.request.body
-        desk.leadership, desk.elections = cluster.leadership, {NAME: cluster.election}
+        coordinator, table, body = ElectionCoordinator(REFUSAL), ElectionTable(cluster.log), pod.request.body
+        coordinator.leadership, coordinator.elections = cluster.leadership, {NAME: cluster.election}
         raft = RaftView(now, cluster.leadership.term, True, now + REFUSAL, latest_start=Term(table.latest_term))
         key, answer = body["key"].encode(), {}
         if pod.request.action == "renew":
-            renewal = desk.renew(raft, table, NAME, body["token"], key)
+            renewal = coordinator.renew(raft, table, NAME, body["token"], key)
             answer = {"lease_ms": renewal.lease_ms if isinstance(renewal, Renewed) else None, "stop": False}
         elif pod.request.action == "join":
-            known = desk.join(raft, table, NAME, Candidate(key, "", pod.name, LEASE), 0.0)
-            if known is None and isinstance(start := desk.next_start(raft, table, NAME, 0), Proposal):
+            known = coordinator.join(raft, table, NAME, SingletonCandidate(key, "", pod.name, LEASE), 0.0)
+            if known is None and isinstance(start := coordinator.next_start(raft, table, NAME, 0), ElectionProposal):
                 table.apply(Index(1), start.command)
-                desk.settled(NAME, start)
-                known = desk.answers(raft, table, NAME)[key]
-            desk.leave(NAME, key)  # the long poll ends
+                coordinator.settled(NAME, start)
+                known = coordinator.answers(raft, table, NAME)[key]
+            coordinator.leave(NAME, key)  # the long poll ends
             token = known.token if isinstance(known, Grant) else None
             answer = {"namespace": "shop", "token": token, "previous": None}
         elif NAME in table.holders and table.holders[NAME].key_digest == key:  # a wrapper drops a refused report too
-            end = desk.end(raft, table, NAME, body["token"], key_digest=key, container="")
+            end = coordinator.end(raft, table, NAME, body["token"], key_digest=key, container="")
             if end is not None:
                 table.apply(Index(1), end.command)
         # With one candidate waiting at a time, it does not matter where the program last ran.
-        election = msgspec.structs.replace(desk.elections[NAME], last_pod=None)
-        return Cluster(table.snapshot(), desk.leadership, election), tuple(answer.items())
+        election = msgspec.structs.replace(coordinator.elections[NAME], last_pod=None)
+        return Cluster(table.snapshot(), coordinator.leadership, election), tuple(answer.items())

@@ -1,4 +1,4 @@
-"""A sidecar controller with a fake node, and a hook that records its calls."""
+"""An application controller with a fake node, and a hook that records its calls."""
 
 import asyncio
 from types import SimpleNamespace
@@ -8,14 +8,14 @@ from raftq_k8s.node.status import NO_LEADERSHIP
 from raftq_k8s.programs.application_controller import ApplicationController, HookTimeouts
 from raftq_k8s.programs.application_lease import ApplicationLease, LeaseTimings
 from raftq_k8s.programs.hooks import HookFailed, HttpHook
-from raftq_k8s.programs.program_claim import Program
+from raftq_k8s.programs.program_claim import ProgramIdentity
 from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.raft.types import Index
 from raftq_k8s.state.machine import ClusterFlags
 from tests.support.waiting import until
 
 ME = "raftq-0@here"
-SOMEONE = Program()
+SOMEONE = ProgramIdentity()
 
 
 class FakeNode:

@@ -4,18 +4,18 @@ import random
 
 from raftq_k8s.programs.lease import RaftView
 from raftq_k8s.state.elections import ElectionTable
-from simulator.candidates import LEASE, SimulatedContainer, SimulatedDesk
+from simulator.candidates import LEASE, SimulatedContainer, SimulatedCoordinator
 from tests.support.programs.consensus_model import WINDOW, ModelConsensus, ModelMember, TwoAtOnce
 
 
 class Agent(ModelMember):
     def __init__(self, world):
         super().__init__(world, ElectionTable())
-        self.desk = SimulatedDesk(self, world.rng, WINDOW)
+        self.coordinator = SimulatedCoordinator(self, world.rng, WINDOW)
         self.pending = []
         """Actions that have been decided but not yet carried out."""
 
-    def look(self):
+    def view(self):
         leads = self.clock() < self.leads_until
         known = self.world.first_term, self.log.latest_term
         return RaftView(self.clock(), self.term, leads, self.leads_until, *known)
@@ -32,7 +32,7 @@ class Agent(ModelMember):
     def act(self):
         if self.pending:
             self.pending.pop(0)()
-        self.desk.act()
+        self.coordinator.act()
 
 
 class World(ModelConsensus):
@@ -107,7 +107,7 @@ class World(ModelConsensus):
             if agent.frozen_until > self.now:
                 self.later(arrive)
             else:
-                agent.desk.receive(request, lambda answer: self.later(lambda: respond(answer)), is_open)
+                agent.coordinator.receive(request, lambda answer: self.later(lambda: respond(answer)), is_open)
 
         self.later(arrive)
 

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from typing import NamedTuple
 
 from raftq_k8s.run import agents, candidate
-from raftq_k8s.run.election_client import Wrapper
+from raftq_k8s.run.election_client import CandidateState
 from raftq_k8s.run.http_messages import Response
 
 SERVICE = "10.96.0.1"
@@ -68,8 +68,8 @@ class SimulatedAgents:
         monkeypatch.setattr(
             candidate, "signal", SimpleNamespace(SIGTERM=15, signal=lambda *_: None, set_wakeup_fd=lambda _: None)
         )
-        wrapper = Wrapper({"container": "", "pod": "a", "namespace": ""}, "key", LEASE, 30_000.0, 0.0)
-        client = agents.Agents([(SERVICE, 7480)], "jobs", None, connect_ms=wrapper.connect_timeout_ms)
+        wrapper = CandidateState({"container": "", "pod": "a", "namespace": ""}, "key", LEASE, 30_000.0, 0.0)
+        client = agents.AgentsClient([(SERVICE, 7480)], "jobs", None, connect_ms=wrapper.connect_timeout_ms)
         process = candidate.RunCandidate(wrapper, client, self)
         try:
             process.run()

@@ -31,7 +31,7 @@ from raftq_k8s.node.transport import ForwardResponse, PeerMessage, ProposalOutco
 from raftq_k8s.programs import coordinator
 from raftq_k8s.programs import election_calls as calls
 from raftq_k8s.programs import election_relay as relay
-from raftq_k8s.programs.program_claim import Program
+from raftq_k8s.programs.program_claim import ProgramIdentity
 from raftq_k8s.programs.program_record import _holder
 from raftq_k8s.raft.config import ELECTION_VERSION, RELAY_VERSION, UPLOAD_VERSION
 from raftq_k8s.raft.membership import BootstrapRecord, Hello, Identity, Member, Membership
@@ -183,14 +183,14 @@ def elections() -> Iterator[str]:
 
 def relayed() -> Iterator[str]:
     """What members send in addition if both support `RELAY_VERSION`: the calls of candidates, and their outcomes."""
-    candidate = coordinator.Candidate(b"digest", "uid/main", "orders-a", 10_000, "0.3.0")
+    candidate = coordinator.SingletonCandidate(b"digest", "uid/main", "orders-a", 10_000, "0.3.0")
     payloads = {
         "join": relay.Forwarded(77, calls.JoinCall("shop/orders", candidate, 12.5, 5000.0)),
         "renew": relay.Forwarded(77, calls.RenewCall("shop/orders", 5, b"digest", "0.3.0", 1000.0)),
         "stopped": relay.Forwarded(77, calls.StopCall("shop/orders", 5, b"digest", "uid/main")),
         "cancel": relay.Cancelled(77),
         "reply": relay.Answered(77, calls.Reply(5, 4, "why", 9000.0, stop=True)),
-        "failure": relay.Answered(77, relay.Failure("why", "namespace_join_limit")),
+        "failure": relay.Answered(77, relay.CallFailure("why", "namespace_join_limit")),
     }
     for name, payload in payloads.items():
         yield _line(name, RelayMessage("m-1", "m-0", msgspec.msgpack.encode(payload)))
@@ -235,7 +235,7 @@ def failovers() -> Iterator[str]:
 
 def programs() -> Iterator[str]:
     """How the log names the program of `raftq run --server`, so that the next agent knows it."""
-    yield _holder("m-0@i0", Program("key", "uid/main", 12.5))
+    yield _holder("m-0@i0", ProgramIdentity("key", "uid/main", 12.5))
 
 
 def kubernetes() -> Iterator[str]:

@@ -84,10 +84,10 @@ class Leader:
             raise TransferFailed("not in time")
         return target
 
-    async def check(self, after_s=0.0):
+    async def reconcile(self, after_s=0.0):
         """Return the targets of all transfers so far, and why the leader stays."""
         self.now += after_s
-        await self.controller.check()
+        await self.controller.reconcile()
         return [target for target, _ in self.transfers], self.controller.blocked
 
 
@@ -97,7 +97,7 @@ def leader():
 
 
 async def test_unready_leader_transfers_with_its_cause_and_tells_the_others(leader):
-    await leader.check()
+    await leader.reconcile()
     leader.now += 3
     assert leader.transfers == [("raftq-1", "pod-not-ready")]
     assert leader.controller.peer_health() == PeerHealth(True, True, (3.0,))
@@ -105,99 +105,99 @@ async def test_unready_leader_transfers_with_its_cause_and_tells_the_others(lead
 
 async def test_ready_leader_sends_no_request(leader):
     leader.pods.show("raftq-0", True)
-    assert await leader.check() == ([], None)
+    assert await leader.reconcile() == ([], None)
     assert (leader.asked, leader.pods.lists) == (0, 0)
 
 
 @pytest.mark.parametrize("changes", [{"established": False}, {"quorum_left_ms": 0.0}, {"transferring": True}], ids=str)
 async def test_only_a_leader_that_is_not_transferring_acts(leader, changes):
     leader.changes = changes
-    assert await leader.check() == ([], None)
+    assert await leader.reconcile() == ([], None)
 
 
 async def test_shutdown_is_not_disturbed_and_is_told_to_the_others(leader):
     leader.may_lead = False
-    assert await leader.check() == ([], None)
+    assert await leader.reconcile() == ([], None)
     assert not leader.controller.peer_health().may_lead
 
 
 async def test_paused_leader_stays_until_the_pause_ends(leader):
     leader.state.paused = ""
-    assert await leader.check() == ([], "paused")
+    assert await leader.reconcile() == ([], "paused")
     leader.state.paused = None
-    assert await leader.check() == (["raftq-1"], None)
+    assert await leader.reconcile() == (["raftq-1"], None)
 
 
 async def test_api_is_not_asked_while_no_pod_is_ready(leader):
     leader.pods.watched = dict.fromkeys(NAMES, False)
-    assert await leader.check() == ([], "no-successor")
+    assert await leader.reconcile() == ([], "no-successor")
     assert leader.pods.lists == 0
 
 
 @pytest.mark.parametrize(("listed", "targets"), [({"raftq-0": True}, []), ({"raftq-1": False}, ["raftq-2"])])
 async def test_list_corrects_a_late_watch(leader, listed, targets):
     leader.pods.listed = listed
-    assert await leader.check() == (targets, None)
+    assert await leader.reconcile() == (targets, None)
 
 
 async def test_leader_stays_while_the_api_is_unavailable(leader):
     leader.pods.error = KubeUnreachable("no connection")
     leader.pods.error.retry_after_s = 5.0
-    assert await leader.check() == ([], "api-unavailable")
+    assert await leader.reconcile() == ([], "api-unavailable")
     leader.pods.error = None
-    assert await leader.check(4.0) == ([], "api-unavailable")
-    assert await leader.check(1.0) == (["raftq-1"], None)
+    assert await leader.reconcile(4.0) == ([], "api-unavailable")
+    assert await leader.reconcile(1.0) == (["raftq-1"], None)
 
 
 async def test_failed_health_check_needs_no_api_but_an_answer_of_the_successor():
     leader = Leader(SimpleNamespace(has_failed=True, is_healthy=False))
     leader.pods.error, leader.answers["raftq-1"] = KubeUnreachable("no connection"), None
-    await leader.check()
+    await leader.reconcile()
     assert leader.transfers == [("raftq-2", "application-unhealthy")]
     assert not leader.controller.peer_health().application_healthy
 
 
 async def test_without_a_health_check_a_ready_pod_need_not_answer(leader):
     leader.answers["raftq-1"] = None
-    assert await leader.check() == (["raftq-1"], None)
+    assert await leader.reconcile() == (["raftq-1"], None)
 
 
 @pytest.mark.parametrize("answer", [PeerHealth(may_lead=False), PeerHealth(application_healthy=False)], ids=str)
 async def test_member_that_says_that_it_cannot_take_over_is_skipped(leader, answer):
     leader.answers["raftq-1"] = answer
-    assert await leader.check() == (["raftq-2"], None)
+    assert await leader.reconcile() == (["raftq-2"], None)
 
 
 @pytest.mark.parametrize("changes", [{"volume_full": True}, {"connected": False}, {"kind": "learner"}], ids=str)
 async def test_member_that_raft_cannot_use_is_skipped(leader, changes):
     leader.voters["raftq-1"] = msgspec.structs.replace(leader.voters["raftq-1"], **changes)
-    assert await leader.check() == (["raftq-2"], None)
+    assert await leader.reconcile() == (["raftq-2"], None)
 
 
 async def test_back_off_counts_the_handovers_of_all_members(leader):
     leader.answers = {"raftq-1": PeerHealth(handover_ages_s=(15.0,)), "raftq-2": PeerHealth(True, False, (30.0,))}
-    assert await leader.check() == ([], "back-off")
+    assert await leader.reconcile() == ([], "back-off")
 
 
 async def test_previous_leader_is_distrusted_after_an_election_of_an_unready_pod(leader):
     leader.pods.watched["raftq-2"] = False
     leader.history += (Failover(time.time(), "raftq-1", "raftq-0", 2, "transfer", 1.0),)
-    assert await leader.check(after_s=60.0) == ([], "no-successor")
+    assert await leader.reconcile(after_s=60.0) == ([], "no-successor")
 
 
 async def test_member_that_has_just_joined_waits_for_its_first_probe():
     leader = Leader(was_ready=False)
     joined_long_ago, leader.history = leader.history, (Failover(time.time(), None, "raftq-0", 1, "first", 1.0),)
-    assert await leader.check() == ([], "starting")
+    assert await leader.reconcile() == ([], "starting")
     leader.history = joined_long_ago
-    assert await leader.check() == (["raftq-1"], None)
+    assert await leader.reconcile() == (["raftq-1"], None)
 
 
 async def test_failed_transfer_is_repeated_later_to_another_member(leader):
     leader.transfer_fails = True
-    assert await leader.check() == (["raftq-1"], "transfer-failed")
-    assert await leader.check(0.1) == (["raftq-1"], "transfer-failed")
-    assert await leader.check(1.0) == (["raftq-1", "raftq-2"], "transfer-failed")
+    assert await leader.reconcile() == (["raftq-1"], "transfer-failed")
+    assert await leader.reconcile(0.1) == (["raftq-1"], "transfer-failed")
+    assert await leader.reconcile(1.0) == (["raftq-1", "raftq-2"], "transfer-failed")
     assert leader.controller.peer_health().handover_ages_s == ()
 
 
@@ -208,7 +208,7 @@ async def test_application_that_the_agent_started_is_stopped_first():
         yield
 
     leader = Leader(application=SimpleNamespace(suspended=suspended))
-    assert await leader.check() == (["suspended", "raftq-1"], None)
+    assert await leader.reconcile() == (["suspended", "raftq-1"], None)
 
 
 async def test_transfer_without_a_target_avoids_an_unready_pod(leader):

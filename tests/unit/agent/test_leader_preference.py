@@ -144,7 +144,7 @@ class Leader:
         until = self.now + seconds
         while self.now < until:
             self.now += 10.0
-            await self.controller.check()
+            await self.controller.reconcile()
         return self.node.transfers
 
 

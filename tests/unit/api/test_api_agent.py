@@ -14,7 +14,7 @@ from raftq_k8s.api.peer_health import HANDOVERS_HEADER, PeerHealth, ask_peer
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.node.status import RaftRole
 from raftq_k8s.programs.hooks import ApplicationReport, ReportRejected
-from raftq_k8s.programs.program_claim import Program
+from raftq_k8s.programs.program_claim import ProgramIdentity
 from raftq_k8s.raft.types import Term
 from raftq_k8s.run.container import PROGRAM_HEADER
 from tests.support.api.fake_raftq import ME, OTHER, FakeOperations, FakeRaftq, FakeSidecar, problem
@@ -119,7 +119,7 @@ async def test_application_reads_state_and_sends_reports(http: ClientSession, si
 
 
 async def test_program_names_its_start_in_a_header(http: ClientSession, sidecar: FakeSidecar) -> None:
-    program = Program("key", "uid/worker", 5.0)
+    program = ProgramIdentity("key", "uid/worker", 5.0)
     headers = {PROGRAM_HEADER: msgspec.json.encode(program).decode()}
     async with http.get("/v1/application", headers=headers) as response:
         assert response.status == 200
@@ -129,7 +129,7 @@ async def test_program_names_its_start_in_a_header(http: ClientSession, sidecar:
         assert response.status == 200
     async with http.get("/v1/application?look=1") as response:
         assert response.status == 200
-    assert sidecar.asked == [program, program, Program()]
+    assert sidecar.asked == [program, program, ProgramIdentity()]
     async with http.get("/v1/application", headers={PROGRAM_HEADER: "key"}) as response:
         assert response.status == 400
 

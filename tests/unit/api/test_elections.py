@@ -114,7 +114,7 @@ async def test_answers_list_the_agents_by_their_addresses(scene):
     assert (await scene.join())["members"] == ["127.0.0.1:7480"]
 
 
-async def test_next_candidate_is_invited_when_the_program_has_ended(scene):
+async def test_next_candidate_is_chosen_when_the_program_has_ended(scene):
     token = await scene.start()
     waiting = asyncio.create_task(scene.join(BERT, "orders-b"))
     await scene.waits("orders-b")
@@ -142,7 +142,7 @@ async def test_container_without_a_projected_token_proves_nothing(scene):
     assert (await scene.ask("stopped", {"token": token, **place}))[0] == 409
 
 
-async def test_candidate_that_has_gone_is_not_invited(scene):
+async def test_candidate_that_has_gone_is_not_chosen(scene):
     token = await scene.start()
     gone = asyncio.create_task(scene.join(BERT, "orders-b"))
     await scene.waits("orders-b")
@@ -152,7 +152,7 @@ async def test_candidate_that_has_gone_is_not_invited(scene):
     assert await scene.list() == []
 
 
-async def test_candidate_between_two_requests_is_invited(scene, monkeypatch):
+async def test_candidate_between_two_requests_is_chosen(scene, monkeypatch):
     monkeypatch.setattr(controller, "_ASKS_AGAIN_S", 60.0)
     token = await scene.start()
     assert (await scene.join(BERT, "orders-b", hold_ms=20.0))["token"] is None

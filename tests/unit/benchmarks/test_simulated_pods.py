@@ -7,10 +7,10 @@ import pytest
 
 from benchmarks.simulated_pods import LEASE_MS, Identity, SimulatedWrapper, outcome
 from benchmarks.tenants import flood_elections
-from raftq_k8s.run.election_client import Request
+from raftq_k8s.run.election_client import ElectionRequest
 from raftq_k8s.run.http_messages import Response
 
-RENEWAL, RENEWED = Request("renew", {}, 0), {"lease_ms": LEASE_MS, "stop": False}
+RENEWAL, RENEWED = ElectionRequest("renew", {}, 0), {"lease_ms": LEASE_MS, "stop": False}
 
 
 @pytest.mark.parametrize(
@@ -28,7 +28,7 @@ def test_singleton_stops_if_its_renewal_is_late_or_refused(
     answer: dict[str, Any] | None, now: float, stops: int
 ) -> None:
     wrapper = SimulatedWrapper(Identity("shop", "pod", "uid", "token"), "jobs")
-    wrapper.record(Request("join", {}, 0), {"namespace": "shop", "token": 1, "previous": None}, 0, 0)
+    wrapper.record(ElectionRequest("join", {}, 0), {"namespace": "shop", "token": 1, "previous": None}, 0, 0)
     wrapper.record(RENEWAL, RENEWED, 0, 0)
     wrapper.record(RENEWAL, answer, now - 100, now)
     assert (wrapper.stops, wrapper.runs, wrapper.least_margin_ms) == (stops, not stops, 7000 - now)

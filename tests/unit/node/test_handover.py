@@ -8,10 +8,10 @@ from raftq_k8s.node.handover import (
     CALM_S,
     MAX_BACK_OFF_S,
     HandOver,
+    KeepLeadership,
     LeaderHealth,
     Peer,
     PodHealth,
-    Stay,
     back_off_left_s,
     decide_handover,
 )
@@ -41,14 +41,14 @@ def test_leader_has_no_cause_unless_its_running_pod_is_known_to_be_unready(pod):
 )
 def test_pod_that_is_no_better_is_no_successor(no_better):
     peer = Peer(name="raftq-1", **no_better)
-    assert decide(peer) == Stay("no-successor")
+    assert decide(peer) == KeepLeadership("no-successor")
     assert decide(peer, B).successor == "raftq-2"
 
 
 @pytest.mark.parametrize("cause", [{}, {"pod": READY, "application_failed": True}], ids=["readiness", "health check"])
 def test_pause_and_back_off_hold_for_both_causes(cause):
-    assert decide(A, paused=True, **cause) == Stay("paused")
-    assert decide(A, handovers=[9.0], **cause) == Stay("back-off")
+    assert decide(A, paused=True, **cause) == KeepLeadership("paused")
+    assert decide(A, handovers=[9.0], **cause) == KeepLeadership("back-off")
     assert decide(A, handovers=[10.0], **cause).successor == "raftq-1"
 
 
@@ -63,7 +63,7 @@ def test_failed_health_check_prefers_a_ready_pod_but_needs_none():
 
 def test_new_member_waits_for_its_first_probe():
     never_ready = {"unready_for_s": math.inf, "leader_for_s": 1.0}
-    assert decide(A, member_for_s=9.0, **never_ready) == Stay("starting")
+    assert decide(A, member_for_s=9.0, **never_ready) == KeepLeadership("starting")
     assert decide(A, member_for_s=10.0, **never_ready).successor == "raftq-1"
     assert decide(A, member_for_s=5.0, leader_for_s=5.0, unready_for_s=0.1).successor == "raftq-1"
 
@@ -71,7 +71,7 @@ def test_new_member_waits_for_its_first_probe():
 def test_leader_that_was_elected_unready_distrusts_only_the_previous_leader():
     elected_unready = {"unready_for_s": 100.0, "leader_for_s": 1.0}
     previous = Peer(name="raftq-1", pod=READY, since_leading_s=89.0)
-    assert decide(previous, **elected_unready) == Stay("no-successor")
+    assert decide(previous, **elected_unready) == KeepLeadership("no-successor")
     assert decide(previous, B, **elected_unready).successor == "raftq-2"
     assert decide(Peer(name="raftq-1", pod=READY, since_leading_s=90.0), **elected_unready).successor == "raftq-1"
     assert decide(previous, unready_for_s=0.1, leader_for_s=9.0).successor == "raftq-1"
@@ -84,7 +84,7 @@ def test_pod_that_was_tried_longest_ago_is_chosen(recently):
 
 def test_pod_that_was_broken_before_its_election_does_not_back_off():
     assert decide(A, handovers=[1.0], unready_for_s=100.0, leader_for_s=0.1).successor == "raftq-1"
-    assert decide(A, handovers=[1.0], unready_for_s=0.1, leader_for_s=1.0) == Stay("back-off")
+    assert decide(A, handovers=[1.0], unready_for_s=0.1, leader_for_s=1.0) == KeepLeadership("back-off")
 
 
 def test_back_off_doubles_up_to_its_maximum():

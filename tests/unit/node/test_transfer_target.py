@@ -2,19 +2,19 @@
 
 import pytest
 
-from raftq_k8s.node.transfer_target import Candidate, best_successor
+from raftq_k8s.node.transfer_target import TransferTarget, best_successor
 
 WORST_LAST = [
-    Candidate("raftq-2", preference=(5, True)),
-    Candidate("raftq-1", preference=(5, False)),
-    Candidate("raftq-0", preference=(4, True)),
-    Candidate("raftq-9"),
-    Candidate("raftq-10"),
-    Candidate("raftq-8", outdated=True, preference=(9, True)),
-    Candidate("raftq-7", last_tried=3.0),
-    Candidate("raftq-6", last_tried=4.0),
-    Candidate("raftq-5", terminating=True),
-    Candidate("raftq-4", volume_full=True),
+    TransferTarget("raftq-2", preference=(5, True)),
+    TransferTarget("raftq-1", preference=(5, False)),
+    TransferTarget("raftq-0", preference=(4, True)),
+    TransferTarget("raftq-9"),
+    TransferTarget("raftq-10"),
+    TransferTarget("raftq-8", outdated=True, preference=(9, True)),
+    TransferTarget("raftq-7", last_tried=3.0),
+    TransferTarget("raftq-6", last_tried=4.0),
+    TransferTarget("raftq-5", terminating=True),
+    TransferTarget("raftq-4", volume_full=True),
 ]
 
 

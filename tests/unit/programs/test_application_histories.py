@@ -23,7 +23,7 @@ from raftq_k8s.programs.application_lease import (
     StopApplication,
     TransferLeadership,
 )
-from raftq_k8s.programs.lease import Lease
+from raftq_k8s.programs.lease import LeaseDeadlines
 from raftq_k8s.state.commands import ApplicationStarting, ApplicationStopped
 from raftq_k8s.state.machine import ClusterFlags
 from tests.support.programs.consensus_model import WINDOW, ModelConsensus, ModelMember, TwoAtOnce
@@ -44,7 +44,7 @@ class Agent(ModelMember):
         super().__init__(world, ClusterFlags())
         self.name, self.in_container = name, in_container
         self.place = f"{name}@{world.next_place()}"
-        self.watched: Lease | None = None
+        self.watched: LeaseDeadlines | None = None
         """Last lease sent to the watchdog, while the application runs."""
         self.start_process()
 
@@ -275,10 +275,10 @@ def releases_before_it_has_stopped(lease, raft, original):
     return act
 
 
-def relies_on_the_time_of_the_last_look(lease, raft, original):
+def relies_on_the_time_of_the_last_observation(lease, raft, original):
     act = original(lease, raft)
-    if raft.leads and isinstance(lease.phase, rule.Running):
-        lease.lease = Lease(raft.term, raft.now + STOP / 2, raft.now + STOP + WINDOW)
+    if raft.leads and isinstance(lease.phase, rule.ApplicationRunning):
+        lease.lease = LeaseDeadlines(raft.term, raft.now + STOP / 2, raft.now + STOP + WINDOW)
     return act
 
 
@@ -289,7 +289,7 @@ def relies_on_the_time_of_the_last_look(lease, raft, original):
         does_not_wait,
         starts_again_after_an_unknown_release,
         releases_before_it_has_stopped,
-        relies_on_the_time_of_the_last_look,
+        relies_on_the_time_of_the_last_observation,
     ],
 )
 def test_histories_reveal_a_wrong_rule(monkeypatch, wrong):

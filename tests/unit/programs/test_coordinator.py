@@ -7,26 +7,26 @@ import pytest
 
 from raftq_k8s.programs import lease
 from raftq_k8s.programs.coordinator import (
-    INVITATION,
+    GRANT_TIMEOUT,
     TOKENS_PER_SECOND,
     TOKENS_PER_TERM,
     USUAL_LEASE,
-    Candidate,
     ElectionCoordinator,
+    ElectionProposal,
     Grant,
     Lost,
-    NotLeading,
+    NotRaftLeader,
     PreviousStart,
     ProofMissing,
-    Proposal,
     Refused,
     Renewed,
-    Waiting,
+    SingletonCandidate,
+    WaitingCandidate,
     next_candidate,
 )
 from raftq_k8s.programs.lease import LONGEST_LEASE
 from raftq_k8s.state.elections import ElectionTable
-from tests.support.programs.desk_member import ANNA, BERT, CARL, FOREVER, LEASE, MAIL, ORDERS, REFUSAL, Member
+from tests.support.programs.coordinator_member import ANNA, BERT, CARL, FOREVER, LEASE, MAIL, ORDERS, REFUSAL, Member
 
 
 @pytest.fixture
@@ -83,35 +83,35 @@ def test_only_the_named_start_is_renewed(leader):
 
 def test_replaced_program_hears_it_at_once(leader):
     token = leader.start()
-    assert leader.desk.may_wait(leader.table, ORDERS, token)
-    leader.at(INVITATION).start(BERT)
-    assert not leader.desk.may_wait(leader.table, ORDERS, token)
+    assert leader.coordinator.may_wait(leader.table, ORDERS, token)
+    leader.at(GRANT_TIMEOUT).start(BERT)
+    assert not leader.coordinator.may_wait(leader.table, ORDERS, token)
 
 
 def test_follower_does_not_stop_a_program():
-    assert Member().renew(1) == NotLeading()
+    assert Member().renew(1) == NotRaftLeader()
 
 
 def test_replaced_start_is_not_renewed_before_the_next_one_is_committed(leader):
     token = leader.start()
     leader.join(BERT)
-    assert isinstance(leader.at(INVITATION).propose(), Proposal)
+    assert isinstance(leader.at(GRANT_TIMEOUT).propose(), ElectionProposal)
     assert leader.renew(token) == Lost()
 
 
 def test_program_whose_end_was_proposed_is_not_renewed(leader):
     """A renewal arrives while the exit is being committed. Granting it would let two programs run at the same time."""
     token = leader.start()
-    assert leader.at(LEASE).desk.forget(leader.raft, leader.table, ORDERS).command.token == token
+    assert leader.at(LEASE).coordinator.forget(leader.raft, leader.table, ORDERS).command.token == token
     assert leader.renew(token) == Lost()
 
 
 def test_program_that_has_just_started_is_not_forgotten(leader):
     leader.start()
     leader.at(LEASE)
-    assert leader.desk.has_ended(leader.raft, leader.table, ORDERS)
+    assert leader.coordinator.has_ended(leader.raft, leader.table, ORDERS)
     leader.renew(8)
-    assert leader.desk.forget(leader.raft, leader.table, ORDERS) is None
+    assert leader.coordinator.forget(leader.raft, leader.table, ORDERS) is None
 
 
 def test_next_start_waits_for_the_last_renewal(leader):
@@ -119,7 +119,7 @@ def test_next_start_waits_for_the_last_renewal(leader):
     leader.at(700.0).renew(token)
     leader.join(BERT)
     assert leader.propose() == 700.0 + LEASE
-    assert isinstance(leader.at(700.0 + LEASE).propose(), Proposal)
+    assert isinstance(leader.at(700.0 + LEASE).propose(), ElectionProposal)
 
 
 def test_next_start_waits_after_an_election_too(leader):
@@ -132,7 +132,7 @@ def test_next_start_follows_a_reported_end_at_once(leader):
     token = leader.run()
     leader.commit(leader.end(token, key=b"anna"))
     leader.join(BERT)
-    assert isinstance(leader.propose(), Proposal)
+    assert isinstance(leader.propose(), ElectionProposal)
 
 
 def test_one_start_is_proposed_at_a_time(leader):
@@ -140,7 +140,7 @@ def test_one_start_is_proposed_at_a_time(leader):
     first = leader.propose()
     leader.join(BERT)
     assert leader.propose() is None
-    leader.desk.settled(ORDERS, first)  # refused
+    leader.coordinator.settled(ORDERS, first)  # refused
     assert leader.propose().command.token == first.command.token + 1
 
 
@@ -172,48 +172,48 @@ def test_new_cluster_waits_for_programs_with_longer_leases(leader):
     assert max(started_at, successor.may_start_at()) >= ends_at
 
 
-# ---------------------------------------------------------------------------------------------------------- invitations
+# --------------------------------------------------------------------------------------------------------------- grants
 
 
-def test_invitation_that_nobody_takes_is_replaced_soon(leader):
+def test_grant_that_nobody_takes_is_replaced_soon(leader):
     leader.start()
     leader.join(BERT)
-    assert leader.propose() == INVITATION
+    assert leader.propose() == GRANT_TIMEOUT
 
 
-def test_candidate_that_has_gone_before_its_invitation_is_replaced_at_once(leader):
+def test_candidate_that_has_gone_before_its_grant_is_replaced_at_once(leader):
     leader.join(ANNA)
     start = leader.propose()
-    leader.desk.leave(ORDERS, ANNA.key_digest)
+    leader.coordinator.leave(ORDERS, ANNA.key_digest)
     leader.commit(start)
     leader.join(BERT)
-    assert isinstance(leader.propose(), Proposal)
+    assert isinstance(leader.propose(), ElectionProposal)
 
 
 def test_slow_candidates_get_more_time_each(leader):
     """Three candidates that each need 1.2 s for their first renewal must not replace each other indefinitely."""
-    now, patience = 0.0, []
+    now, grant_timeouts = 0.0, []
     for candidate in (ANNA, BERT, CARL, ANNA, BERT, CARL):
         other = CARL if candidate is BERT else BERT
         leader.at(now).start(msgspec.structs.replace(candidate, key_digest=b"%f" % now))
         leader.join(other)
-        patience.append(leader.propose() - now)
-        leader.desk.leave(ORDERS, other.key_digest)
-        now += patience[-1]
-    assert patience == [1000.0, 2000.0, 4000.0, 8000.0, USUAL_LEASE, USUAL_LEASE]
+        grant_timeouts.append(leader.propose() - now)
+        leader.coordinator.leave(ORDERS, other.key_digest)
+        now += grant_timeouts[-1]
+    assert grant_timeouts == [1000.0, 2000.0, 4000.0, 8000.0, USUAL_LEASE, USUAL_LEASE]
 
 
-def test_invited_candidate_whose_start_was_to_be_replaced_waits_like_others(leader):
+def test_chosen_candidate_whose_start_was_to_be_replaced_waits_like_others(leader):
     """The start that should have replaced it was never committed, and that start's candidate has left."""
     token = leader.start()
-    leader.at(INVITATION).join(BERT)
+    leader.at(GRANT_TIMEOUT).join(BERT)
     refused = leader.propose()
-    leader.desk.leave(ORDERS, BERT.key_digest)
-    leader.desk.settled(ORDERS, refused)
+    leader.coordinator.leave(ORDERS, BERT.key_digest)
+    leader.coordinator.settled(ORDERS, refused)
     assert leader.renew(token) == Lost()
     assert leader.join(ANNA) is None
     leader.commit(leader.propose())
-    assert leader.desk.answers(leader.raft, leader.table, ORDERS) == {b"anna": Grant(token + 2)}
+    assert leader.coordinator.answers(leader.raft, leader.table, ORDERS) == {b"anna": Grant(token + 2)}
 
 
 def test_candidate_learns_what_the_log_says_of_it(leader):
@@ -236,7 +236,7 @@ def test_nobody_is_next_where_nobody_waits():
 
 
 def waiting(pod, began_at=0.0, since=0.0):
-    return Waiting(Candidate(pod.encode(), "", pod, 10_000), began_at, since)
+    return WaitingCandidate(SingletonCandidate(pod.encode(), "", pod, 10_000), began_at, since)
 
 
 @pytest.mark.parametrize(
@@ -262,7 +262,7 @@ def test_restarted_pod_does_not_make_its_workload_newer():
 
 def test_report_of_an_earlier_start_ends_nothing(leader):
     earlier = leader.start()
-    leader.at(INVITATION).start(BERT)
+    leader.at(GRANT_TIMEOUT).start(BERT)
     assert leader.end(earlier, key=b"anna") is None
 
 
@@ -281,17 +281,17 @@ def test_program_without_a_container_has_no_next_instance(leader):
 
 def test_reported_end_beside_a_proposed_start_does_not_delay_it(leader):
     token = leader.start()
-    leader.at(INVITATION).join(BERT)
+    leader.at(GRANT_TIMEOUT).join(BERT)
     start = leader.propose()
     leader.commit(leader.end(token, key=b"anna"))
     leader.commit(start)
-    assert leader.desk.answers(leader.raft, leader.table, ORDERS) == {b"bert": Grant(token + 1)}
+    assert leader.coordinator.answers(leader.raft, leader.table, ORDERS) == {b"bert": Grant(token + 1)}
 
 
 def test_election_of_which_nothing_is_left_is_forgotten(leader):
     leader.commit(leader.end(leader.run(), key=b"anna"))
-    assert leader.desk.forget(leader.raft, leader.table, ORDERS) is None
-    assert leader.desk.elections == {}
+    assert leader.coordinator.forget(leader.raft, leader.table, ORDERS) is None
+    assert leader.coordinator.elections == {}
 
 
 # ------------------------------------------------------------------------------------------------------------ operators
@@ -300,15 +300,15 @@ def test_election_of_which_nothing_is_left_is_forgotten(leader):
 def test_wrapper_is_told_once_at_once_that_its_program_is_moved(leader):
     token = leader.run()
     leader.join(BERT)
-    assert leader.desk.move(leader.table, ORDERS, BERT.pod) == token
-    assert not leader.desk.may_wait(leader.table, ORDERS, token)
+    assert leader.coordinator.move(leader.table, ORDERS, BERT.pod) == token
+    assert not leader.coordinator.may_wait(leader.table, ORDERS, token)
     assert [leader.renew(token).stop for _ in range(2)] == [True, True]
-    assert leader.desk.may_wait(leader.table, ORDERS, token)
+    assert leader.coordinator.may_wait(leader.table, ORDERS, token)
     leader.commit(leader.end(token, key=b"anna"))
     leader.commit(leader.propose())
-    assert not leader.desk.has_moved(leader.table, ORDERS, token)
+    assert not leader.coordinator.has_moved(leader.table, ORDERS, token)
     assert not leader.renew(token + 1, b"bert").stop
-    assert leader.desk.has_moved(leader.table, ORDERS, token)
+    assert leader.coordinator.has_moved(leader.table, ORDERS, token)
 
 
 def test_program_that_goes_on_without_agents_is_released_by_a_person_alone(leader, snapshot):
@@ -317,23 +317,23 @@ def test_program_that_goes_on_without_agents_is_released_by_a_person_alone(leade
     assert leader.renew(token).lease_ms > 0.8 * FOREVER
     leader.join(BERT)
     assert leader.at(1e9).propose() >= FOREVER
-    assert not leader.desk.has_ended(leader.raft, leader.table, ORDERS)
+    assert not leader.coordinator.has_ended(leader.raft, leader.table, ORDERS)
     leader.renew(token)
     with pytest.raises(Refused) as raised:
-        leader.at(1e9 + USUAL_LEASE - 1).desk.release(leader.raft, leader.table, ORDERS)
+        leader.at(1e9 + USUAL_LEASE - 1).coordinator.release(leader.raft, leader.table, ORDERS)
     snapshot(str(raised.value))
-    leader.commit(leader.at(1e9 + USUAL_LEASE).desk.release(leader.raft, leader.table, ORDERS))
+    leader.commit(leader.at(1e9 + USUAL_LEASE).coordinator.release(leader.raft, leader.table, ORDERS))
     assert leader.renew(token) == Lost()
     assert leader.propose().command.pod == BERT.pod
 
 
 def test_other_programs_need_no_release(leader, snapshot):
     with pytest.raises(Refused) as raised:
-        leader.desk.release(leader.raft, leader.table, ORDERS)
+        leader.coordinator.release(leader.raft, leader.table, ORDERS)
     snapshot(str(raised.value))
     leader.run()
     with pytest.raises(Refused) as raised:
-        leader.at(1e9).desk.release(leader.raft, leader.table, ORDERS)
+        leader.at(1e9).coordinator.release(leader.raft, leader.table, ORDERS)
     snapshot(str(raised.value))
 
 
@@ -383,8 +383,8 @@ def test_each_part_of_the_time_is_needed(monkeypatch):
     assert min(time_between_programs(seed, counts_from_answer=True) for seed in range(2000)) < 0.0
     renew = ElectionCoordinator.renew
 
-    def ignores_the_quorum(desk, raft, *arguments):
-        return renew(desk, msgspec.structs.replace(raft, quorum_until=1e9), *arguments)
+    def ignores_the_quorum(coordinator, raft, *arguments):
+        return renew(coordinator, msgspec.structs.replace(raft, quorum_until=1e9), *arguments)
 
     with monkeypatch.context() as patch:
         patch.setattr(ElectionCoordinator, "renew", ignores_the_quorum)

@@ -9,7 +9,7 @@ import pytest
 from raftq_k8s.node.errors import OutcomeUnknown
 from raftq_k8s.node.status import NodeStatus
 from raftq_k8s.programs import coordinator, election_controller
-from raftq_k8s.programs.coordinator import USUAL_LEASE, Candidate, Grant, Refused, Renewed
+from raftq_k8s.programs.coordinator import USUAL_LEASE, Grant, Refused, Renewed, SingletonCandidate
 from raftq_k8s.programs.election_controller import Elections, NotServing
 from raftq_k8s.raft.config import ELECTION_VERSION
 from raftq_k8s.raft.output import LeadershipState
@@ -21,7 +21,7 @@ ME = MemberId("raftq-0")
 
 
 def candidate(name, lease=10_000):
-    return Candidate(name.encode(), f"uid-{name}/main", f"{name}-1-x", lease)
+    return SingletonCandidate(name.encode(), f"uid-{name}/main", f"{name}-1-x", lease)
 
 
 class FakeNode:
@@ -149,12 +149,12 @@ async def test_wait_for_earlier_programs_begins_with_the_election(elections, nod
     assert isinstance(await joining(elections, "bert"), Grant)
 
 
-async def test_invited_candidate_has_its_time(elections, node, clock):
+async def test_chosen_candidate_has_its_time(elections, node, clock):
     await joining(elections, "anna")
     bert = joining(elections, "bert")
     await turn()
     assert len(node.submitted) == 1
-    clock.now += coordinator.INVITATION
+    clock.now += coordinator.GRANT_TIMEOUT
     joining(elections, "carl")
     assert isinstance(await bert, Grant)
 

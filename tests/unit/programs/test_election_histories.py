@@ -14,9 +14,9 @@ import pytest
 
 from raftq_k8s.programs import coordinator as rule
 from raftq_k8s.programs.coordinator import ElectionCoordinator, Grant, PreviousStart
-from raftq_k8s.run.election_client import Wrapper
+from raftq_k8s.run.election_client import CandidateState
 from simulator.candidates import LEASE
-from tests.support.programs.broken_desks import (
+from tests.support.programs.broken_coordinators import (
     believes_every_report,
     changed,
     forgets_its_election,
@@ -51,7 +51,7 @@ def test_two_programs_never_run_at_once():
 # ------------------------------------------------------------------------------------------ with part of a rule removed
 
 
-def takes_each_for_the_next_instance(desk, table, name, candidate):
+def takes_each_for_the_next_instance(coordinator, table, name, candidate):
     holder = table.holders.get(name)
     if holder is None or holder.key_digest == candidate.key_digest:
         return holder and Grant(holder.token)
@@ -59,7 +59,7 @@ def takes_each_for_the_next_instance(desk, table, name, candidate):
     return PreviousStart(holder.token)
 
 
-def runs_without_renewal(wrapper, request, answer, asked_at, original=Wrapper.answered):
+def runs_without_renewal(wrapper, request, answer, asked_at, original=CandidateState.answered):
     original(wrapper, request, answer, asked_at)
     if request.action == "join" and answer["token"]:
         original(wrapper, wrapper.next_request(asked_at), {"lease_ms": 0.9 * LEASE, "stop": False}, asked_at)
@@ -68,14 +68,14 @@ def runs_without_renewal(wrapper, request, answer, asked_at, original=Wrapper.an
 @pytest.mark.parametrize(
     ("owner", "part", "without", "seed"),
     [
-        (ElectionCoordinator, "_grants", lambda desk, name, holder: True, 0),
+        (ElectionCoordinator, "_may_renew", lambda coordinator, name, holder: True, 0),
         (ElectionCoordinator, "_change", forgets_its_renewals, 0),
-        (ElectionCoordinator, "look", forgets_its_election, 0),
-        (ElectionCoordinator, "look", knows_every_start, 0),
+        (ElectionCoordinator, "observe", forgets_its_election, 0),
+        (ElectionCoordinator, "observe", knows_every_start, 0),
         (ElectionCoordinator, "end", believes_every_report, 0),
         (ElectionCoordinator, "_find_start", takes_each_for_the_next_instance, 0),
         (World, "name_of_twin", lambda world: "uid-a/main", 0),
-        (Wrapper, "answered", runs_without_renewal, 2),
+        (CandidateState, "answered", runs_without_renewal, 2),
     ],
 )
 def test_histories_reveal_a_missing_part(monkeypatch, owner, part, without, seed):

@@ -9,7 +9,7 @@ from msgspec.msgpack import encode
 from raftq_k8s.api.server import HttpLimits
 from raftq_k8s.programs import election_controller, election_relay
 from raftq_k8s.programs.election_calls import RenewCall
-from raftq_k8s.programs.election_relay import Answered, Failure, Forwarded
+from raftq_k8s.programs.election_relay import Answered, CallFailure, Forwarded
 from raftq_k8s.programs.limits import NamespaceLimits
 from raftq_k8s.transport import websocket
 from tests.support.api.election_members import election_members
@@ -121,7 +121,7 @@ async def test_member_that_does_not_lead_does_not_forward_a_forwarded_call(clust
     first.transport.relay_receiver = Mock(receive=lambda sender, payload: received.append(payload))
     await until(lambda: first.transport.connected(second.name), "the followers to be connected")
     first.transport.relay(second.name, encode(Forwarded(7, RenewCall("orders", 1, b"digest", "", 0.0))))
-    assert await until(lambda: received, "the answer") == [encode(Answered(7, Failure()))]
+    assert await until(lambda: received, "the answer") == [encode(Answered(7, CallFailure()))]
 
 
 async def test_call_that_gets_lost_fails(cluster, monkeypatch):

@@ -5,11 +5,11 @@ import msgspec
 from raftq_k8s.programs.coordinator import USUAL_LEASE
 from raftq_k8s.programs.election_summary import describe
 from raftq_k8s.state.elections import ElectionTable
-from tests.support.programs.desk_member import ANNA, BERT, FOREVER, ORDERS, Member
+from tests.support.programs.coordinator_member import ANNA, BERT, FOREVER, ORDERS, Member
 
 
 def described(leader, name=ORDERS):
-    return describe(leader.desk, leader.raft, leader.table, name, {})
+    return describe(leader.coordinator, leader.raft, leader.table, name, {})
 
 
 def test_program_that_runs_and_pods_that_wait():

@@ -54,7 +54,7 @@ def other_cluster_refuses(state):
     return any(each and each.sender == OTHER and each.body is None for each in state.responses)
 
 
-def other_cluster_invites_while_holder_runs(state):
+def other_cluster_grants_while_holder_runs(state):
     response = state.responses[1]
     return state.pods[0].runs and response and response.sender == OTHER and dict(response.body or ()).get("token")
 
@@ -71,7 +71,7 @@ def address_serves_after_passing_back(state):
 
 
 def returned_cluster_renews(state):
-    return state.first.leadership.term > 1 and state.first.election.granted_at >= 0
+    return state.first.leadership.term > 1 and state.first.election.renewed_at >= 0
 
 
 def standby_takes_over(state):
@@ -83,7 +83,7 @@ def wrapper_asks_server_again(state):
 
 
 REFUSED = (other_cluster_refuses, wrapper_forgets_the_address)
-IGNORED = (other_cluster_invites_while_holder_runs,)
+IGNORED = (other_cluster_grants_while_holder_runs,)
 STOPS = (returned_cluster_renews,)
 PASSES_BACK = (address_serves_after_passing_back,)
 EXPIRES = (standby_takes_over, wrapper_asks_server_again)
@@ -152,7 +152,7 @@ def test_search_finds_a_missing_part(monkeypatch, versions, changes):
 
 @pytest.mark.parametrize(
     ("change", "situation"),
-    [(ACCEPTS_ANY, other_cluster_refuses), (NAMES_NONE, other_cluster_invites_while_holder_runs)],
+    [(ACCEPTS_ANY, other_cluster_refuses), (NAMES_NONE, other_cluster_grants_while_holder_runs)],
 )
 def test_either_half_of_rule_2_suffices_between_current_clusters(monkeypatch, change, situation):
     monkeypatch.setattr(*change)

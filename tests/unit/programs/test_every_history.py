@@ -15,20 +15,20 @@ import pytest
 from raftq_k8s.programs import coordinator as rule
 from raftq_k8s.programs.coordinator import (
     TOKENS_PER_TERM,
-    Candidate,
     Election,
     ElectionCoordinator,
+    ElectionProposal,
     Grant,
     Leadership,
     PreviousStart,
-    Proposal,
     Renewed,
+    SingletonCandidate,
 )
 from raftq_k8s.programs.lease import RaftView
 from raftq_k8s.raft.types import NEVER, Index, Term
 from raftq_k8s.state.commands import ElectionStarting
 from raftq_k8s.state.elections import ElectionsSnapshot, ElectionTable
-from tests.support.programs.broken_desks import (
+from tests.support.programs.broken_coordinators import (
     believes_every_report,
     forgets_its_election,
     forgets_its_renewals,
@@ -65,7 +65,7 @@ class Agent(NamedTuple):
     """The state of the log that the agent has applied."""
     leadership: Leadership = Leadership()
     election: Election = Election()
-    pending: Proposal | None = None
+    pending: ElectionProposal | None = None
     """A proposal that is not in the log yet."""
 
 
@@ -73,7 +73,7 @@ class Container(NamedTuple):
     instance: int = 0
     """Number of the container's instance, which determines its key. It also increases each time the program exits."""
     token: int = 0
-    """Fencing token of the start to which the container was invited."""
+    """Fencing token of the start for which the container has received a grant."""
     left: float = 0.0
     """Remaining time for which the container's program may run."""
 
@@ -148,13 +148,14 @@ class World:
             pending = agent.pending if self.accepts(state, position, agent.pending) else None
             return Agent(table=agent.table, pending=pending)
         return agent._replace(
-            leadership=aged(agent.leadership, "elected_at"), election=aged(agent.election, "invited_at", "granted_at")
+            leadership=aged(agent.leadership, "elected_at"),
+            election=aged(agent.election, "grant_sent_at", "renewed_at"),
         )
 
     def elected(self, state, position, term):
         agent = state.agents[position]._replace(term=term, leads=True, table=self.applied(state, position))
         state = state._replace(leader=position, term=term, agents=put(state.agents, position, agent))
-        return self.decide(state, position, lambda desk, raft, table: None)[0]
+        return self.decide(state, position, lambda coordinator, raft, table: None)[0]
 
     def applied(self, state, position):
         """Return the log that an agent has applied when it is elected."""
@@ -180,22 +181,24 @@ class World:
     def settle(self, state, position, proposal):
         if not isinstance(proposal.command, ElectionStarting):
             return state
-        return self.decide(state, position, lambda desk, raft, table: desk.settled(NAME, proposal))[0]
+        return self.decide(state, position, lambda coordinator, raft, table: coordinator.settled(NAME, proposal))[0]
 
     # ---------------------------------------------------------------------------------------------------------- agents
 
     def decide(self, state, position, decision):
         """Let an agent make a decision, and return the resulting state and the decision."""
         agent = state.agents[position]
-        desk, table = ElectionCoordinator(REFUSAL), ElectionTable(agent.table)
-        desk.leadership, desk.elections = agent.leadership, {NAME: agent.election}
+        coordinator, table = ElectionCoordinator(REFUSAL), ElectionTable(agent.table)
+        coordinator.leadership, coordinator.elections = agent.leadership, {NAME: agent.election}
         raft = RaftView(0.0, Term(agent.term), agent.leads, REFUSAL, latest_start=Term(table.latest_term))
-        desk.look(raft)
-        decided = decision(desk, raft, table)
+        coordinator.observe(raft)
+        decided = decision(coordinator, raft, table)
         # The waiting list is rebuilt by the next request, and only determines which start is tried.
-        election = msgspec.structs.replace(desk.elections.get(NAME, Election()), waiting=(), last_pod=None, in_vain=0)
-        pending = decided if isinstance(decided, Proposal) else agent.pending
-        agent = agent._replace(leadership=desk.leadership, election=election, pending=pending)
+        election = msgspec.structs.replace(
+            coordinator.elections.get(NAME, Election()), waiting=(), last_pod=None, unclaimed_grants=0
+        )
+        pending = decided if isinstance(decided, ElectionProposal) else agent.pending
+        agent = agent._replace(leadership=coordinator.leadership, election=election, pending=pending)
         return state._replace(agents=put(state.agents, position, agent)), decided
 
     def decisions(self, state, agent):
@@ -204,7 +207,7 @@ class World:
                 yield self.renew(state, agent, position)
         if state.agents[agent].pending is not None:
             return
-        after, end = self.decide(state, agent, lambda desk, raft, table: desk.forget(raft, table, NAME))
+        after, end = self.decide(state, agent, lambda coordinator, raft, table: coordinator.forget(raft, table, NAME))
         if end is not None:
             yield after
         for token, container, instance in state.reports:
@@ -217,19 +220,19 @@ class World:
                 yield self.join(state, agent, position)
 
     def join(self, state, agent, position):
-        """Handle a join: invite the candidate, tell it to report an earlier start, or propose its start."""
+        """Handle a join: send the candidate a grant, tell it to report an earlier start, or propose its start."""
         container, done, place = state.containers[position], state.done, self.place(position)
-        candidate = Candidate(key(position, container.instance), place, "pod", LEASE)
+        candidate = SingletonCandidate(key(position, container.instance), place, "pod", LEASE)
 
-        def ask(desk, raft, table):
-            known = desk.join(raft, table, NAME, candidate, 0.0)
+        def ask(coordinator, raft, table):
+            known = coordinator.join(raft, table, NAME, candidate, 0.0)
             if known is None and done.starts < self.bounds.starts:
-                return desk.next_start(raft, table, NAME, time_of_day=2 + done.losses)
+                return coordinator.next_start(raft, table, NAME, time_of_day=2 + done.losses)
             return known
 
         after, known = self.decide(state, agent, ask)
         match known:
-            case Proposal():
+            case ElectionProposal():
                 return after._replace(done=done._replace(starts=done.starts + 1))
             case Grant(token):
                 return after._replace(containers=put(state.containers, position, container._replace(token=token)))
@@ -242,7 +245,7 @@ class World:
         container = state.containers[position]
         owner = key(position, container.instance)
         after, renewal = self.decide(
-            state, agent, lambda desk, raft, table: desk.renew(raft, table, NAME, container.token, owner)
+            state, agent, lambda coordinator, raft, table: coordinator.renew(raft, table, NAME, container.token, owner)
         )
         if not isinstance(renewal, Renewed):
             return after._replace(containers=put(state.containers, position, container._replace(token=0)))
@@ -287,8 +290,8 @@ def aged(value, *times):
 
 
 def reported(token, key_digest, container):
-    def decision(desk, raft, table):
-        return desk.end(raft, table, NAME, token, key_digest=key_digest, container=container)
+    def decision(coordinator, raft, table):
+        return coordinator.end(raft, table, NAME, token, key_digest=key_digest, container=container)
 
     return decision
 
@@ -332,22 +335,22 @@ def test_no_history_has_two_programs(bounds, states):
 _change, _next_start = ElectionCoordinator._change, ElectionCoordinator.next_start
 
 
-def grants_what_has_ended(desk, name, **changes):
-    _change(desk, name, **{**changes, "started": changes.get("started") or desk._of(name).started})
+def grants_what_has_ended(coordinator, name, **changes):
+    _change(coordinator, name, **{**changes, "started": changes.get("started") or coordinator._of(name).started})
 
 
-def counts_tokens_from_the_first(desk, raft, table, name, time_of_day):
-    return _next_start(desk, raft, table, name, 0)
+def counts_tokens_from_the_first(coordinator, raft, table, name, time_of_day):
+    return _next_start(coordinator, raft, table, name, 0)
 
 
 @pytest.mark.parametrize(
     ("owner", "part", "without", "bounds"),
     [
-        (ElectionCoordinator, "_grants", lambda desk, name, holder: True, Bounds(starts=2)),
+        (ElectionCoordinator, "_may_renew", lambda coordinator, name, holder: True, Bounds(starts=2)),
         (ElectionCoordinator, "_change", grants_what_has_ended, Bounds(starts=2)),
         (ElectionCoordinator, "_change", forgets_its_renewals, Bounds(starts=2)),
-        (ElectionCoordinator, "look", forgets_its_election, Bounds(starts=2, elections=1)),
-        (ElectionCoordinator, "look", knows_every_start, Bounds(starts=2, losses=1)),
+        (ElectionCoordinator, "observe", forgets_its_election, Bounds(starts=2, elections=1)),
+        (ElectionCoordinator, "observe", knows_every_start, Bounds(starts=2, losses=1)),
         (ElectionCoordinator, "next_start", counts_tokens_from_the_first, Bounds(starts=2, losses=1)),
         (ElectionCoordinator, "end", believes_every_report, Bounds(starts=3)),
         (World, "accepts", lambda world, state, position, proposal: proposal is not None, Bounds(2, elections=1)),

@@ -9,7 +9,7 @@ import pytest
 from raftq_k8s.boottime import boottime
 from raftq_k8s.programs.exec_hook import ExecHook, parse_command
 from raftq_k8s.programs.hooks import HookFailed, RoleNotice
-from raftq_k8s.programs.lease import Lease
+from raftq_k8s.programs.lease import LeaseDeadlines
 from tests.support.running_process import alive
 from tests.support.waiting import until
 
@@ -18,7 +18,7 @@ AWAY = RoleNotice("follower", 8, "raftq-0", None, None)
 
 
 def lease(for_ms):
-    return Lease(7, boottime() + for_ms / 2, boottime() + for_ms)
+    return LeaseDeadlines(7, boottime() + for_ms / 2, boottime() + for_ms)
 
 
 async def test_command_gets_role_term_and_leader(tmp_path):

@@ -11,7 +11,7 @@ import pytest
 from raftq_k8s.boottime import boottime
 from raftq_k8s.programs.file_hook import FileHook, is_mount_point
 from raftq_k8s.programs.hooks import HookFailed, RoleNotice
-from raftq_k8s.programs.lease import Lease
+from raftq_k8s.programs.lease import LeaseDeadlines
 
 NOTICE = RoleNotice("leader", 7, "raftq-0", "raftq-0", "raftq-0:7480")
 AWAY = RoleNotice("follower", 8, "raftq-0", None, None)
@@ -22,7 +22,7 @@ def file_hook(path, stop_timeout=1000.0):
 
 
 def lease(for_ms):
-    return Lease(7, boottime() + for_ms / 2, boottime() + for_ms)
+    return LeaseDeadlines(7, boottime() + for_ms / 2, boottime() + for_ms)
 
 
 async def test_file_names_the_leader_and_the_end_of_its_lease(tmp_path):

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 
-from raftq_k8s.programs.health_check import HealthCheck
+from raftq_k8s.programs.health_check import ApplicationHealthCheck
 from tests.support.kube.closed_port import closed_port
 from tests.support.programs.untrusted_server import untrusted_server
 
@@ -32,7 +32,7 @@ async def port() -> AsyncIterator[int]:
 @pytest.mark.parametrize(("status", "is_healthy"), [(200, True), (302, True), (404, False), (503, False)])
 async def test_status_of_the_response_decides(port: int, status: int, is_healthy: bool) -> None:
     url = f"http://localhost:{port}/{status}"
-    problem = await HealthCheck(url, GENEROUS_S).find_problem()
+    problem = await ApplicationHealthCheck(url, GENEROUS_S).find_problem()
     assert (problem is None) == is_healthy
     if not is_healthy:
         assert url in problem
@@ -41,17 +41,17 @@ async def test_status_of_the_response_decides(port: int, status: int, is_healthy
 
 async def test_https_is_checked_without_verifying_the_certificate(tmp_path: Path) -> None:
     async with untrusted_server(tmp_path) as port:
-        assert await HealthCheck(f"https://localhost:{port}/200", GENEROUS_S).find_problem() is None
+        assert await ApplicationHealthCheck(f"https://localhost:{port}/200", GENEROUS_S).find_problem() is None
 
 
 async def test_accepted_connection_is_enough_without_a_url(port: int) -> None:
-    assert await HealthCheck(f"127.0.0.1:{port}", GENEROUS_S).find_problem() is None
+    assert await ApplicationHealthCheck(f"127.0.0.1:{port}", GENEROUS_S).find_problem() is None
 
 
 @pytest.mark.parametrize("target", ["127.0.0.1:{port}", "http://127.0.0.1:{port}/"])
 async def test_dead_application_is_unhealthy(target: str) -> None:
     with closed_port() as unused:
-        problem = await HealthCheck(target.format(port=unused), GENEROUS_S).find_problem()
+        problem = await ApplicationHealthCheck(target.format(port=unused), GENEROUS_S).find_problem()
     assert problem is not None
     assert str(unused) in problem
 
@@ -60,7 +60,7 @@ async def test_frozen_application_is_unhealthy() -> None:
     """The kernel accepts connections even for a frozen process."""
     with socket.create_server(("127.0.0.1", 0)) as frozen:
         url = f"http://127.0.0.1:{frozen.getsockname()[1]}/"
-        problem = await HealthCheck(url, 0.05).find_problem()
+        problem = await ApplicationHealthCheck(url, 0.05).find_problem()
     assert url in problem
     assert "0.05" in problem
 
@@ -79,10 +79,10 @@ async def test_frozen_application_is_unhealthy() -> None:
 )
 def test_invalid_targets_are_rejected(target: str, snapshot: Callable[..., None]) -> None:
     with pytest.raises(ValueError, match=re.escape(target)) as raised:
-        HealthCheck(target, 1.0, ["192.0.2.1"])
+        ApplicationHealthCheck(target, 1.0, ["192.0.2.1"])
     snapshot(str(raised.value))
 
 
 @pytest.mark.parametrize("target", ["localhost:80", "[::1]:80", "https://127.0.0.1/", "http://192.0.2.1:8080/healthz"])
 def test_addresses_of_the_pod_are_accepted(target: str) -> None:
-    HealthCheck(target, 1.0, ["192.0.2.1", "2001:db8::1"])
+    ApplicationHealthCheck(target, 1.0, ["192.0.2.1", "2001:db8::1"])

@@ -7,7 +7,7 @@ from aiohttp import web
 
 from raftq_k8s.boottime import boottime
 from raftq_k8s.programs.hooks import HookFailed, HttpHook, RoleNotice, Webhook
-from raftq_k8s.programs.lease import Lease
+from raftq_k8s.programs.lease import LeaseDeadlines
 from tests.support.kube.closed_port import closed_port
 
 NOTICE = RoleNotice("leader", 7, "raftq-0", "raftq-0", "raftq-0:7480")
@@ -15,7 +15,7 @@ AWAY = RoleNotice("follower", 8, "raftq-0", None, None)
 
 
 def lease(for_ms):
-    return Lease(7, boottime() + for_ms / 2, boottime() + for_ms)
+    return LeaseDeadlines(7, boottime() + for_ms / 2, boottime() + for_ms)
 
 
 # ---------------------------------------------------------------------------------------------------------- webhook

@@ -2,14 +2,14 @@
 
 import pytest
 
-from raftq_k8s.programs.coordinator import Candidate, ElectionCoordinator
+from raftq_k8s.programs.coordinator import ElectionCoordinator, SingletonCandidate
 from raftq_k8s.programs.limits import BURST, LimitReached, NamespaceLimits, RateLimit
-from tests.support.programs.desk_member import ANNA, BERT, CARL, REFUSAL, Member
+from tests.support.programs.coordinator_member import ANNA, BERT, CARL, REFUSAL, Member
 
 
 def leader_with(**limits):
     member = Member()
-    member.desk = ElectionCoordinator(REFUSAL, NamespaceLimits(**limits))
+    member.coordinator = ElectionCoordinator(REFUSAL, NamespaceLimits(**limits))
     return member.lead(term=3)
 
 
@@ -49,7 +49,7 @@ def test_namespace_has_only_its_number_of_elections():
     with pytest.raises(LimitReached) as raised:
         leader.join(CARL, "shop/third")
     assert raised.value.setting == "namespace_election_limit"
-    assert "shop/third" not in leader.desk.elections
+    assert "shop/third" not in leader.coordinator.elections
     for election in ("shop/running", "shop/waiting", "shop2/third", "third"):
         assert leader.join(CARL, election) is None
 
@@ -57,7 +57,7 @@ def test_namespace_has_only_its_number_of_elections():
 def test_election_without_candidates_makes_room():
     leader = leader_with(elections=1)
     leader.join(ANNA, "shop/first")
-    leader.desk.leave("shop/first", ANNA.key_digest)
+    leader.coordinator.leave("shop/first", ANNA.key_digest)
     assert leader.join(BERT, "shop/second") is None
 
 
@@ -77,5 +77,5 @@ def test_restarted_holder_can_report_its_exit_in_a_full_namespace():
     leader = leader_with(candidates=1)
     leader.start(ANNA, "shop/orders")
     leader.join(BERT, "shop/orders")
-    restarted = Candidate(b"next", ANNA.container, ANNA.pod, ANNA.stops_within_ms)
+    restarted = SingletonCandidate(b"next", ANNA.container, ANNA.pod, ANNA.stops_within_ms)
     assert leader.join(restarted, "shop/orders").token == leader.table.holders["shop/orders"].token

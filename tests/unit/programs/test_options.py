@@ -36,7 +36,7 @@ def create(options: ApplicationOptions) -> ApplicationController:
         ({"mode": "exclusive"}, True),
     ],
 )
-def test_sidecar_is_enabled_by_a_hook_or_its_mode(options: dict[str, Any], is_enabled: bool) -> None:
+def test_controller_is_enabled_by_a_hook_or_its_mode(options: dict[str, Any], is_enabled: bool) -> None:
     assert ApplicationOptions(**options).is_enabled is is_enabled
 
 
@@ -83,5 +83,7 @@ def test_place_is_kept_where_the_next_process_is_a_witness(
 
 
 async def test_options_create_a_controller(tmp_path: Path) -> None:
-    sidecar = create(ApplicationOptions(exec="true", webhook="http://127.0.0.1/", file=str(tmp_path / "leader.json")))
-    assert sidecar.state().wanted == "stopped"
+    controller = create(
+        ApplicationOptions(exec="true", webhook="http://127.0.0.1/", file=str(tmp_path / "leader.json"))
+    )
+    assert controller.state().wanted == "stopped"

@@ -2,12 +2,12 @@
 
 import pytest
 
-from raftq_k8s.programs.lease import Lease
-from raftq_k8s.programs.program_claim import Program, ProgramClaim
+from raftq_k8s.programs.lease import LeaseDeadlines
+from raftq_k8s.programs.program_claim import ProgramClaim, ProgramIdentity
 
-LEASE = Lease(7, 4500.0, 9000.0)
-FIRST, SECOND = Program("first"), Program("second")
-ANYONE = Program()
+LEASE = LeaseDeadlines(7, 4500.0, 9000.0)
+FIRST, SECOND = ProgramIdentity("first"), ProgramIdentity("second")
+ANYONE = ProgramIdentity()
 
 
 def asks(claim, program, now, lease=LEASE):
@@ -50,14 +50,14 @@ def test_only_the_program_that_runs_reports_its_end(claim):
 )
 def test_next_instance_of_the_container_is_a_witness(former, later, is_witness):
     claim = ProgramClaim()
-    asks(claim, Program("first", *former), 0.0)
-    assert claim.is_replaced_by(Program("second", *later)) is is_witness
+    asks(claim, ProgramIdentity("first", *former), 0.0)
+    assert claim.is_replaced_by(ProgramIdentity("second", *later)) is is_witness
 
 
 def test_program_is_silent_once_it_has_begun_to_stop(claim):
     assert not claim.is_silent(4499.0)
     assert claim.is_silent(4500.0)
-    asks(claim, FIRST, 4600.0, Lease(7, 5000.0, 9500.0))
+    asks(claim, FIRST, 4600.0, LeaseDeadlines(7, 5000.0, 9500.0))
     assert not claim.is_silent(4700.0)
 
 

@@ -14,8 +14,8 @@ import pytest
 from raftq_k8s.node.errors import NoLeader, OutcomeUnknown
 from raftq_k8s.programs import program_record
 from raftq_k8s.programs.hooks import ApplicationReport, ApplicationState, ReportRejected
-from raftq_k8s.programs.lease import CLOCK_RATE_MARGIN, Lease
-from raftq_k8s.programs.program_claim import Program, ProgramClaim
+from raftq_k8s.programs.lease import CLOCK_RATE_MARGIN, LeaseDeadlines
+from raftq_k8s.programs.program_claim import ProgramClaim, ProgramIdentity
 from raftq_k8s.programs.program_record import ProgramRecord
 from raftq_k8s.programs.program_requests import ProgramRequests
 from raftq_k8s.raft.types import Index
@@ -103,7 +103,7 @@ class Agent:
         self.renew()
 
     def renew(self):
-        self.lease = Lease(self.term, self.world.now + LEASE / 2, self.world.now + CLOCK_RATE_MARGIN * LEASE)
+        self.lease = LeaseDeadlines(self.term, self.world.now + LEASE / 2, self.world.now + CLOCK_RATE_MARGIN * LEASE)
 
     def act(self):
         now, rng = self.world.now, self.world.rng
@@ -180,7 +180,7 @@ class Wrapper:
         return self.world.now * self.rate
 
     def program(self):
-        return Program(self.key, self.container, self.instance)
+        return ProgramIdentity(self.key, self.container, self.instance)
 
     def act(self):
         rng = self.world.rng
@@ -322,7 +322,7 @@ async def reads_an_old_state(node, timeout_s):
     [
         (ProgramClaim, "admits", lambda claim, program, now: True),
         (ProgramClaim, "belongs_to", lambda claim, program: True),
-        (Program, "replaces", lambda program, former: program != former),
+        (ProgramIdentity, "replaces", lambda program, former: program != former),
         (Wrapper, "draw_key", lambda wrapper: setattr(wrapper, "key", wrapper.container.replace("/", ""))),
         (Node, "read", reads_an_old_state),
         (program_record, "_proves_end", lambda asks, holder, has_stopped: holder is not None),

@@ -6,14 +6,14 @@ import msgspec
 import pytest
 
 from raftq_k8s.node.errors import NoLeader
-from raftq_k8s.programs.program_claim import Program
+from raftq_k8s.programs.program_claim import ProgramIdentity
 from raftq_k8s.programs.program_record import ProgramRecord
 from raftq_k8s.raft.types import Index
 from raftq_k8s.state.commands import MAX_REASON_LENGTH, ApplicationStarting, ApplicationStopped, decode, encode
 from raftq_k8s.state.machine import ClusterFlags
 
-FIRST = Program("first", "uid/worker", 5.0)
-NEXT_INSTANCE = Program("next", "uid/worker", 6.0)
+FIRST = ProgramIdentity("first", "uid/worker", 5.0)
+NEXT_INSTANCE = ProgramIdentity("next", "uid/worker", 6.0)
 
 
 class FakeNode:
@@ -80,8 +80,8 @@ async def test_program_must_not_run_in_a_term_that_is_over(node):
 
 
 async def test_longest_name_fits_into_a_command(node):
-    longest = Program("k" * 64, "c" * 256, 1e12 + 0.123)
-    msgspec.convert(msgspec.to_builtins(longest), Program)
+    longest = ProgramIdentity("k" * 64, "c" * 256, 1e12 + 0.123)
+    msgspec.convert(msgspec.to_builtins(longest), ProgramIdentity)
     await ProgramRecord(node, "m" * 253 + "@" + "p" * 32, 9000).names(longest, 7)
     (command,) = node.submitted
     assert len(command.holder) <= MAX_REASON_LENGTH
@@ -91,7 +91,7 @@ async def test_longest_name_fits_into_a_command(node):
 @pytest.mark.parametrize("key", ["a b", "k\n", "#", "ä", "k" * 65])
 def test_keys_are_plain(key):
     with pytest.raises(msgspec.ValidationError):
-        msgspec.convert({"key": key}, Program)
+        msgspec.convert({"key": key}, ProgramIdentity)
 
 
 @pytest.mark.parametrize(
@@ -101,10 +101,10 @@ def test_keys_are_plain(key):
         (FIRST, False, False),  # it still runs
         (NEXT_INSTANCE, False, True),
         (NEXT_INSTANCE, True, True),
-        (Program("other", "uid/worker", 5.0), True, False),  # another start in the same instance
-        (Program("other", "uid/worker", 4.0), False, False),  # a late request of an earlier instance
-        (Program("other", "uid/other", 6.0), True, False),
-        (Program(), True, False),
+        (ProgramIdentity("other", "uid/worker", 5.0), True, False),  # another start in the same instance
+        (ProgramIdentity("other", "uid/worker", 4.0), False, False),  # a late request of an earlier instance
+        (ProgramIdentity("other", "uid/other", 6.0), True, False),
+        (ProgramIdentity(), True, False),
     ],
 )
 async def test_lease_is_released_when_the_request_proves_the_end(node, record, asks, has_stopped, is_proof):

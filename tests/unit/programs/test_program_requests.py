@@ -7,7 +7,7 @@ import pytest
 from raftq_k8s.boottime import boottime
 from raftq_k8s.programs import program_requests
 from raftq_k8s.programs.hooks import ApplicationReport, ReportRejected
-from raftq_k8s.programs.program_claim import Program
+from raftq_k8s.programs.program_claim import ProgramIdentity
 from raftq_k8s.state.commands import ApplicationStarting, ApplicationStopped
 from tests.support.programs.application_scene import SOMEONE, Scene
 from tests.support.waiting import until
@@ -53,8 +53,8 @@ async def test_report_is_rejected_if_hooks_decide():
             await scene.report(ApplicationReport(state="stopped"))
 
 
-FIRST, NEXT = (Program(key, "uid/worker", instance) for key, instance in (("first", 1.0), ("next", 2.0)))
-STRANGER = Program("stranger")
+FIRST, NEXT = (ProgramIdentity(key, "uid/worker", instance) for key, instance in (("first", 1.0), ("next", 2.0)))
+STRANGER = ProgramIdentity("stranger")
 
 
 async def may_start(scene):

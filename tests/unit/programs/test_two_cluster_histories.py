@@ -10,7 +10,7 @@ from itertools import count
 import pytest
 
 from raftq_k8s.programs import coordinator as rule
-from raftq_k8s.run.agent_choice import AgentChoice, Failure
+from raftq_k8s.run.agent_choice import AgentChoice, AgentFailure
 from simulator.candidates import LEASE, SimulatedContainer
 from tests.support.programs.consensus_model import TwoAtOnce
 from tests.support.programs.election_world import World
@@ -64,7 +64,7 @@ class TwoClusters(World):
         def send(request, respond, is_open):
             nonlocal waits
             if waits:
-                choice.fail(self.now, Failure.TIMEOUT)
+                choice.fail(self.now, AgentFailure.TIMEOUT)
             elif request.body.get("hold_ms"):
                 choice.return_to_server(self.now)
             named, waits = choice.begin_request(self.now), True

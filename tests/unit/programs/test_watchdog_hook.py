@@ -7,14 +7,17 @@ import pytest
 
 from raftq_k8s.boottime import boottime
 from raftq_k8s.programs.hooks import HookFailed, RoleNotice
-from raftq_k8s.programs.lease import Lease
+from raftq_k8s.programs.lease import LeaseDeadlines
 from raftq_k8s.programs.watchdog_hook import WatchdogHook
 from raftq_k8s.run.watchdog import PACKET_BYTES
 
 
 async def test_orders_after_a_restart_have_higher_numbers():
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    notice, lease = RoleNotice("leader", 7, "raftq-0", None, None), Lease(7, boottime() + 1e4, boottime() + 2e4)
+    notice, lease = (
+        RoleNotice("leader", 7, "raftq-0", None, None),
+        LeaseDeadlines(7, boottime() + 1e4, boottime() + 2e4),
+    )
 
     async def next_value(name):
         """Return the field `name` of the next order in which that field is not 0."""
@@ -41,7 +44,7 @@ async def test_command_that_cannot_be_executed_is_named(caplog):
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     exits = []
     command = WatchdogHook(ours.detach(), 1000.0, exits.append)
-    lease = Lease(7, boottime() + 1e4, boottime() + 2e4)
+    lease = LeaseDeadlines(7, boottime() + 1e4, boottime() + 2e4)
     starting = asyncio.create_task(command.start(RoleNotice("leader", 7, "raftq-0", None, None), lease))
     order = json.loads(await asyncio.to_thread(theirs.recv, PACKET_BYTES))
     report = {"start": order["start"], "running": False, "exit": 126, "asked": False}

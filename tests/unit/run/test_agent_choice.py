@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftq_k8s.run.agent_choice import AgentChoice, Failure
+from raftq_k8s.run.agent_choice import AgentChoice, AgentFailure
 
 SERVER = ("raftq", 7480)
 MEMBERS = [(f"10.0.0.{number}", 7480) for number in range(3)]
@@ -17,7 +17,7 @@ def respond(choice, cluster, now=0.0, *, is_success=True, is_resolved=True):
     else:
         choice.reject(cluster)
     if not (is_accepted and is_success):
-        choice.fail(now, Failure.DECLINED if is_accepted else Failure.NO_AGENT)
+        choice.fail(now, AgentFailure.DECLINED if is_accepted else AgentFailure.NO_AGENT)
     return is_accepted
 
 
@@ -25,7 +25,7 @@ def at_member(cluster="a"):
     """Return a wrapper that has heard from `cluster` at time 0, and has then turned to the first member."""
     choice = AgentChoice([SERVER])
     respond(choice, cluster)
-    choice.fail(0.0, Failure.NO_AGENT)
+    choice.fail(0.0, AgentFailure.NO_AGENT)
     assert choice.address == MEMBERS[0]
     return choice
 
@@ -105,7 +105,7 @@ def test_address_that_only_a_member_has_listed_must_name_the_cluster():
     choice, other = at_member(), ("10.1.0.1", 7480)
     choice.begin_request(0.0)
     choice.learn(0.0, None, [other], is_success=False)
-    choice.fail(0.0, Failure.DECLINED, other)
+    choice.fail(0.0, AgentFailure.DECLINED, other)
     assert choice.address == other
     assert not respond(choice, None)
 
@@ -125,12 +125,12 @@ def test_leader_of_version_0_2_0_is_reached_through_server_in_the_next_round(beh
         choice.begin_request(now)
         if not choice.accepts(cluster):
             choice.reject(cluster)
-            choice.fail(now, Failure.NO_AGENT)
+            choice.fail(now, AgentFailure.NO_AGENT)
         elif choice.address == leader:
             break
         else:
             choice.learn(now, cluster, sorted(MEMBERS, key=lambda each: each != leader), is_success=False)
-            choice.fail(now, Failure.DECLINED, leader)
+            choice.fail(now, AgentFailure.DECLINED, leader)
         if choice.begins_round:
             now, rounds = now + 1000.0, rounds + 1  # the longest pause between rounds
         assert rounds <= 1
@@ -172,7 +172,7 @@ def test_failed_return_to_server_is_repeated_with_the_next_given_address():
     choice = AgentChoice([SERVER, second := ("other-name", 7480)])
     respond(choice, "a")
     assert choice.return_to_server(100_000.0)
-    choice.fail(100_000.0, Failure.NO_AGENT)
+    choice.fail(100_000.0, AgentFailure.NO_AGENT)
     assert respond(choice, "a", 100_000.0)
     assert choice.return_to_server(110_000.0)
     assert choice.address == second
@@ -180,11 +180,11 @@ def test_failed_return_to_server_is_repeated_with_the_next_given_address():
 
 def test_hint_at_an_agent_that_has_just_timed_out_is_skipped_until_the_others_have_failed():
     choice = at_member()
-    choice.fail(0.0, Failure.TIMEOUT)
+    choice.fail(0.0, AgentFailure.TIMEOUT)
     respond(choice, "a")
     asked = []
     for _ in range(3):
-        choice.fail(0.0, Failure.DECLINED, leader=MEMBERS[0])
+        choice.fail(0.0, AgentFailure.DECLINED, leader=MEMBERS[0])
         asked.append(choice.address)
     assert asked == [MEMBERS[1], MEMBERS[2], MEMBERS[0]]
 
@@ -192,7 +192,7 @@ def test_hint_at_an_agent_that_has_just_timed_out_is_skipped_until_the_others_ha
 def test_server_follows_each_member_that_cannot_be_reached():
     choice, asked = at_member(), []
     for _ in range(5):
-        choice.fail(0.0, Failure.NO_AGENT)
+        choice.fail(0.0, AgentFailure.NO_AGENT)
         asked.append(choice.address)
     assert asked == [SERVER, MEMBERS[1], SERVER, MEMBERS[2], SERVER]
     assert choice.begins_round

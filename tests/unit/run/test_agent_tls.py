@@ -10,15 +10,14 @@ import pytest
 
 from raftq_k8s.run import agent_tls
 from raftq_k8s.run.agent_connection import load_tls
-from raftq_k8s.run.agents import Agents, AgentUnavailable, RequestRefused
-from raftq_k8s.run.election_client import Request
-from raftq_k8s.run.sidecar_client import AgentUnavailable as FollowerFailed
-from raftq_k8s.run.sidecar_client import ApplicationClient
+from raftq_k8s.run.agents import AgentsClient, AgentUnavailable, ElectionRequestRefused
+from raftq_k8s.run.election_client import ElectionRequest
+from raftq_k8s.run.sidecar_client import ApplicationClient, LocalAgentUnavailable
 from tests.support import processes
 from tests.support.kube.cluster_authority import ClusterAuthority
 from tests.support.programs.fake_agent import FakeAgent
 
-JOIN = Request("join", {}, 1000.0)
+JOIN = ElectionRequest("join", {}, 1000.0)
 SERVICE = "127.0.0.1"
 """The name in the certificates."""
 
@@ -49,7 +48,7 @@ def serve(tmp_path, ca_file):
 
 
 def client(port, ca_file, connect_ms=30_000.0):
-    return Agents([(SERVICE, port)], "jobs", None, connect_ms=connect_ms, tls=load_tls(ca_file and str(ca_file)))
+    return AgentsClient([(SERVICE, port)], "jobs", None, connect_ms=connect_ms, tls=load_tls(ca_file and str(ca_file)))
 
 
 def ask(agents):
@@ -77,7 +76,7 @@ def test_advice_about_an_unknown_name_keeps_https(ca_file, monkeypatch):
         raise socket.gaierror(socket.EAI_NONAME, "unknown name")
 
     monkeypatch.setattr(socket, "getaddrinfo", look_up)
-    agents = Agents([("raftq.invalid", 7480)], "jobs", None, tls=load_tls(str(ca_file)))
+    agents = AgentsClient([("raftq.invalid", 7480)], "jobs", None, tls=load_tls(str(ca_file)))
     assert "https://SERVICE.NAMESPACE" in failure(agents)
     agents._names._searches["raftq.invalid"].join()
 
@@ -180,16 +179,16 @@ def test_handshake_times_out(ca_file, serve):
 def test_plain_request_to_a_tls_only_agent_is_told_to_use_https(serve):
     agent = serve(None)
     agent.status, agent.body = 403, {"type": "urn:raftq:problem:tls-required", "detail": "any text"}
-    with pytest.raises(RequestRefused, match="https://"):
-        ask(Agents([(SERVICE, agent.port)], "jobs", None))
-    with pytest.raises(FollowerFailed, match="https://"):
+    with pytest.raises(ElectionRequestRefused, match="https://"):
+        ask(AgentsClient([(SERVICE, agent.port)], "jobs", None))
+    with pytest.raises(LocalAgentUnavailable, match="https://"):
         ApplicationClient(agent.address, "").state("key")
 
 
-def test_follower_verifies_its_agent(serve, ca_file):
+def test_sidecar_client_verifies_its_agent(serve, ca_file):
     trusted, other = serve(), serve(ClusterAuthority())
     assert ApplicationClient(f"https://{trusted.address}", "", ca_file=str(ca_file)).state("key") == trusted.body
-    with pytest.raises(FollowerFailed, match="--ca-file"):
+    with pytest.raises(LocalAgentUnavailable, match="--ca-file"):
         ApplicationClient(f"https://{other.address}", "", ca_file=str(ca_file)).state("key")
     assert other.requests == []
 

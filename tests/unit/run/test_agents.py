@@ -9,13 +9,13 @@ import pytest
 from raftq_k8s.release import VERSION
 from raftq_k8s.run import agents as agents_module
 from raftq_k8s.run import names as names_module
-from raftq_k8s.run.agents import Agents, AgentUnavailable, RequestRefused
-from raftq_k8s.run.election_client import Request
+from raftq_k8s.run.agents import AgentsClient, AgentUnavailable, ElectionRequestRefused
+from raftq_k8s.run.election_client import ElectionRequest
 from tests.support.programs.fake_agent import FakeAgent
 
-RENEW = Request("renew", {"token": 1}, 1000.0)
-JOIN = Request("join", {}, 1000.0)
-LONG_POLL = Request("renew", {"token": 1, "hold_ms": 1.0}, 1000.0)
+RENEW = ElectionRequest("renew", {"token": 1}, 1000.0)
+JOIN = ElectionRequest("join", {}, 1000.0)
+LONG_POLL = ElectionRequest("renew", {"token": 1, "hold_ms": 1.0}, 1000.0)
 SERVICE = "raftq.invalid"
 
 
@@ -60,7 +60,7 @@ def resolver(dns):
 
 
 def agents_at(fake, host="127.0.0.1"):
-    return Agents([(host, fake.port)], "jobs", None)
+    return AgentsClient([(host, fake.port)], "jobs", None)
 
 
 def asked(agents, request=RENEW, *, urgent=False):
@@ -125,7 +125,7 @@ def test_each_given_agent_has_its_turn(fakes):
     fakes[1].status = 503
     del fakes[1].body["members"]
     fakes[1].body |= {"type": "urn:raftq:problem:no-leader", "detail": "no leader"}
-    agents = Agents([("127.0.0.1", each.port) for each in fakes[:3]], "jobs", None)
+    agents = AgentsClient([("127.0.0.1", each.port) for each in fakes[:3]], "jobs", None)
     assert [asked(agents, JOIN) for _ in range(3)] == [None, None, fakes[2].address]
 
 
@@ -155,7 +155,7 @@ def test_other_server_is_named_with_what_to_change(answer, snapshot):
 
         responding = threading.Thread(target=respond)
         responding.start()
-        agents = Agents([server.getsockname()], "jobs", None)
+        agents = AgentsClient([server.getsockname()], "jobs", None)
         agents.send(JOIN, urgent=False)
         with pytest.raises(AgentUnavailable) as failed:
             agents.receive()
@@ -169,7 +169,7 @@ def test_refusal_names_the_reason_and_the_next_agent_is_asked(fakes):
     fakes[0].status, fakes[0].body = 403, {"type": "urn:raftq:problem:invalid-token", "detail": "its key is not known"}
     agents._choice.members = [("127.0.0.1", each.port) for each in fakes[:3]]
     agents.send(JOIN, urgent=False)
-    with pytest.raises(RequestRefused, match="its key is not known"):
+    with pytest.raises(ElectionRequestRefused, match="its key is not known"):
         agents.receive()
     assert asked(agents, JOIN) == fakes[1].address
 
@@ -181,7 +181,7 @@ def test_missing_token_of_a_machine_is_named_with_its_options(fakes):
     for members, hints in (({}, 1), ({"token_kind": "pod"}, 0), (released, 0)):
         fakes[0].body = {"type": "urn:raftq:problem:token-missing", "detail": "any text", **members}
         agents.send(JOIN, urgent=False)
-        with pytest.raises(RequestRefused) as refused:
+        with pytest.raises(ElectionRequestRefused) as refused:
             agents.receive()
         assert str(refused.value).count("--token-file FILE") == hints
 
@@ -193,7 +193,7 @@ def test_round_ends_when_all_agents_refuse(fakes):
         each.status = 403
     for ends in (False, False, True):
         agents.send(JOIN, urgent=False)
-        with pytest.raises(RequestRefused):
+        with pytest.raises(ElectionRequestRefused):
             agents.receive()
         assert agents.begins_round == ends
 
@@ -383,7 +383,7 @@ def refusal(agents, fake, request, status, headers):
     asked(agents)
     fake.status, fake.headers, fake.body = status, headers, {"type": "urn:raftq:problem:limit-reached"}
     agents.send(request, urgent=False)
-    with pytest.raises(RequestRefused) as refused:
+    with pytest.raises(ElectionRequestRefused) as refused:
         agents.receive()
     return refused.value
 
@@ -406,8 +406,8 @@ def test_refused_standby_returns_to_server_although_an_earlier_request_has_faile
     asked(agents)
     agents.timed_out()
     named[0].status = 429
-    join = Request("join", {"hold_ms": 1.0}, 1000.0)
-    with pytest.raises(RequestRefused):
+    join = ElectionRequest("join", {"hold_ms": 1.0}, 1000.0)
+    with pytest.raises(ElectionRequestRefused):
         asked(agents, join)
     clock.ms = 10_000.0
     assert asked(agents, join) == named[3].address

@@ -8,9 +8,9 @@ from types import SimpleNamespace
 import pytest
 
 from raftq_k8s.run import candidate
-from raftq_k8s.run.agents import AgentUnavailable, RequestRefused
+from raftq_k8s.run.agents import AgentUnavailable, ElectionRequestRefused
 from raftq_k8s.run.candidate import RunCandidate
-from raftq_k8s.run.election_client import KEEPS_MS, Wrapper
+from raftq_k8s.run.election_client import KEEPS_MS, CandidateState
 
 LEASE = 10_000
 PLACE = {"container": "", "pod": "orders-a", "namespace": ""}
@@ -29,7 +29,7 @@ class FakeWatchdog:
 
 
 class FakeAgents:
-    """A stand-in for `Agents` that responds with `answers`, by action. An answer that is an exception is raised."""
+    """A fake `AgentsClient` that responds with `answers`, by action. An answer that is an exception is raised."""
 
     def __init__(self, lease_ms):
         self.answers = {
@@ -69,7 +69,7 @@ class Scene:
         self.agents, self.watchdog = FakeAgents(lease_ms), FakeWatchdog(stop_ms)
         self.agents.send, self.agents.receive = self._ask, self._answer
         self.watchdog.send, self.watchdog.recv = self._order, self._report
-        wrapper = Wrapper(PLACE, "key", lease_ms, stop_timeout_ms=30_000.0, began_at=0.0)
+        wrapper = CandidateState(PLACE, "key", lease_ms, stop_timeout_ms=30_000.0, began_at=0.0)
         self.named = [None]
         """The keys that were written to the termination log, in order."""
         self.candidate = RunCandidate(wrapper, self.agents, self.watchdog, health_check, termination_log=self)
@@ -252,7 +252,7 @@ def test_candidate_waits_again_when_its_token_belongs_to_another_start(scene):
     """After the loss of all volumes, a fencing token may be issued again."""
     made = scene()
     made.agents.answers["renew"] = {"lease_ms": None, "stop": False}
-    made.agents.answers["stopped"] = RequestRefused("this is not the key of that start", 409)
+    made.agents.answers["stopped"] = ElectionRequestRefused("this is not the key of that start", 409)
     made.run(until=2500.0)
     assert made.requests == [(0.0, "join"), (0.0, "renew"), (1000.0, "stopped"), (2000.0, "join"), (2000.0, "renew")]
 
@@ -354,7 +354,7 @@ def test_program_that_was_killed_while_it_stopped_is_logged(scene, capsys):
 
 def test_refusal_is_logged_once_and_repeated_every_second(scene, capsys):
     made = scene()
-    made.agents.answers["join"] = RequestRefused("use another name")
+    made.agents.answers["join"] = ElectionRequestRefused("use another name")
     made.run(until=9500.0)
     assert made.sent("join") == [1000.0 * second for second in range(10)]
     assert capsys.readouterr().err == "raftq run: use another name; retrying\n"
@@ -363,7 +363,7 @@ def test_refusal_is_logged_once_and_repeated_every_second(scene, capsys):
 def test_next_agent_is_asked_at_once_after_a_refusal(scene):
     made = scene()
     made.agents.size = 3
-    made.agents.answers["join"] = RequestRefused("its key is not known")
+    made.agents.answers["join"] = ElectionRequestRefused("its key is not known")
     made.run(until=1500.0)
     assert made.sent("join") == [0.0, 0.0, 0.0, 1000.0, 1000.0, 1000.0]
 
@@ -371,7 +371,7 @@ def test_next_agent_is_asked_at_once_after_a_refusal(scene):
 def test_agents_that_do_not_know_the_option_are_named(scene, capsys):
     made = scene(KEEPS_MS)
     detail = "Expected `int` <= 60000 - at `$.stops_within_ms`; nothing was done"
-    made.agents.answers["join"] = RequestRefused(detail)
+    made.agents.answers["join"] = ElectionRequestRefused(detail)
     made.run(until=5000.0)
     assert candidate._KEEP_IS_UNKNOWN in capsys.readouterr().err
 
@@ -379,13 +379,15 @@ def test_agents_that_do_not_know_the_option_are_named(scene, capsys):
 def test_refused_standby_waits_as_long_as_it_is_told_plus_a_random_time(scene):
     made = scene()
     made.agents.size = 3
-    made.agents.answers["join"] = RequestRefused("the limit is reached", 429, retry_after_ms=4000.0)
+    made.agents.answers["join"] = ElectionRequestRefused("the limit is reached", 429, retry_after_ms=4000.0)
     made.run(until=120_000.0)
     pauses = [round(later - former) for former, later in pairwise(made.sent("join"))]
     assert 4000 <= min(pauses) < max(pauses) <= 6000
 
 
-@pytest.mark.parametrize("failure", [AWAY, RequestRefused("the limit is reached", 429)], ids=["away", "refused"])
+@pytest.mark.parametrize(
+    "failure", [AWAY, ElectionRequestRefused("the limit is reached", 429)], ids=["away", "refused"]
+)
 def test_renewal_is_retried_until_just_before_the_program_must_stop(scene, failure):
     made = scene(5000)
     made.at(1200.0, lambda: made.agents.answers.update(renew=failure))

@@ -68,7 +68,7 @@ def test_agent_gives_the_orders_by_default(executed):
     ]
 
 
-def test_follower_gives_the_orders_with_server(executed, tmp_path):
+def test_sidecar_client_gives_the_orders_with_server(executed, tmp_path):
     server = f"http://test-{tmp_path.name}:7480"
     with pytest.raises(SystemExit):
         run.main(["--server", server, "--token-file", "/token", "--ca-file", "/ca.crt", "--", sys.executable])

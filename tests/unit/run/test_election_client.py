@@ -2,14 +2,14 @@
 
 import pytest
 
-from raftq_k8s.run.election_client import KEEPS_MS, Wrapper
+from raftq_k8s.run.election_client import KEEPS_MS, CandidateState
 
 PLACE = {"container": "uid-a/main", "pod": "orders-a", "namespace": ""}
 LEASE = 10_000
 
 
 def wrapper(lease_ms=LEASE):
-    return Wrapper(PLACE, "key", lease_ms, stop_timeout_ms=30_000.0, began_at=0.0)
+    return CandidateState(PLACE, "key", lease_ms, stop_timeout_ms=30_000.0, began_at=0.0)
 
 
 def joined(token=None, previous=None):
@@ -30,7 +30,7 @@ def running(now=0.0, lease_ms=LEASE):
     return made
 
 
-def test_invitation_grants_no_time():
+def test_grant_gives_no_time():
     made = wrapper()
     ask(made, joined(token=7))
     assert made.order() is None
@@ -42,7 +42,7 @@ def test_invitation_grants_no_time():
 
 
 def test_program_gets_the_variables_of_its_image():
-    made = Wrapper(PLACE, "key", LEASE, 30_000.0, 0.0, {"LD_PRELOAD": "/a.so", "RAFTQ_TERM": "0"})
+    made = CandidateState(PLACE, "key", LEASE, 30_000.0, 0.0, {"LD_PRELOAD": "/a.so", "RAFTQ_TERM": "0"})
     ask(made, joined(token=7))
     ask(made, {"lease_ms": 9000.0, "stop": False})
     assert made.order()["environment"] == {"LD_PRELOAD": "/a.so", "RAFTQ_ROLE": "leader", "RAFTQ_TERM": "7"}
@@ -82,7 +82,7 @@ def test_earlier_start_is_reported_before_the_next_one():
 
 
 def test_each_start_has_a_key_of_its_own():
-    """Otherwise a late report would stop a later start that was invited with the same fencing token."""
+    """Otherwise a late report would stop a later start that was granted with the same fencing token."""
     made = running()
     made.ended()
     reported = ask(made, {}).body["key"]
@@ -99,7 +99,7 @@ def test_end_of_the_program_is_reported_with_its_key():
     assert made.is_released
 
 
-def test_key_that_the_log_may_name_is_known_from_the_invitation_to_the_report():
+def test_key_that_the_log_may_name_is_known_from_the_grant_to_the_report():
     made = wrapper()
     ask(made, joined(previous=5))
     assert made.unreported_key is None

@@ -4,7 +4,7 @@ from itertools import product
 
 import pytest
 
-from raftq_k8s.run.election_client import Wrapper
+from raftq_k8s.run.election_client import CandidateState
 from tests.support.programs.simulated_agents import LEASE, PODS, SERVICE, Outage, SimulatedAgents
 
 ELECTIONS = ((400, 400), (400, 1400), (800, 1400))
@@ -56,7 +56,7 @@ def test_loss_of_the_leaders_node_stops_no_program_at_any_moment(monkeypatch, fo
 
 
 def test_connection_attempts_of_a_whole_second_would_stop_the_program(monkeypatch):
-    monkeypatch.setattr(Wrapper, "connect_timeout_ms", 1000.0)
+    monkeypatch.setattr(CandidateState, "connect_timeout_ms", 1000.0)
     assert next(stops(monkeypatch, AROUND_A_RENEWAL, ELECTIONS), None) is not None
 
 

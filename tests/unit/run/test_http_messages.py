@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftq_k8s.run.http_messages import MAX_RESPONSE_BYTES, InvalidResponse, encode_request, parse_response
+from raftq_k8s.run.http_messages import MAX_RESPONSE_BYTES, MalformedResponse, encode_request, parse_response
 
 COMPLETE = [
     b"HTTP/1.1 200 OK\r\nRAFTQ-Cluster:  a \r\ncontent-length: 2\r\n\r\n{}",
@@ -20,7 +20,7 @@ def test_response_is_complete_with_its_last_byte(sent):
     assert not response.closes
     for length in range(len(sent)):
         assert parse_response(sent[:length], is_closed=False) is None
-        with pytest.raises(InvalidResponse):
+        with pytest.raises(MalformedResponse):
             parse_response(sent[:length], is_closed=True)
 
 
@@ -47,7 +47,7 @@ def test_server_can_announce_the_end_of_the_connection(head):
     ids=["protocol", "status", "length", "nothing after an interim response", "size"],
 )
 def test_invalid_response_is_rejected(sent):
-    with pytest.raises(InvalidResponse):
+    with pytest.raises(MalformedResponse):
         parse_response(sent, is_closed=False)
 
 

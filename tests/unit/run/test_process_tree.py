@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from raftq_k8s.run import process_tree
-from raftq_k8s.run.process_tree import NotExecuted, ProcessTree, children
+from raftq_k8s.run.process_tree import ExecFailed, ProcessTree, children
 from tests.support import processes, timeouts
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
@@ -51,5 +51,5 @@ def test_process_of_another_user_ends_with_the_container(process, exit_code):
 
 def test_nothing_starts_without_the_means_to_find_it(monkeypatch):
     monkeypatch.setattr(process_tree, "_processes", list)
-    with pytest.raises(NotExecuted, match="/proc"):
+    with pytest.raises(ExecFailed, match="/proc"):
         ProcessTree(["true"]).start({}, lambda: None)

@@ -14,14 +14,14 @@ import pytest
 from raftq_k8s.boottime import boottime
 from raftq_k8s.release import VERSION
 from raftq_k8s.run.agent_address import authorization
-from raftq_k8s.run.sidecar_client import AgentUnavailable, ApplicationClient, SidecarClient
+from raftq_k8s.run.sidecar_client import ApplicationClient, LocalAgentUnavailable, SidecarClient
 from raftq_k8s.run.watchdog import PACKET_BYTES
 from tests.support import processes
 from tests.support.programs.fake_agent import FakeAgent
 
 SLOW_S = 0.05
 REPORTED_S = 60.0
-"""Longest time for which a follower waits for a report from the watchdog. It continues as soon as one arrives."""
+"""Longest time for which a sidecar client waits for a report from the watchdog. It continues as soon as one arrives."""
 
 
 class SlowAgent:
@@ -155,10 +155,10 @@ def test_end_is_reported_until_the_agent_responds(sockets):
     agent = SlowAgent()
     following = SidecarClient(agent, ours)
     following._poll()
-    agent.error = AgentUnavailable("no response")
+    agent.error = LocalAgentUnavailable("no response")
     watchdog.send(json.dumps({"start": 1, "running": False, "exit": 0, "asked": True}).encode())
     following._receive_reports(REPORTED_S)
-    with pytest.raises(AgentUnavailable):
+    with pytest.raises(LocalAgentUnavailable):
         following._poll()
     agent.error = None
     following._poll()
@@ -215,7 +215,7 @@ def test_invalid_address_is_rejected(url):
 
 
 def test_unreadable_token_file_is_named(tmp_path):
-    with pytest.raises(AgentUnavailable, match=r"/none\b.*No such file or directory"):
+    with pytest.raises(LocalAgentUnavailable, match=r"/none\b.*No such file or directory"):
         ApplicationClient("127.0.0.1:1", str(tmp_path / "none")).state("key")
 
 
@@ -223,7 +223,7 @@ def test_other_server_is_named(snapshot):
     other = FakeAgent()
     other.status, other.body = 404, "Not Found"
     try:
-        with pytest.raises(AgentUnavailable) as raised:
+        with pytest.raises(LocalAgentUnavailable) as raised:
             ApplicationClient(other.address, "").state("key")
         snapshot(str(raised.value), {other.address: "ADDRESS"})
     finally:
@@ -245,7 +245,7 @@ def test_first_line_of_the_token_file_is_sent(tmp_path):
     assert authorization(tmp_path / "token") == {"Authorization": "Bearer new"}
 
 
-def test_follower_goes_on_while_nobody_reads_its_errors():
+def test_client_goes_on_while_nobody_reads_its_errors():
     """Otherwise its orders would cease, and the watchdog would kill the program."""
     reader, full = os.pipe()
     os.write(full, b"x" * fcntl.fcntl(full, fcntl.F_GETPIPE_SZ))
@@ -253,21 +253,21 @@ def test_follower_goes_on_while_nobody_reads_its_errors():
     with watchdog, theirs, socket.create_server(("127.0.0.1", 0)) as agent:
         url = f"http://127.0.0.1:{agent.getsockname()[1]}"
         command = [sys.executable, "-m", "raftq_k8s.run.sidecar_client", url, "", str(theirs.fileno())]
-        follower = processes.Popen(command, stderr=full, pass_fds=[theirs.fileno()])
+        client = processes.Popen(command, stderr=full, pass_fds=[theirs.fileno()])
         try:
             for _ in range(2):
                 agent.accept()[0].close()  # an error each time, and the second request only if the first was reported
-            follower.send_signal(signal.SIGTERM)
-            assert follower.wait(60) == 0
+            client.send_signal(signal.SIGTERM)
+            assert client.wait(60) == 0
         finally:
-            follower.kill()
-            follower.wait()
+            client.kill()
+            client.wait()
             os.close(full)
             os.close(reader)
 
 
-def test_follower_loads_no_consensus():
-    """The follower must start within 0.1 seconds, and uses memory in every pod."""
+def test_client_loads_no_consensus():
+    """The sidecar client must start within 0.1 seconds, and uses memory in every pod."""
     code = "import sys, raftq_k8s.run.sidecar_client; print([name for name in sys.modules if 'raftq_k8s.raft' in name])"
     ended = processes.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert ended.stdout.strip() == "[]"
