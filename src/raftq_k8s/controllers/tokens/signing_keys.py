@@ -13,11 +13,13 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from raftq_k8s.control_loop import ControlLoop
+from raftq_k8s.control_loop import backoff, loop_time
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.objects import TokenKeys
+from raftq_k8s.kube.retry_delays import RetryDelays
+from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.storage.schema import replace_file
 
 KEYS_FILE: Final = "raftq.jwks"
@@ -29,6 +31,9 @@ _MIN_REFRESH_S: Final = 10.0
 
 A token with an unknown key ID triggers a fetch, so this limit stops forged tokens from flooding the Kubernetes API.
 """
+_RETRY_DELAYS: Final = RetryDelays.between(1.0, 60.0)
+_FIRST_THROTTLE_S: Final = 0.75
+"""Minimum seconds until the next fetch after one failure. This is the shortest retry delay, including its jitter."""
 
 WebKey: TypeAlias = dict[str, Any]
 """A JSON Web Key (RFC 7517)."""
@@ -40,46 +45,43 @@ def setup(context: Context) -> None:
     context.manager.add("signing-keys", SigningKeys(context.client, context.settings.data))
 
 
-class SigningKeys:
+class SigningKeys(Reconciler):
+    """Fetches and saves the keys every hour, and soon after `enqueue` is called."""
+
     def __init__(self, client: KubeClient, data: Path) -> None:
         """Load the keys that an earlier process saved in the data directory `data`, if there are any."""
+        super().__init__(log, _RETRY_DELAYS)
         self._client = client
         self._file = data / KEYS_FILE
-        self._loop = ControlLoop(log)
+        self._failures = 0
+        self._next_fetch_at = 0.0
         self._saved = _read(self._file)
         self.by_id = self._saved
         """The current keys by key ID. The dictionary is never modified, and is replaced only if the keys change."""
 
-    def enqueue(self) -> None:
-        """Fetch the keys again as soon as the last fetch is 10 seconds old."""
-        self._loop.enqueue()
+    async def throttle(self) -> None:
+        """Wait up to 10 seconds after a fetch, even a failed one, because any client can cause a call of `enqueue`."""
+        await asyncio.sleep(max(0.0, self._next_fetch_at - loop_time()))
 
-    async def run(self) -> None:
-        """Fetch and save the keys periodically, until cancelled."""
-        while True:
-            self._loop.dequeue()
-            delay_s = await self.reconcile()
-            await asyncio.sleep(min(delay_s, _MIN_REFRESH_S))
-            await self._loop.wait(max(0.0, delay_s - _MIN_REFRESH_S))
+    def describe_failure(self, error: KubeError) -> str:
+        return (
+            "cannot fetch the public keys that verify service account tokens (will retry, and use any previously "
+            "fetched keys until then)"
+        )
 
-    async def reconcile(self) -> float:
-        """Fetch and save the keys once. Return the seconds until the next fetch."""
+    async def reconcile(self) -> Result:
         try:
             keys = _by_id(await self._client.get_token_keys())
-        except KubeError as error:
-            self._loop.report(
-                "cannot fetch the public keys that verify service account tokens (will retry, and use any "
-                "previously fetched keys until then)",
-                error,
-            )
-            return max(self._loop.retry_delay(1.0, 60.0), error.retry_after_s)
-        self._loop.succeeded()
-        self._loop.resolved()
+        except KubeError:
+            self._failures += 1
+            self._next_fetch_at = loop_time() + backoff(self._failures, _FIRST_THROTTLE_S, _MIN_REFRESH_S)
+            raise
+        self._failures, self._next_fetch_at = 0, loop_time() + _MIN_REFRESH_S
         if keys != self.by_id:
             self.by_id = keys
         if keys != self._saved:
             await self._save(keys)
-        return _REFRESH_S
+        return Result(_REFRESH_S)
 
     async def _save(self, keys: dict[str, WebKey]) -> None:
         try:

@@ -11,8 +11,10 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from raftq_k8s.controllers.tokens import pod_tokens
 from raftq_k8s.controllers.tokens.pod_tokens import InvalidPodToken, PodIdentity, PodTokens
-from raftq_k8s.controllers.tokens.signing_keys import KEYS_FILE
+from raftq_k8s.controllers.tokens.signing_keys import KEYS_FILE, SigningKeys
+from raftq_k8s.controllers.tokens.token_reviews import AUDIENCE, TokenReviews
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from raftq_k8s.kube.errors import KubeUnreachable
 from tests.support.kube.signed_tokens import CURVE, RSA, public, signed
 from tests.support.waiting import until
 
@@ -26,11 +28,11 @@ async def start(api, tmp_path):
     api.token_keys = [public(RSA, "rsa"), public(CURVE, "curve")]
     client, running = KubeClient(KubeClientConfig(api.url, "test")), []
 
-    async def start(**options):
-        tokens = PodTokens(client, tmp_path, **options)
-        running.append(asyncio.create_task(tokens.run()))
+    async def start(review=False):
+        keys, reviews = SigningKeys(client, tmp_path), TokenReviews(client, AUDIENCE) if review else None
+        running.extend(asyncio.create_task(each.run()) for each in (keys, reviews) if each is not None)
         await until((tmp_path / KEYS_FILE).exists)
-        return tokens
+        return PodTokens(keys, reviews)
 
     yield start
     for task in running:
@@ -107,7 +109,8 @@ async def test_token_without_a_pod_names_its_namespace(tokens):
 
 async def test_known_keys_remain_while_the_api_is_away(api, tokens):
     api.refuse = lambda request: 503
-    await tokens._keys.reconcile()
+    with pytest.raises(KubeUnreachable):
+        await tokens._keys.reconcile()
     assert await tokens.verify(signed()) == ORDERS
 
 

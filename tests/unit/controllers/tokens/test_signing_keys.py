@@ -1,12 +1,18 @@
 """Tests of the copy on the volume of the public keys that verify service account tokens."""
 
+import asyncio
+import contextlib
 import errno
 import os
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
+from raftq_k8s.controllers.tokens import signing_keys
 from raftq_k8s.controllers.tokens.signing_keys import KEYS_FILE, SigningKeys
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from raftq_k8s.kube.errors import KubeUnreachable
 from raftq_k8s.storage.offline import archive_volume, inspect_volume
 from tests.support.kube.logged import logged
 
@@ -59,6 +65,19 @@ async def test_keys_that_cannot_be_saved_are_used_and_saved_later(api, restart, 
     assert len(logged(caplog, "controllers.tokens.signing_keys")) == 1
     await keys.reconcile()
     assert restart().by_id == {"b": B}
+
+
+async def test_fetches_are_throttled_whether_they_succeed_or_fail(api, restart, monkeypatch):
+    sleep, keys = AsyncMock(), restart()
+    monkeypatch.setattr(signing_keys, "asyncio", SimpleNamespace(sleep=sleep, to_thread=asyncio.to_thread))
+    monkeypatch.setattr(signing_keys, "loop_time", lambda: 1000.0)
+    await keys.throttle()
+    for status in (*6 * [503], None, 503):
+        api.refuse = lambda request, status=status: status
+        with contextlib.suppress(KubeUnreachable):
+            await keys.reconcile()
+        await keys.throttle()
+    assert [call.args[0] for call in sleep.call_args_list] == [0, 0.75, 1.5, 3, 6, 10, 10, 10, 0.75]
 
 
 async def test_file_is_no_part_of_the_members_state(restart, tmp_path):
