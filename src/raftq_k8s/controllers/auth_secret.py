@@ -37,6 +37,8 @@ from raftq_k8s.controllers.label.protocol import CLUSTER_ANNOTATION, PodSet
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeForbidden, KubeNotFound
 from raftq_k8s.kube.resources import POD_METADATA, SECRETS
+from raftq_k8s.kube.retry_delays import RetryDelays
+from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.storage.permissions import check_access
 from raftq_k8s.storage.schema import DATABASE_FILE, replace_file
 from raftq_k8s.storage.volume import VolumeUnusable
@@ -90,7 +92,9 @@ def setup(context: Context) -> None:
         context.manager.add("auth-secret", secret)
 
 
-class AuthSecret:
+class AuthSecret(Reconciler):
+    """Copies changes of the Secret `NAME-auth` to the volume, and refills the Secret if it is emptied."""
+
     def __init__(
         self,
         client: KubeClient,
@@ -106,6 +110,7 @@ class AuthSecret:
         The mount directory need not contain any files yet. `token_files` are the files from which the agent reads its
         admin and metrics tokens.
         """
+        super().__init__(log, RetryDelays.between(timings.poll, timings.poll))
         used = {os.path.realpath(file) for file in token_files}
         self._copies = {
             key: data / file for key, file in COPIES.items() if key in _ALWAYS or os.path.realpath(data / file) in used
@@ -117,7 +122,14 @@ class AuthSecret:
         self._mount = mount
         self._data = data
         self._timings = timings
-        self._loop = ControlLoop(log)
+        self._attempts = ControlLoop(log)
+        """The back-off and the last warning of the attempts to refill the Secret.
+
+        They last until the Secret is complete, whereas a reconciliation also succeeds if no attempt is due.
+        """
+        self._next_attempt_at = 0.0
+        self._saved: Values | None = None
+        """The values on the volume, or `None` before the first reconciliation."""
         self._may_generate_at = float("inf")
         """The event loop time at which this agent stops waiting for other members to refill the Secret.
 
@@ -144,35 +156,42 @@ class AuthSecret:
             if self._is_complete(values):
                 self._save(values)
                 return
-            await asyncio.sleep(max(requested_s, self._loop.retry_delay(self._timings.retry, self._timings.poll)))
+            delay_s = self._attempts.retry_delay(self._timings.retry, self._timings.poll)
+            await asyncio.sleep(max(requested_s, delay_s))
 
-    async def run(self) -> None:
-        """Copy changes of the Secret `NAME-auth` to the volume.
+    async def reconcile(self) -> Result:
+        if self._saved is None:
+            self._saved = await asyncio.to_thread(self._copied)
+            self._next_attempt_at = loop_time() + self._timings.check
+        try:
+            if self._is_complete(values := await self._read_or_refill()):
+                if values != self._saved:
+                    await asyncio.to_thread(self._save, values)
+                    self._saved = values
+                self._attempts.resolved(
+                    f"Secret {self._name} now contains all required credentials, and the agent has saved a copy on "
+                    "its volume"
+                )
+        except (ValuesKnownElsewhere, VolumeUnusable) as error:
+            self._report(error)
+        except KubeError as error:
+            self._report(error)
+            raise
+        return Result(self._timings.poll)
 
-        If the Secret is emptied, refill it. Run until cancelled.
-        """
-        saved = await asyncio.to_thread(self._copied)
-        next_check = loop_time() + self._timings.check
-        while True:
-            await asyncio.sleep(self._timings.poll)
-            values = self._mounted()
-            try:
-                if self._is_complete(values):
-                    self._loop.succeeded()
-                    next_check = loop_time()
-                elif loop_time() >= next_check:
-                    next_check = loop_time() + self._loop.retry_delay(self._timings.check, self._timings.rare_check)
-                    values = await self._fill()
-                if self._is_complete(values):
-                    if values != saved:
-                        await asyncio.to_thread(self._save, values)
-                        saved = values
-                    self._loop.resolved(
-                        f"Secret {self._name} now contains all required credentials, and the agent has saved a copy "
-                        "on its volume"
-                    )
-            except (KubeError, ValuesKnownElsewhere, VolumeUnusable) as error:
-                self._report(error)
+    def describe_failure(self, error: KubeError) -> None:
+        """Return no warning, because `reconcile` has already reported the error."""
+
+    async def _read_or_refill(self) -> Values:
+        """Return the mounted values. If some are missing and an attempt is due, return the result of `_fill`."""
+        values, timings = self._mounted(), self._timings
+        if self._is_complete(values):
+            self._attempts.succeeded()
+            self._next_attempt_at = loop_time()
+        elif loop_time() >= self._next_attempt_at:
+            self._next_attempt_at = loop_time() + self._attempts.retry_delay(timings.check, timings.rare_check)
+            return await self._fill()
+        return values
 
     async def _fill(self) -> Values:
         """Add any missing credentials to the Secret, and return its complete data.
@@ -247,7 +266,7 @@ class AuthSecret:
                 )
             case _:
                 problem = "could not be read, updated or copied to the volume (will retry)"
-        self._loop.report(f"Secret {self._name} {problem}", error)
+        self._attempts.report(f"Secret {self._name} {problem}", error)
 
 
 def _without_empty(values: Values) -> Values:

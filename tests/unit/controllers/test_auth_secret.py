@@ -186,6 +186,15 @@ async def test_running_agent_refills_an_emptied_secret(api: FakeKubeApi, member:
         await api.until(lambda: written(api) == {"secret": "s", "token": "new"})
 
 
+async def test_failed_refill_is_logged_once_although_the_mount_is_read_in_between(
+    api: FakeKubeApi, member: Member, caplog: pytest.LogCaptureFixture
+) -> None:
+    api.refuse = lambda request: 503
+    with member.running():
+        await api.until(lambda: member.secret.metrics.errors >= 4)
+    assert len(logged(caplog, "controllers.auth_secret")) == 1
+
+
 @pytest.mark.parametrize("status", [404, 403, 503])
 async def test_log_says_what_to_do(
     api: FakeKubeApi, member: Member, status: int, caplog: pytest.LogCaptureFixture, snapshot: Callable[..., None]
