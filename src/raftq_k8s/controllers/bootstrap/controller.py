@@ -6,6 +6,10 @@ While the local node belongs to no cluster, the controller reads the ConfigMap e
 to the node. It also does so as soon as the node proposes a new cluster. A cluster cannot be bootstrapped unless the
 ConfigMap can be read and written. Once the cluster exists, the leader updates the record after each election and checks
 it every 10 minutes. Raft never waits for these updates.
+
+This controller is not a `Reconciler`. It must keep polling the local node while its requests back off or obey
+`Retry-After`, and its warning about a record of another cluster must outlast the successful request that found it. In
+the metrics, each lookup and each update counts as one reconciliation.
 """
 
 import asyncio
@@ -40,6 +44,7 @@ from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeForbidden, KubeNotFound, KubeRejected
 from raftq_k8s.kube.objects import ConfigMap
 from raftq_k8s.kube.resources import CONFIG_MAPS, POD_METADATA
+from raftq_k8s.kube.runtime import ReconcileMetrics
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.serving_role import leads_for_sure
 from raftq_k8s.raft.bootstrap import RecordLookup, RecordUnavailable
@@ -88,6 +93,7 @@ def setup(context: Context) -> None:
         settings.pods,
         context.join_recovered,
         leaderless_ms=settings.leaderless_ms,
+        metrics=context.manager.metrics["bootstrap"],
         recovered=settings.recovered,
     )
     context.manager.add("bootstrap", controller)
@@ -102,6 +108,7 @@ class BootstrapController:
         join: Callable[[ClusterId], None],
         *,
         leaderless_ms: Milliseconds,
+        metrics: ReconcileMetrics,
         recovered: RecoveryRecord | None = None,
         timings: BootstrapTimings = BootstrapTimings(),  # noqa: B008 (it is frozen)
     ) -> None:
@@ -118,6 +125,7 @@ class BootstrapController:
         self._legacy_name = f"{pods.statefulset}-birth"
         self._join = join
         self._leaderless_ms = leaderless_ms
+        self._metrics = metrics
         self._recovered = recovered
         self._timings = timings
         self._loop = ControlLoop(log)
@@ -150,7 +158,8 @@ class BootstrapController:
 
     async def _look_up(self) -> RecordLookup:
         try:
-            lookup = await self._read_or_propose()
+            with self._metrics.measure():
+                lookup = await self._read_or_propose()
         except KubeError as error:
             self._next_request_at = loop_time() + error.retry_after_s
             reason = self._describe(error)
@@ -242,7 +251,8 @@ class BootstrapController:
                 last = node
                 delay_s = self._timings.leaderless_check if node.leaderless else self._timings.check
                 try:
-                    await self._update(node)
+                    with self._metrics.measure():
+                        await self._update(node)
                     self._loop.succeeded()
                 except KubeError as error:
                     self._next_request_at = loop_time() + error.retry_after_s

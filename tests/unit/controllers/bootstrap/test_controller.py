@@ -15,6 +15,7 @@ from raftq_k8s.controllers.bootstrap.record import ClusterNode, RecoveryRecord
 from raftq_k8s.controllers.label.protocol import PodSet
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
 from raftq_k8s.kube.resources import CONFIG_MAPS
+from raftq_k8s.kube.runtime import ReconcileMetrics
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.node.status import UNSTARTED, NodeStatus
 from raftq_k8s.raft.bootstrap import Bootstrap, BootstrapRule, RecordFound, RecordLookup, RecordUnavailable
@@ -92,12 +93,14 @@ class Controlled:
         self.node = FakeNode(name)
         self.joined: list[ClusterId] = []
         self.client = KubeClient(KubeClientConfig(url, "test"), first_limit_s=1)
+        self.metrics = ReconcileMetrics()
         self.controller = BootstrapController(
             self.client,
             cast(Raftq, self.node),
             PodSet("raftq", "app=raftq"),
             self.joined.append,
             leaderless_ms=LEADERLESS_MS,
+            metrics=self.metrics,
             recovered=recovered,
             timings=timings,
         )
@@ -512,6 +515,15 @@ async def test_failed_update_is_retried_and_logged_once(
     (warning,) = logged(caplog, LOGGER)
     assert CONFIG_MAP in warning
     assert str(status) in warning
+
+
+@pytest.mark.parametrize("is_blank", [True, False], ids=["lookup", "update"])
+async def test_failure_and_retry_count_as_reconciliations(api: FakeKubeApi, create: Create, is_blank: bool) -> None:
+    member = create("raftq-0", meets=OTHERS) if is_blank else leader(create)
+    api.refuse = lambda request: None if member.metrics.errors else 500
+    member.start()
+    await api.until(lambda: member.metrics.count == 2)
+    assert (member.metrics.errors, "cluster" in data(api)) == (1, True)
 
 
 async def test_deposed_leader_does_not_send_an_earlier_decision(api: FakeKubeApi, create: Create) -> None:

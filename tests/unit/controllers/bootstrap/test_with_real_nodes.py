@@ -10,6 +10,7 @@ from raftq_k8s import Raftq, RaftqOptions
 from raftq_k8s.controllers.bootstrap.controller import BootstrapController, BootstrapTimings
 from raftq_k8s.controllers.label.protocol import PodSet
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from raftq_k8s.kube.runtime import ReconcileMetrics
 from raftq_k8s.raft.bootstrap import BootstrapRule
 from raftq_k8s.raft.types import ClusterId, MemberId
 from raftq_k8s.storage.volume import MemoryVolume
@@ -51,6 +52,7 @@ class Nodes:
                 PodSet("raftq", "app=raftq"),
                 lambda cluster: None,
                 leaderless_ms=4000.0,
+                metrics=ReconcileMetrics(),
                 timings=BootstrapTimings(poll=0.01, upkeep=0.01, lookup=0.05),
             )
             self._controllers.append((client, asyncio.create_task(controller.run())))
