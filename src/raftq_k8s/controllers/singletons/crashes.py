@@ -12,6 +12,9 @@ so each pod is read at increasing intervals, and at most 10 pods are read in eac
 Reading can miss the record of a pod that is being deleted. For most singletons, that only means waiting for the lease
 to expire. A singleton with `--on-outage keep` would wait for an operator, so its pod is also watched
 (`pod_watches.py`).
+
+The controller sleeps on a follower. It polls as soon as the member has the role of leader, even while `Elections` still
+reports no holders, because no event announces that a leader has regained contact with a quorum.
 """
 
 import contextlib
@@ -20,13 +23,16 @@ from typing import Final
 
 import msgspec
 
-from raftq_k8s.control_loop import ControlLoop, loop_time
+from raftq_k8s.control_loop import loop_time
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeNotFound
 from raftq_k8s.kube.objects import Terminated
 from raftq_k8s.kube.resources import PODS
+from raftq_k8s.kube.retry_delays import RetryDelays
+from raftq_k8s.kube.runtime import Reconciler, Result
 from raftq_k8s.kube.termination import Unproven
+from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.programs.coordinator import namespace_of
 from raftq_k8s.programs.election_controller import Elections, NotServing
 from raftq_k8s.programs.program_end import prove_end
@@ -62,26 +68,28 @@ class Silence(msgspec.Struct):
 
 
 def setup(context: Context) -> None:
-    context.manager.add("singleton-crashes", SingletonCrashController(context.client, context.elections))
+    controller = SingletonCrashController(context.client, context.node, context.elections)
+    context.manager.add("singleton-crashes", controller)
+    context.on_role_change(controller.enqueue)
 
 
-class SingletonCrashController:
-    def __init__(self, client: KubeClient, elections: Elections) -> None:
+class SingletonCrashController(Reconciler):
+    """Reads the pods of singletons that have stopped renewing, and records the exits that their status proves."""
+
+    def __init__(self, client: KubeClient, node: Raftq, elections: Elections) -> None:
+        super().__init__(log, RetryDelays.between(_INTERVAL_S, _MAX_DELAY_S))
+        self._node = node
         self._client = client
         self._elections = elections
-        self._loop = ControlLoop(log)
         self._silences: dict[int, Silence] = {}
         """For each singleton that may have crashed, when to read its pod next. The keys are fencing tokens."""
         self._forbidden: dict[str, float] = {}
         """Namespaces in which the agents lack permission to read pods, with the time of the next attempt."""
 
-    async def run(self) -> None:
-        """Look for crashed singletons and record their exits, until cancelled."""
-        while True:
-            await self._loop.wait(await self.reconcile())
+    def describe_failure(self, error: KubeError) -> None:
+        """Return no warning, because a failed read only means that a standby may wait for the lease to expire."""
 
-    async def reconcile(self) -> float:
-        """Check the pods of singletons that have stopped renewing. Return the seconds until the next check."""
+    async def reconcile(self) -> Result:
         now = loop_time()
         silent = {start.token: start for start in self._elections.silent_starts() if start.container}
         self._silences = {token: self._silences.get(token, Silence(now, now + _INTERVAL_S / 2)) for token in silent}
@@ -89,12 +97,9 @@ class SingletonCrashController:
         for _, token in due[:_MAX_READS]:
             silence = self._silences[token]
             silence.read_at = now + min(_BACKOFF_FACTOR * (now - silence.since), _MAX_DELAY_S)
-            try:
-                await self._check_pod(silent[token])
-            except KubeError as error:
-                return max(self._loop.retry_delay(_INTERVAL_S, _MAX_DELAY_S), error.retry_after_s)
-            self._loop.succeeded()
-        return _INTERVAL_S
+            await self._check_pod(silent[token])
+            self._loop.succeeded()  # a pod that cannot be read must not slow down the checks of the others
+        return Result(_INTERVAL_S if self._node.leadership().role == "leader" else None)
 
     async def _check_pod(self, start: ElectionStarting) -> None:
         """Read a singleton's pod. If its status proves that the program has exited, record the exit in the Raft log.

@@ -38,6 +38,10 @@ class WatchPermissions:
             if loop_time() >= self._check_at.get(namespace, 0.0):
                 self.record(namespace, is_allowed=await self._is_allowed(namespace))
 
+    def may_watch(self, namespace: str) -> bool:
+        """Return whether a watch is worth trying. That is also the case before the first check."""
+        return self._allowed.get(namespace, True)
+
     def record(self, namespace: str, *, is_allowed: bool) -> None:
         """Store whether the agents may watch the pods of a namespace, and schedule the next check."""
         self._allowed[namespace] = is_allowed

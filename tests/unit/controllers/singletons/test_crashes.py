@@ -2,12 +2,14 @@
 
 import logging
 from hashlib import sha256
+from types import SimpleNamespace
 
 import pytest
 
 from raftq_k8s.controllers.singletons import crashes
 from raftq_k8s.controllers.singletons.crashes import SingletonCrashController
 from raftq_k8s.kube.errors import KubeForbidden, KubeNotFound, KubeUnreachable
+from raftq_k8s.kube.resources import PODS
 from raftq_k8s.programs.election_controller import NotServing
 from raftq_k8s.state.commands import ElectionStarting
 from tests.support.kube.logged import logged
@@ -15,6 +17,7 @@ from tests.support.kube.recorded_pod import POD, UID, WAITING, ended, recorded_p
 
 DIGEST = sha256(b"key-0").digest()
 MESSAGE = f"raftq run was killed [start {DIGEST.hex()}]\n"
+LEADER = SimpleNamespace(leadership=lambda: SimpleNamespace(role="leader"))
 
 
 def start(token, namespace="shop", container=f"{UID}/main/1"):
@@ -52,8 +55,8 @@ class FakeKube:
         self._namespace = namespace
         return self
 
-    async def read_pod(self, name, kind):
-        assert name == POD
+    async def get(self, resource, name):
+        assert (resource, name) == (PODS, POD)
         self.reads.append(self._namespace)
         self.before_answer()
         if isinstance(self.answer, Exception):
@@ -78,14 +81,14 @@ def run(monkeypatch):
     async def run(controller, seconds):
         end = now[0] + seconds
         while now[0] < end:
-            now[0] += await controller.reconcile()
+            now[0] += await controller._reconcile_once()
 
     return run
 
 
 async def test_program_is_ended_when_the_kubelet_has_recorded_its_end(run):
     kube, elections = FakeKube(living()), FakeElections(start(7), start(8))
-    controller = SingletonCrashController(kube, elections)
+    controller = SingletonCrashController(kube, LEADER, elections)
     await run(controller, 1.0)
     assert elections.ended == []
     kube.answer = killed()
@@ -96,14 +99,14 @@ async def test_program_is_ended_when_the_kubelet_has_recorded_its_end(run):
 async def test_program_that_is_heard_of_again_is_not_ended(run):
     kube, elections = FakeKube(killed()), FakeElections(start(7))
     kube.before_answer = elections.silent.clear
-    await run(SingletonCrashController(kube, elections), 5.0)
+    await run(SingletonCrashController(kube, LEADER, elections), 5.0)
     assert (len(kube.reads), elections.ended) == (1, [])
 
 
 async def test_pod_is_read_ever_more_rarely(run):
     """A pod on a lost node has no termination record for minutes."""
     kube = FakeKube(living())
-    controller = SingletonCrashController(kube, FakeElections(start(7)))
+    controller = SingletonCrashController(kube, LEADER, FakeElections(start(7)))
     await run(controller, 3.0)
     assert len(kube.reads) > 10
     kube.reads.clear()
@@ -113,7 +116,7 @@ async def test_pod_is_read_ever_more_rarely(run):
 
 async def test_few_pods_are_read_at_a_time(run):
     kube = FakeKube(living())
-    controller = SingletonCrashController(kube, FakeElections(*(start(token) for token in range(1, 301))))
+    controller = SingletonCrashController(kube, LEADER, FakeElections(*(start(token) for token in range(1, 301))))
     await run(controller, 1.0)
     assert len(kube.reads) <= 50
     await run(controller, 10.0)
@@ -122,7 +125,7 @@ async def test_few_pods_are_read_at_a_time(run):
 
 async def test_namespace_whose_pods_may_not_be_read_is_left_alone(run, caplog):
     kube = FakeKube(KubeForbidden("403"))
-    controller = SingletonCrashController(kube, FakeElections(start(7), start(8, "mail")))
+    controller = SingletonCrashController(kube, LEADER, FakeElections(start(7), start(8, "mail")))
     with caplog.at_level(logging.INFO, logger="raftq_k8s"):
         await run(controller, 130.0)
     assert sorted(kube.reads) == 3 * ["mail"] + 3 * ["shop"]
@@ -131,14 +134,14 @@ async def test_namespace_whose_pods_may_not_be_read_is_left_alone(run, caplog):
 
 async def test_program_without_a_container_of_its_own_is_left_alone(run):
     kube = FakeKube(killed())
-    await run(SingletonCrashController(kube, FakeElections(start(7, container=""))), 5.0)
+    await run(SingletonCrashController(kube, LEADER, FakeElections(start(7, container=""))), 5.0)
     assert kube.reads == []
 
 
 @pytest.mark.parametrize("error", [KubeNotFound("404"), KubeUnreachable("no response in time")])
 async def test_pod_is_read_again_after_an_error(run, error):
     kube, elections = FakeKube(error), FakeElections(start(7))
-    controller = SingletonCrashController(kube, elections)
+    controller = SingletonCrashController(kube, LEADER, elections)
     await run(controller, 2.0)
     assert elections.ended == []
     kube.answer = killed()
@@ -149,7 +152,7 @@ async def test_pod_is_read_again_after_an_error(run, error):
 async def test_end_is_committed_again_after_a_failure(run):
     elections = FakeElections(start(7))
     elections.serves = False
-    controller = SingletonCrashController(FakeKube(killed()), elections)
+    controller = SingletonCrashController(FakeKube(killed()), LEADER, elections)
     await run(controller, 1.0)
     elections.serves = True
     await run(controller, 0.5)

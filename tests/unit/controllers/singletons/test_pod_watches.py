@@ -4,19 +4,24 @@ The wrapper never reports the exit, as after a long `preStop` hook or behind a m
 """
 
 import asyncio
+import contextlib
+from dataclasses import fields
 from hashlib import sha256
 
 import pytest
 
 from raftq_k8s.boottime import boottime
+from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.singletons import crashes, pod_watches
-from raftq_k8s.controllers.singletons.crashes import SingletonCrashController
-from raftq_k8s.controllers.singletons.pod_watches import PodWatches, WatchTimings
+from raftq_k8s.controllers.singletons.pod_watches import PodWatches
+from raftq_k8s.controllers.singletons.watch_preparation import WatchPreparation, WatchTimings
 from raftq_k8s.kube.client import KubeClient, KubeClientConfig
+from raftq_k8s.kube.runtime import Manager, Result
 from raftq_k8s.node.config import RaftqOptions
 from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.programs.coordinator import USUAL_LEASE, SingletonCandidate
 from raftq_k8s.programs.election_controller import Elections, NotServing
+from raftq_k8s.raft.output import LeadershipState
 from raftq_k8s.run.election_client import KEEPS_MS
 from raftq_k8s.state.commands import ElectionStarting
 from raftq_k8s.storage.volume import MemoryVolume
@@ -29,12 +34,16 @@ FAST = WatchTimings(interval=0.005, checkpoint=3600.0, longest_retry=0.01)
 
 
 class Scene:
-    """A fake Kubernetes API, and a stand-in for `Elections`. The holder with fencing token N runs in pod `jobs-N`."""
+    """A fake Kubernetes API, and a stand-in for `Elections` and the Raft node.
+
+    The holder with fencing token N runs in pod `jobs-N`.
+    """
 
     def __init__(self, api):
         self.api = api
         self.may_watch_pods, self.starts, self.silent, self.ended = {}, {}, set(), []
         self.serves, self.refused, self.polls = True, 0, 0
+        self.role = "leader"
         self.watched = []
         """The resourceVersion of each watch request."""
         api.allowed = {(verb, "pods", "") for verb in ("get", "list", "watch")}
@@ -44,12 +53,19 @@ class Scene:
         if "watch" in request.query:
             self.watched.append(request.query["resourceVersion"])
 
+    def leadership(self):
+        return LeadershipState(self.role, 3, None, established=False)
+
+    async def next_leadership(self, seen):
+        await until(lambda: self.leadership() != seen)
+        return self.leadership()
+
     def holders(self):
         self.polls += 1
-        return tuple(self.starts.values())
+        return tuple(self.starts.values()) if self.role == "leader" else ()
 
     def silent_starts(self):
-        return tuple(start for token, start in self.starts.items() if token in self.silent)
+        return tuple(start for token, start in self.starts.items() if token in self.silent and self.role == "leader")
 
     async def report_stopped(self, name, token, *, key_digest, container):
         if not self.serves:
@@ -86,22 +102,32 @@ class Scene:
         await self.api.until(lambda: self.api.watches)
 
 
-@pytest.fixture
-async def scene(monkeypatch):
-    async with FakeKubeApi() as api:
-        scene, client = Scene(api), KubeClient(KubeClientConfig(api.url, "agents"))
-
-        def create_watches(*arguments):
-            scene.watches = PodWatches(*arguments, FAST)
-            return scene.watches
-
-        monkeypatch.setattr(crashes, "PodWatches", create_watches)
-        task = asyncio.create_task(SingletonCrashController(client, scene).run())
-        await until(lambda: scene.polls)
-        yield scene
-        assert task.cancel()
+@contextlib.asynccontextmanager
+async def running_controllers(api, node, elections):
+    """Run the controllers for singletons as an agent does, and yield their manager."""
+    client, manager = KubeClient(KubeClientConfig(api.url, "agents")), Manager()
+    unused = dict.fromkeys(field.name for field in fields(Context))
+    context = Context(**unused | {"client": client, "manager": manager, "node": node, "elections": elections})
+    crashes.setup(context)
+    pod_watches.setup(context, FAST)
+    task = asyncio.create_task(manager.run())
+    try:
+        yield manager
+    finally:
+        task.cancel()
         await asyncio.wait([task])
         await client.close()
+
+
+@pytest.fixture
+async def scene(api, caplog):
+    scene = Scene(api)
+    async with running_controllers(api, scene, scene) as manager:
+        scene.manager = manager
+        scene.watches, scene.preparation = manager.get(PodWatches), manager.get(WatchPreparation)
+        await until(lambda: scene.polls)
+        yield scene
+    assert not [each for each in caplog.get_records("call") if each.exc_info], "the manager restarted a controller"
 
 
 async def test_exit_is_recorded_from_the_last_state_of_a_deleted_pod(scene):
@@ -113,7 +139,7 @@ async def test_exit_is_recorded_from_the_last_state_of_a_deleted_pod(scene):
 
 async def test_exit_is_found_if_the_pod_is_gone_before_the_silence_is_noticed(scene):
     scene.hold(7)
-    await until(lambda: scene.watches._checkpoints)
+    await until(lambda: scene.preparation.checkpoints)
     scene.delete(7)
     scene.silent.add(7)
     await until(lambda: scene.ended == [7])
@@ -179,7 +205,7 @@ async def test_holder_with_a_lease_causes_no_requests(scene):
 
 async def test_permission_is_checked_while_the_holder_is_healthy_and_nothing_is_watched(scene):
     scene.hold(7)
-    await until(lambda: scene.watches._checkpoints)
+    await until(lambda: scene.preparation.checkpoints)
     await scene.reconciliations()
     assert (scene.may_watch_pods, scene.watched, len(scene.api.requests)) == ({"test": True}, [], 4)
 
@@ -196,7 +222,7 @@ async def test_pod_is_still_read_with_only_the_permission_to_get(scene):
 
 async def test_refused_watch_is_reported_and_not_repeated(scene):
     scene.hold(7)
-    await until(lambda: scene.watches._checkpoints)
+    await until(lambda: scene.preparation.checkpoints)
     scene.api.refuse = lambda request: 403
     scene.silent.add(7)
     await until(lambda: scene.may_watch_pods == {"test": False})
@@ -206,7 +232,7 @@ async def test_refused_watch_is_reported_and_not_repeated(scene):
 
 async def test_namespaces_that_have_long_been_silent_make_way_for_a_new_silence(scene, monkeypatch):
     monkeypatch.setattr(pod_watches, "_MAX_WATCHES", 2)
-    monkeypatch.setattr(scene.watches, "_may_watch", lambda namespace: True)
+    monkeypatch.setattr(scene.preparation.permissions, "may_watch", lambda namespace: True)
     for token in range(1, 6):
         scene.hold(token, namespace=f"lost-{token}")
         scene.silent.add(token)
@@ -215,6 +241,31 @@ async def test_namespaces_that_have_long_been_silent_make_way_for_a_new_silence(
     assert len(scene.watches._watches) == 2
     scene.delete(7)
     await until(lambda: scene.ended == [7])
+
+
+async def test_follower_stops_its_watches_and_sleeps(scene):
+    await scene.hold_silently(7)
+    scene.role = "follower"
+    await until(lambda: not scene.manager.find(pod_watches.PodStream) and not scene.may_watch_pods)
+    controllers = scene.manager.get(crashes.SingletonCrashController), scene.watches, scene.preparation
+    assert [await each.reconcile() for each in controllers] == 3 * [Result()]
+
+
+@pytest.mark.parametrize("lease", [10_000, KEEPS_MS], ids=["read", "watched"])
+async def test_exit_is_found_after_a_follower_is_elected(api, lease):
+    scene = Scene(api)
+    scene.role = "follower"
+    scene.hold(7, lease)
+    async with running_controllers(api, scene, scene):
+        await until(lambda: scene.polls > 1)  # once at the start, and once for the first call of the role watch
+        scene.role = "leader"
+        scene.silent.add(7)
+        if lease == KEEPS_MS:
+            await api.until(lambda: api.watches)
+            scene.delete(7)
+        else:
+            scene.set_status("jobs-7", stopped(10, 28, message=f"killed [start {scene.starts[7].key_digest.hex()}]\n"))
+        await until(lambda: scene.ended == [7])
 
 
 async def test_standby_takes_over_on_a_real_leader():
@@ -231,18 +282,15 @@ async def test_standby_takes_over_on_a_real_leader():
         return await elections.join("test/jobs", candidate, began_at=0.0, hold_s=timeouts.CONDITION_S)
 
     async with FakeKubeApi() as api:
-        pods, client = Scene(api), KubeClient(KubeClientConfig(api.url, "agents"))
+        pods = Scene(api)
         pods.hold(1)
         pods.hold(2)
         first = await join(pods.starts[1])
         await elections.renew("test/jobs", first.token, pods.starts[1].key_digest, 0.0)
-        task = asyncio.create_task(SingletonCrashController(client, elections).run())
         try:
-            await api.until(lambda: api.watches and elections.list()[0].may_watch_pods)
-            pods.delete(1)
-            assert (await join(pods.starts[2])).token > first.token
+            async with running_controllers(api, node, elections):
+                await api.until(lambda: api.watches and elections.list()[0].may_watch_pods)
+                pods.delete(1)
+                assert (await join(pods.starts[2])).token > first.token
         finally:
-            task.cancel()
-            await asyncio.wait([task])
-            await client.close()
             await node.destroy()
