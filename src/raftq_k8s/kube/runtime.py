@@ -142,14 +142,15 @@ class Manager:
         self._stopping: set[asyncio.Task[None]] = set()
         self._is_running = False
 
-    def add(self, name: str, runnable: _Runnable) -> _Runnable:
+    def add(self, name: str, runnable: _Runnable, *, instance: str = "") -> _Runnable:
         """Register and return `runnable`. It starts when the manager does, or immediately if the manager is running.
 
         `name` is the value of the label `controller` in the metrics, so all instances of a class should share one name.
+        `instance` tells them apart in the log.
         """
         if isinstance(runnable, Reconciler):
             runnable.metrics = self.metrics[name]
-        self._names[runnable] = name
+        self._names[runnable] = f"{name} {instance}".strip()
         if self._is_running:
             self._start(runnable)
         return runnable

@@ -131,5 +131,5 @@ class _NamespaceControllers:
             controller = ServiceController(
                 name, self.cache, self._client, self._events, self._node, self._release, self._limiter
             )
-            self.controllers[name] = self._manager.add("leader-service", controller)
+            self.controllers[name] = self._manager.add("leader-service", controller, instance=name)
         self.controllers[name].enqueue()
