@@ -269,7 +269,7 @@ async def test_missing_right_is_logged_once_and_the_write_repeated_later(api, me
     await member.lead(5)
     await api.until(lambda: api.statuses("PATCH").count(403) > 3)
     assert member.controller.pending
-    (warning,) = logged(caplog, "kube.direct_route")
+    (warning,) = logged(caplog, "controllers.direct_route")
     assert "403" in warning
     api.refuse = lambda request: None
     await api.until(lambda: addresses(api) == ["10.0.0.0"])

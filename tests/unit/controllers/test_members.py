@@ -151,7 +151,7 @@ async def test_failing_api_is_reported_once_and_removes_nobody(api, node, caplog
     api.refuse = lambda request: status
     async with running(api, node):
         await api.until(lambda: len(api.requests) > 3)
-        (warning,) = logged(caplog, "kube.member_controller")
+        (warning,) = logged(caplog, "controllers.members")
         assert str(status) in warning
         assert not node.removed
         api.refuse = lambda request: None
@@ -216,10 +216,10 @@ async def test_shutdown_does_not_wait_for_a_quorum_or_the_api(api, node, caplog,
     node.connected = {*node.names}
     async with controller_of(api, node, "raftq-4") as controller, asyncio.timeout(10):
         await controller.complete_scaling()
-        snapshot(logged(caplog, "kube.member_controller")[-1])
+        snapshot(logged(caplog, "controllers.members")[-1])
         api.freeze()
         await controller.complete_scaling()
-        snapshot(logged(caplog, "kube.member_controller")[-1])
+        snapshot(logged(caplog, "controllers.members")[-1])
 
 
 async def test_process_without_a_cluster_has_nothing_to_leave(api, node):

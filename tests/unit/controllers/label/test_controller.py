@@ -477,7 +477,7 @@ async def test_api_outage_is_logged_once(api, members, caplog):
     await api.until(lambda: not member.controller.pending)
     ours = [record.message for record in caplog.records if record.name.startswith("raftq_k8s")]
     assert sum("503" in message for message in ours) == 1
-    recovery = [each for each in logged(caplog, "kube.label_controller", logging.INFO) if "raftq-0" not in each]
+    recovery = [each for each in logged(caplog, "controllers.label.controller", logging.INFO) if "raftq-0" not in each]
     assert len(recovery) == 1, "apart from the write to its pod, only the end of the outage is logged"
 
 
@@ -513,8 +513,8 @@ async def test_process_of_a_replaced_pod_writes_no_leader_label(api, members, ca
     api.create("raftq-0")
     member = members("raftq-0", uid=uid).start()
     await member.node.lead(5)
-    await api.until(lambda: logged(caplog, "kube.label_controller"))
-    snapshot(logged(caplog, "kube.label_controller")[0])
+    await api.until(lambda: logged(caplog, "controllers.label.controller"))
+    snapshot(logged(caplog, "controllers.label.controller")[0])
     assert not api.patches
 
 
@@ -677,7 +677,7 @@ async def test_missing_right_to_create_events_is_logged_once(api, members, caplo
         await member.node.lead(term)
         await api.until(lambda term=term: api.statuses("POST") == [403] * (term - 4))
     assert api.labelled() == {"raftq-0"}
-    (warning,) = logged(caplog, "kube.new_leader")
+    (warning,) = logged(caplog, "controllers.label.endpoint_check")
     assert "403" in warning
 
 

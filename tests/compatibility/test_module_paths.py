@@ -1,0 +1,20 @@
+"""The modules in which earlier releases defined the results of the Python client can still be imported."""
+
+import sys
+
+import pytest
+
+from tests.support import processes
+
+
+@pytest.mark.parametrize(
+    ("earlier", "current", "name"),
+    [("leader_services", "controllers.services", "ServiceStatus"), ("leases", "controllers.leases", "LeaseStatus")],
+)
+def test_status_types_keep_their_module_path(earlier, current, name):
+    program = (
+        f"from raftq_k8s.{earlier}.status import {name} as earlier\n"
+        f"from raftq_k8s.{current}.status import {name} as current\n"
+        "print(earlier is current)"
+    )
+    assert processes.run([sys.executable, "-c", program], capture_output=True, text=True).stdout == "True\n"
