@@ -9,6 +9,7 @@ import pytest
 from raftq_k8s.agent.leader_preference import Preference, PreferenceController, preferred_leader, stable_time
 from raftq_k8s.kube.errors import KubeForbidden
 from raftq_k8s.kube.objects import EndpointSlice
+from raftq_k8s.kube.resources import ENDPOINT_SLICES
 from raftq_k8s.node.errors import TransferFailed
 from raftq_k8s.node.status import UNSTARTED, Failover, MemberStatus
 from raftq_k8s.node.transfer_target import MAX_SUCCESSOR_LAG
@@ -108,12 +109,12 @@ class FakeKube:
         self.requests = 0
         self.error = None
 
-    async def list_endpoint_slices(self, service):
-        assert service == "raftq-headless"
+    async def list(self, resource, *, labels):
+        assert (resource, labels) == (ENDPOINT_SLICES, "kubernetes.io/service-name in (raftq-headless)")
         self.requests += 1
         if self.error is not None:
             raise self.error
-        meta = {"name": f"{service}-x7f2p", "uid": "1", "resourceVersion": "1"}
+        meta = {"name": "raftq-headless-x7f2p", "uid": "1", "resourceVersion": "1"}
         return (
             msgspec.convert({"metadata": meta, "endpoints": None}, EndpointSlice),
             msgspec.convert({"metadata": meta, "endpoints": self.endpoints}, EndpointSlice),
