@@ -124,7 +124,7 @@ def test_tool_that_writes_it_gets_two_steps_that_guard_it():
     plan = decided(found)
     assert isinstance(plan, Advice)
     assert re.search("Helm.*jobs", plan.writer)
-    stop, election, clean = plan.steps
+    stop, wrap, clean = plan.steps
     assert stop.patch == {"spec": {"replicas": 0}}
     assert merge(found, wrap.patch)["spec"] == decided(deployment()).adopted["spec"]
     assert clean.patch is None
@@ -134,7 +134,7 @@ def test_tool_that_writes_it_gets_two_steps_that_guard_it():
 def test_keda_is_paused_before_its_deployment_changes():
     plan = decided(deployment(), autoscalers=[autoscaler(labels={"scaledobject.keda.sh/name": "queue"})])
     assert plan.writer == "KEDA (ScaledObject queue)"
-    pause, election, resume, _ = plan.steps
+    pause, wrap, resume, _ = plan.steps
     assert pause.patch == {"metadata": {"annotations": {"autoscaling.keda.sh/paused-replicas": "0"}}}
     assert "replicas" not in wrap.patch["spec"]
     assert resume.patch["spec"] == {"minReplicaCount": 2}

@@ -185,7 +185,7 @@ def test_edited_record_is_named():
 
 
 @pytest.mark.parametrize(
-    ("command", "guard"),
+    ("command", "election"),
     [
         (["python3", "run", "--", "x"], None),
         (["raftq", "run", "--election=a", "--server=b", "--", "--server", "c"], ("--election=a", "--server=b:7480")),

@@ -126,7 +126,7 @@ def test_wrapper_in_the_users_image_is_named_as_not_updated():
 
 def test_managed_deployment_gets_the_ca_in_its_steps():
     helm = {"annotations": {"meta.helm.sh/release-name": "jobs"}}
-    _, election, _ = decide(WorkloadSnapshot(deployment=deployment(metadata=helm)), TLS).steps
+    _, wrap, _ = decide(WorkloadSnapshot(deployment=deployment(metadata=helm)), TLS).steps
     assert merge(deployment(), wrap.patch)["spec"] == adopted(TLS)["spec"]
     found = merge(with_record(adopted(PLAIN), None), {"metadata": helm})
     (step,) = decide_update(WorkloadSnapshot(deployment=found), TLS)[1].steps
