@@ -343,7 +343,7 @@ def _info(name: str, series: Iterable[tuple[str, ...]]) -> Metric:
     return family
 
 
-def _summaries(name: str, values: Mapping[tuple[str, ...], tuple[int, float]]) -> Metric:
+def _summaries(name: str, values: Mapping[Any, tuple[int, float]]) -> Metric:
     """Build the Prometheus summary `name`. `values` maps each tuple of label values to a count and a sum."""
     declared = METRICS[name]
     family = SummaryMetricFamily(name, declared.help, labels=declared.labels, unit=declared.unit)
