@@ -18,8 +18,8 @@ import socket
 from collections.abc import Callable, Coroutine
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
+from aiohttp import AsyncResolver
 from aiohttp.abc import AbstractResolver, ResolveResult
-from aiohttp.resolver import AsyncResolver
 
 from raftq_k8s.control_loop import backoff
 

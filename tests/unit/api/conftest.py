@@ -4,9 +4,11 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 
+import aiohttp
 import pytest
 from aiohttp import ClientSession
 
+from raftq_k8s.api import aiohttp_internals
 from raftq_k8s.api.agent import AgentIdentity
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi, HttpLimits
@@ -14,6 +16,21 @@ from raftq_k8s.programs.election_controller import Elections
 from tests.support.api.fake_raftq import FakeLeaderServices, FakeOperations, FakeRaftq, FakeSidecar, fake_pods
 
 Exchange = Callable[[bytes], Awaitable[bytes]]
+
+
+@pytest.fixture
+def untested_aiohttp(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make aiohttp look like a future version, and make the classes that use its private attributes unusable."""
+    monkeypatch.setattr(aiohttp, "__version__", "3.99.0")
+    for each in aiohttp_internals.InspectingConnection, aiohttp_internals.SmallResponse:
+        monkeypatch.setattr(each, "__init__", None)
+
+
+@pytest.fixture(params=["tested", "untested"])
+def any_aiohttp(request: pytest.FixtureRequest) -> None:
+    """Run the test twice: with aiohttp's private attributes, and with only its public API."""
+    if request.param == "untested":
+        request.getfixturevalue("untested_aiohttp")
 
 
 @pytest.fixture

@@ -84,6 +84,7 @@ async def test_malformed_chunk_is_refused_at_once(
     assert not caplog.records
 
 
+@pytest.mark.usefixtures("any_aiohttp")
 async def test_chunked_body_is_read(http: ClientSession, raftq: FakeRaftq) -> None:
     async def parts() -> AsyncIterator[bytes]:
         for part in b"[1", b",2", b"]":
@@ -103,6 +104,7 @@ async def test_large_content_length_is_refused_before_the_body_is_sent(
     assert answer.startswith(b"HTTP/1.1 413 ")
 
 
+@pytest.mark.usefixtures("any_aiohttp")
 async def test_expect_continue_is_answered(api: HttpApi, raftq: FakeRaftq) -> None:
     reader, writer = await asyncio.open_connection("127.0.0.1", api.port)
     writer.write(b"PUT /v1/data/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 3\r\nExpect: 100-continue\r\n\r\n")
@@ -115,6 +117,7 @@ async def test_expect_continue_is_answered(api: HttpApi, raftq: FakeRaftq) -> No
     assert raftq.submitted == [PutKey("a", b"[4]")]
 
 
+@pytest.mark.usefixtures("any_aiohttp")
 async def test_incomplete_body_does_nothing(api: HttpApi, raftq: FakeRaftq, http: ClientSession) -> None:
     _, writer = await asyncio.open_connection("127.0.0.1", api.port)
     writer.write(b"PUT /v1/data/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n1")

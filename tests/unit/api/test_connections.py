@@ -35,6 +35,7 @@ async def response_status(stream: Stream, path: str, raw: bytes | None = None) -
     return head.split(b" ")[1]
 
 
+@pytest.mark.usefixtures("any_aiohttp")
 async def test_only_probes_are_served_beyond_the_connection_limit(raftq: FakeRaftq) -> None:
     api = HttpApi(raftq, "127.0.0.1", 0, limits=HttpLimits(connections=2))
     await api.start()
@@ -175,6 +176,7 @@ async def test_client_that_does_not_read_responses_is_disconnected(
         await api.close()
 
 
+@pytest.mark.usefixtures("any_aiohttp")
 async def test_endless_headers_are_refused(raftq: FakeRaftq) -> None:
     api = HttpApi(raftq, "127.0.0.1", 0)
     await api.start()
@@ -191,6 +193,7 @@ async def test_endless_headers_are_refused(raftq: FakeRaftq) -> None:
         await api.close()
 
 
+@pytest.mark.usefixtures("any_aiohttp")
 async def test_headers_may_arrive_in_many_reads(raftq: FakeRaftq) -> None:
     api = HttpApi(raftq, "127.0.0.1", 0)
     await api.start()
@@ -232,6 +235,7 @@ async def test_ambiguous_requests_do_nothing(exchange: Exchange, raftq: FakeRaft
     assert raftq.submitted == []
 
 
+@pytest.mark.usefixtures("any_aiohttp")
 async def test_nothing_after_a_malformed_request_is_served(api: HttpApi) -> None:
     stream = await asyncio.open_connection("127.0.0.1", api.port)
     assert await response_status(stream, "/livez") == b"200"
@@ -241,6 +245,7 @@ async def test_nothing_after_a_malformed_request_is_served(api: HttpApi) -> None
     stream[1].close()
 
 
+@pytest.mark.usefixtures("any_aiohttp")
 async def test_rest_of_a_rejected_body_is_skipped(exchange: Exchange) -> None:
     head = b"POST /v1/nothing HTTP/1.1\r\nHost: x\r\nContent-Length: 1000000\r\n\r\n"
     assert statuses(await exchange(head + b"x" * 1_000_000 + LAST)) == [b"404", b"200"]
@@ -258,6 +263,7 @@ async def test_trailers_of_a_chunked_body_are_ignored(exchange: Exchange, raftq:
     [b"Content-Length: 3\r\n\r\n123", b"Transfer-Encoding: chunked\r\n\r\n1\r\n1\r\n2\r\n23\r\n0\r\n\r\n"],
     ids=["length", "chunked"],
 )
+@pytest.mark.usefixtures("any_aiohttp")
 async def test_upgrade_is_declined(api: HttpApi, raftq: FakeRaftq, protocol: bytes, body: bytes) -> None:
     """Java's client asks for h2c with every request."""
     head = b"PUT /v1/data/a HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade, HTTP2-Settings\r\nUpgrade: %s\r\n"
@@ -317,6 +323,7 @@ async def test_request_in_progress_is_not_idle(raftq: FakeRaftq, monkeypatch: py
 
 
 @pytest.mark.parametrize("grace_s", [60.0, 0.02])
+@pytest.mark.usefixtures("any_aiohttp")
 async def test_close_lets_the_current_request_finish_within_the_grace_period(
     raftq: FakeRaftq, monkeypatch: pytest.MonkeyPatch, grace_s: float
 ) -> None:
@@ -349,6 +356,7 @@ async def test_close_lets_the_current_request_finish_within_the_grace_period(
 
 
 @pytest.mark.parametrize("size_bytes", [1, CHUNK_BYTES])
+@pytest.mark.usefixtures("any_aiohttp")
 async def test_connections_close_after_the_next_response_once_shutdown_begins(
     api: HttpApi, raftq: FakeRaftq, exchange: Exchange, size_bytes: int
 ) -> None:
@@ -369,6 +377,7 @@ async def stays_open(port: int, stream: Stream | None = None) -> bool:
     return b"Connection: close" not in head
 
 
+@pytest.mark.usefixtures("any_aiohttp")
 async def test_clients_of_a_deposed_leader_connect_again(api: HttpApi, monkeypatch: pytest.MonkeyPatch) -> None:
     """Also those that connect before Services route to the next leader."""
     api.role_changed(RaftRole.LEADER)
@@ -402,6 +411,7 @@ async def test_failure_in_the_middle_of_a_response_closes_the_connection(
     assert "a bug" in caplog.text
 
 
+@pytest.mark.usefixtures("any_aiohttp")
 async def test_closed_connections_leave_no_garbage(api: HttpApi) -> None:
     gc.collect()
     gc.disable()  # it runs rarely in an agent
@@ -410,7 +420,7 @@ async def test_closed_connections_leave_no_garbage(api: HttpApi) -> None:
         assert await response_status(stream, "/livez") == b"200"
         (address,) = map(id, api.connections._open)
         stream[1].close()
-        await until(lambda: address not in {id(each) for each in gc.get_objects() if type(each) is Connection})
+        await until(lambda: address not in {id(each) for each in gc.get_objects() if Connection in type(each).__mro__})
     finally:
         gc.enable()
 
@@ -455,11 +465,6 @@ async def test_responses_of_one_iteration_are_sent_back_to_back() -> None:
     assert events == ["sent to a", "sent to b", "a is done", "gone is done", "b is done"]
 
 
-def test_aiohttp_still_has_the_attributes_that_connections_use() -> None:
-    slots = {name for each in Connection.__mro__ for name in getattr(each, "__slots__", ())}
-    assert {"_messages", "_reading_paused", "_waiter"} <= slots
-
-
 HALF_CLOSED_PUT = b"PUT /v1/data/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n1"
 
 
@@ -475,6 +480,7 @@ HALF_CLOSED_PUT = b"PUT /v1/data/a HTTP/1.1\r\nHost: localhost\r\nContent-Length
     ],
     ids=["keep-alive", "close", "pipelined", "body", "incomplete body", "stream"],
 )
+@pytest.mark.usefixtures("any_aiohttp")
 async def test_half_closed_connection_gets_its_responses(
     api: HttpApi, request_bytes: bytes, expected: list[bytes]
 ) -> None:
@@ -486,6 +492,7 @@ async def test_half_closed_connection_gets_its_responses(
     writer.close()
 
 
+@pytest.mark.usefixtures("any_aiohttp")
 def test_connections_that_end_without_a_request_are_closed() -> None:
     """As those of TCP health checks. uvloop may read the end before aiohttp waits for a request."""
 
