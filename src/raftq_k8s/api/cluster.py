@@ -105,7 +105,7 @@ class ClusterApi:
     def __init__(
         self,
         raftq: Raftq,
-        sidecar: ApplicationController | None,
+        application: ApplicationController | None,
         timeout_s: float,
         own_answer: Callable[[], Answer],
         *,
@@ -119,7 +119,7 @@ class ClusterApi:
         `/v1/cluster`. `needs_token` is true if reads require the API token.
         """
         self._raftq = raftq
-        self._sidecar = sidecar
+        self._application = application
         self._timeout_s = timeout_s
         self._own_answer = own_answer
         self._needs_token = needs_token
@@ -230,9 +230,9 @@ class ClusterApi:
         """
         status = self._raftq.status()
         candidates = set(status.voters) & set(status.connected) - {status.member}
-        if self._sidecar is None or not (candidates if target is None else target in candidates):
+        if self._application is None or not (candidates if target is None else target in candidates):
             return nullcontext()
-        return self._sidecar.suspended()
+        return self._application.suspended()
 
     # ----------------------------------------------------------------------------------------------------------- pause
 

@@ -103,7 +103,7 @@ class Elections:
         self.starts: Counter[str] = Counter()
         """Number of program starts that this member has allowed, by election."""
         self.may_watch_pods: dict[str, bool] = {}
-        """Whether the agents have the RBAC permission to watch pods, by namespace. `singletons/crashes.py` fills it."""
+        """Whether the agents have the RBAC permission to watch pods, by namespace. `WatchPermissions` fills it."""
         self._node = node
         self._joins = RateLimit(limits.joins_per_s)
         self._coordinator = ElectionCoordinator(vote_refusal_period, limits)

@@ -225,7 +225,7 @@ class FakeOperations:
         self.calls.append(call)
 
 
-class FakeSidecar:
+class FakeApplicationController:
     def __init__(self) -> None:
         self.calls: list[object] = []
         self.programs = self

@@ -13,7 +13,13 @@ from raftq_k8s.api.agent import AgentIdentity
 from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.server import HttpApi, HttpLimits
 from raftq_k8s.programs.election_controller import Elections
-from tests.support.api.fake_raftq import FakeLeaderServices, FakeOperations, FakeRaftq, FakeSidecar, fake_pods
+from tests.support.api.fake_raftq import (
+    FakeApplicationController,
+    FakeLeaderServices,
+    FakeOperations,
+    FakeRaftq,
+    fake_pods,
+)
 
 Exchange = Callable[[bytes], Awaitable[bytes]]
 
@@ -44,8 +50,8 @@ async def operations() -> FakeOperations:
 
 
 @pytest.fixture
-async def sidecar() -> FakeSidecar:
-    return FakeSidecar()
+async def application() -> FakeApplicationController:
+    return FakeApplicationController()
 
 
 @pytest.fixture
@@ -55,7 +61,10 @@ def leader_services() -> FakeLeaderServices:
 
 @pytest.fixture
 async def api(
-    raftq: FakeRaftq, operations: FakeOperations, sidecar: FakeSidecar, leader_services: FakeLeaderServices
+    raftq: FakeRaftq,
+    operations: FakeOperations,
+    application: FakeApplicationController,
+    leader_services: FakeLeaderServices,
 ) -> AsyncIterator[HttpApi]:
     api = HttpApi(
         raftq,
@@ -64,7 +73,9 @@ async def api(
         identity=AgentIdentity("9.9.9", commit="530d61d", node="worker-1", address="10.0.0.1"),
         limits=HttpLimits(body_bytes=1 << 16),
         parts=AgentParts(
-            application=sidecar, pods=fake_pods(leader_services), elections=Elections(raftq, vote_refusal_period=200.0)
+            application=application,
+            pods=fake_pods(leader_services),
+            elections=Elections(raftq, vote_refusal_period=200.0),
         ),
         operations=operations,
     )

@@ -17,7 +17,7 @@ from raftq_k8s.programs.hooks import ApplicationReport, ReportRejected
 from raftq_k8s.programs.program_claim import ProgramIdentity
 from raftq_k8s.raft.types import Term
 from raftq_k8s.run.container import PROGRAM_HEADER
-from tests.support.api.fake_raftq import ME, OTHER, FakeOperations, FakeRaftq, FakeSidecar, problem
+from tests.support.api.fake_raftq import ME, OTHER, FakeApplicationController, FakeOperations, FakeRaftq, problem
 
 
 async def test_status_tells_version_place_and_label(http: ClientSession) -> None:
@@ -89,17 +89,24 @@ async def test_ambiguous_recovery_is_refused(
     ],
 )
 async def test_refused_operation_returns_reason(
-    http: ClientSession, operations: FakeOperations, sidecar: FakeSidecar, method: str, path: str, body: object
+    http: ClientSession,
+    operations: FakeOperations,
+    application: FakeApplicationController,
+    method: str,
+    path: str,
+    body: object,
 ) -> None:
     operations.error = OperationRefused("there is a quorum")
-    sidecar.error = ReportRejected("there is a quorum")
+    application.error = ReportRejected("there is a quorum")
     async with http.request(method, path, json=body) as response:
         assert response.status == 409
         state = await response.json(content_type="application/problem+json")
         assert state["detail"] == "there is a quorum"
 
 
-async def test_application_reads_state_and_sends_reports(http: ClientSession, sidecar: FakeSidecar) -> None:
+async def test_application_reads_state_and_sends_reports(
+    http: ClientSession, application: FakeApplicationController
+) -> None:
     async with http.get("/v1/application") as response:
         state = await response.json()
     assert (state["wanted"], state["state"], state["term"], state["lease_left_ms"]) == (
@@ -112,13 +119,13 @@ async def test_application_reads_state_and_sends_reports(http: ClientSession, si
         assert (await response.json())["state"] == "promoted"
     async with http.put("/v1/application", json={"healthy": False, "reason": "no disk"}) as response:
         assert response.status == 200
-    assert sidecar.calls == [
+    assert application.calls == [
         ApplicationReport(state="promoted", term=7),  # type: ignore[arg-type]
         ApplicationReport(healthy=False, reason="no disk"),
     ]
 
 
-async def test_program_names_its_start_in_a_header(http: ClientSession, sidecar: FakeSidecar) -> None:
+async def test_program_names_its_start_in_a_header(http: ClientSession, application: FakeApplicationController) -> None:
     program = ProgramIdentity("key", "uid/worker", 5.0)
     headers = {PROGRAM_HEADER: msgspec.json.encode(program).decode()}
     async with http.get("/v1/application", headers=headers) as response:
@@ -129,15 +136,15 @@ async def test_program_names_its_start_in_a_header(http: ClientSession, sidecar:
         assert response.status == 200
     async with http.get("/v1/application?look=1") as response:
         assert response.status == 200
-    assert sidecar.asked == [program, program, ProgramIdentity()]
+    assert application.asked == [program, program, ProgramIdentity()]
     async with http.get("/v1/application", headers={PROGRAM_HEADER: "key"}) as response:
         assert response.status == 400
 
 
-async def test_invalid_report_is_refused(http: ClientSession, sidecar: FakeSidecar) -> None:
+async def test_invalid_report_is_refused(http: ClientSession, application: FakeApplicationController) -> None:
     async with http.put("/v1/application", json={"state": "running"}) as response:
         assert response.status == 422
-    assert sidecar.calls == []
+    assert application.calls == []
 
 
 async def test_caught_up_member_is_ready_with_or_without_leader(http: ClientSession, raftq: FakeRaftq) -> None:
@@ -209,8 +216,10 @@ async def test_leader_without_quorum_is_no_leader_for_load_balancers(http: Clien
     assert await health(http) == (503, 200)
 
 
-async def test_leader_counts_only_when_its_application_is_promoted(http: ClientSession, sidecar: FakeSidecar) -> None:
-    sidecar.promoted = Term(6)
+async def test_leader_counts_only_when_its_application_is_promoted(
+    http: ClientSession, application: FakeApplicationController
+) -> None:
+    application.promoted = Term(6)
     assert await health(http) == (503, 200)
 
 

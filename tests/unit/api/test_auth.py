@@ -12,7 +12,7 @@ from raftq_k8s.api.parts import AgentParts
 from raftq_k8s.api.problems import Problem
 from raftq_k8s.api.server import HttpApi
 from raftq_k8s.reloading_file import UnusableFile
-from tests.support.api.fake_raftq import FakeOperations, FakeRaftq, FakeSidecar
+from tests.support.api.fake_raftq import FakeApplicationController, FakeOperations, FakeRaftq
 
 CHANGES = [Access.WRITE, Access.ADMINISTER]
 
@@ -260,12 +260,16 @@ async def test_each_route_has_the_access_of_this_table(api: HttpApi) -> None:
 
 @pytest.mark.parametrize("protect_reads", [False, True])
 async def test_every_protected_route_needs_the_token(
-    path: Path, raftq: FakeRaftq, operations: FakeOperations, sidecar: FakeSidecar, protect_reads: bool
+    path: Path,
+    raftq: FakeRaftq,
+    operations: FakeOperations,
+    application: FakeApplicationController,
+    protect_reads: bool,
 ) -> None:
     """Also from loopback, where these requests come from."""
     auth = Authorizer("", path, protect_reads=protect_reads)
     protected = [*CHANGES, Access.READ] if protect_reads else CHANGES
-    api = HttpApi(raftq, "127.0.0.1", 0, auth=auth, operations=operations, parts=AgentParts(application=sidecar))
+    api = HttpApi(raftq, "127.0.0.1", 0, auth=auth, operations=operations, parts=AgentParts(application=application))
     await api.start()
     try:
         async with ClientSession(f"http://127.0.0.1:{api.port}") as http:
@@ -276,7 +280,7 @@ async def test_every_protected_route_needs_the_token(
                     assert ("WWW-Authenticate" in response.headers) == asks
     finally:
         await api.close()
-    assert raftq.submitted == operations.calls == sidecar.calls == []
+    assert raftq.submitted == operations.calls == application.calls == []
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ from raftq_k8s.raft.consensus import InvalidTransferTarget
 from raftq_k8s.raft.membership import ChangeRejected, Member, PromoteLearner, RemoveMember
 from raftq_k8s.raft.types import ClusterId, Incarnation, Index, MemberId, Term
 from raftq_k8s.state.commands import MAX_REASON_LENGTH, PutKey
-from tests.support.api.fake_raftq import ME, OTHER, FakeRaftq, FakeSidecar
+from tests.support.api.fake_raftq import ME, OTHER, FakeApplicationController, FakeRaftq
 
 READS = ["/livez", "/startupz", "/readyz", "/metrics", "/leader", "/v1/leader", "/v1/status", "/v1/data", "/v1/data/a"]
 
@@ -101,21 +101,27 @@ async def test_leadership_is_transferred(http: ClientSession, body: bytes, leade
         assert (response.status, await response.json()) == (200, {"leader": leader, "term": 8})
 
 
-async def test_repeated_transfer_finds_the_leadership_moved(http: ClientSession, sidecar: FakeSidecar) -> None:
+async def test_repeated_transfer_finds_the_leadership_moved(
+    http: ClientSession, application: FakeApplicationController
+) -> None:
     async with http.post("/v1/transfer", json={"to": ME}) as response:
         assert (response.status, await response.json()) == (200, {"leader": ME, "term": 7})
-    assert sidecar.calls == []
+    assert application.calls == []
 
 
-async def test_application_is_suspended_during_transfer(http: ClientSession, sidecar: FakeSidecar) -> None:
+async def test_application_is_suspended_during_transfer(
+    http: ClientSession, application: FakeApplicationController
+) -> None:
     async with http.post("/v1/transfer", json={"to": "raftq-1"}) as response:
         assert response.status == 200
-    assert sidecar.calls == ["suspended", "resumed"]
+    assert application.calls == ["suspended", "resumed"]
 
 
-async def test_application_is_not_suspended_for_impossible_transfer(http: ClientSession, sidecar: FakeSidecar) -> None:
+async def test_application_is_not_suspended_for_impossible_transfer(
+    http: ClientSession, application: FakeApplicationController
+) -> None:
     async with http.post("/v1/transfer", json={"to": "raftq-2"}):  # it is not connected
-        assert sidecar.calls == []
+        assert application.calls == []
 
 
 @pytest.mark.parametrize(

@@ -27,13 +27,13 @@ from raftq_k8s.node.status import RaftRole
 from raftq_k8s.raft.types import Term
 from tests.support import processes
 from tests.support.api.fake_raftq import (
+    FakeApplicationController,
     FakeDiscovery,
     FakeElections,
     FakeLeaderServices,
     FakeLoopMonitor,
     FakeOperations,
     FakeRaftq,
-    FakeSidecar,
     FakeTransport,
     fake_pods,
 )
@@ -136,7 +136,7 @@ async def parts(tmp_path: Path, leader_services: FakeLeaderServices, http_tls: o
         discovery=FakeDiscovery(),
         pods=fake_pods(leader_services),
         health_watch=SimpleNamespace(is_healthy=False),
-        application=FakeSidecar(),
+        application=FakeApplicationController(),
         loop=FakeLoopMonitor(),
         elections=FakeElections(),
         http_tls=http_tls,

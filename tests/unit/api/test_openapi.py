@@ -25,7 +25,13 @@ from raftq_k8s.node.raftq import Raftq
 from raftq_k8s.programs.election_controller import Elections
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.storage.volume import MemoryVolume
-from tests.support.api.fake_raftq import FakeLeaderServices, FakeOperations, FakeRaftq, FakeSidecar, fake_pods
+from tests.support.api.fake_raftq import (
+    FakeApplicationController,
+    FakeLeaderServices,
+    FakeOperations,
+    FakeRaftq,
+    fake_pods,
+)
 
 load_all_checks()
 
@@ -62,10 +68,10 @@ class ServerThread:
         leadership = self._raftq.leadership()
         while not leadership.established:
             leadership = await self._raftq.next_leadership(leadership)
-        operations, sidecar = FakeOperations(), FakeSidecar()
-        sidecar.promoted = leadership.term
+        operations, application = FakeOperations(), FakeApplicationController()
+        application.promoted = leadership.term
         elections = Elections(self._raftq, 200.0)
-        parts = AgentParts(application=sidecar, pods=fake_pods(FakeLeaderServices()), elections=elections)
+        parts = AgentParts(application=application, pods=fake_pods(FakeLeaderServices()), elections=elections)
         api = HttpApi(self._raftq, "127.0.0.1", 0, operations=operations, parts=parts)
         await api.start()
         return api
