@@ -22,6 +22,8 @@ class RetryDelays(msgspec.Struct, frozen=True):
     rejected: float = 1.0
     """Initial retry delay when the Kubernetes API rejects a request. It doubles up to `rejected_cap`."""
     rejected_cap: float = 10.0
+    rejection: type[KubeError] = KubeRejected
+    """The kind of error after which the delays `rejected` and `rejected_cap` apply."""
 
     @staticmethod
     def between(first_s: float, longest_s: float) -> "RetryDelays":
@@ -30,6 +32,6 @@ class RetryDelays(msgspec.Struct, frozen=True):
 
     def after_failure(self, loop: ControlLoop, error: KubeError | None = None) -> float:
         """Count a failure in `loop`, and return the seconds until the next attempt. This ignores `Retry-After`."""
-        if isinstance(error, KubeRejected):
+        if isinstance(error, self.rejection):
             return loop.retry_delay(self.rejected, self.rejected_cap)
         return loop.retry_delay(self.retry, self.retry_cap)

@@ -96,9 +96,9 @@ class _NamespaceControllers:
         self._watches_leases = False
         self._is_closed = False
         self.controllers: dict[str, ServiceController] = {}
-        self.cache = manager.add("service-cache", NamespaceCache(client, self._service_changed))
+        self.cache = manager.add("service-cache", NamespaceCache(client, self._service_changed), instance=namespace)
         self.orphaned_slices = manager.add(
-            "orphaned-slices", OrphanedSliceCollector(client, self._node, self._release, limiter)
+            "orphaned-slices", OrphanedSliceCollector(client, self._node, self._release, limiter), instance=namespace
         )
         self._events = manager.add("service-events", EventRecorder("a change of a leader Service"))
         self._watch(SERVICES, ENDPOINT_SLICES)
@@ -111,7 +111,9 @@ class _NamespaceControllers:
 
     def _watch(self, *resources: Resource[Any]) -> None:
         handlers = forward_events(resources, lambda observed, deleted: self.cache.update(observed, deleted=deleted))
-        self._manager.add("service-watch", NamespaceWatch(self._client, resources, handlers))
+        self._manager.add(
+            "service-watch", NamespaceWatch(self._client, resources, handlers), instance=self._client.namespace
+        )
 
     def _service_changed(self, name: str) -> None:
         """Start, wake or stop the controller of a leader Service that has been created, changed or deleted."""
@@ -131,5 +133,7 @@ class _NamespaceControllers:
             controller = ServiceController(
                 name, self.cache, self._client, self._events, self._node, self._release, self._limiter
             )
-            self.controllers[name] = self._manager.add("leader-service", controller, instance=name)
+            self.controllers[name] = self._manager.add(
+                "leader-service", controller, instance=f"{self._client.namespace}/{name}"
+            )
         self.controllers[name].enqueue()

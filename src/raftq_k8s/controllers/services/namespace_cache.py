@@ -4,6 +4,7 @@ A watch keeps the cache up to date. Because a watch can miss events without fail
 `RELIST_S`. Only the EndpointSlices that leader Services need are kept, because a namespace may have thousands.
 """
 
+import contextlib
 import logging
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
@@ -12,6 +13,7 @@ from typing import Final, TypeAlias, TypeVar
 from raftq_k8s.controllers.services.decision import LatestRoute
 from raftq_k8s.controllers.services.definition import FOLLOW_ANNOTATION, SOURCE_LABEL, followed_lease
 from raftq_k8s.controllers.services.route import SOURCE_ANNOTATION, is_written_by, routed_pod, write_order
+from raftq_k8s.kube import go_json
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError, KubeForbidden, KubeRejected
 from raftq_k8s.kube.objects import MANAGER_LABEL, EndpointSlice, Lease, Service
@@ -211,9 +213,20 @@ class NamespaceCache(Reconciler):
             if not wanted.issuperset(self._route_sources.values()):
                 self.enqueue()  # list again to include the slices of the newly found source
             if any(followed_lease(each) is not None for each in self.leader_services):
-                await self._replace(self._leases, self._client.list(LEASES), Lease)
+                await self._replace(self._leases, self._list_leases(), Lease)
         finally:  # notify even after an error, because a deleted Service will not be in `before` next time
             self._notify(before | {each.metadata.name for each in self.leader_services})
+
+    async def _list_leases(self) -> tuple[Lease, ...]:
+        """List the Leases, and skip those with a time that Python cannot represent, such as one in the year 0.
+
+        Anyone in the namespace can write such a Lease, and it must not affect the leader Services that follow others.
+        """
+        leases = []
+        for manifest in await self._client.list(LEASES.raw):
+            with contextlib.suppress(ValueError):
+                leases.append(go_json.convert(manifest, Lease))
+        return tuple(leases)
 
     async def read_slices(self, *services: str) -> tuple[EndpointSlice, ...]:
         """Fetch the EndpointSlices of `services` from the Kubernetes API, and update the cache.

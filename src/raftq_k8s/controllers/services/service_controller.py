@@ -85,7 +85,7 @@ UNCLEAR_AFTER_S: Final = 15.0
 
 A normal election can take this long, because a Kubernetes Lease usually lasts 15 seconds.
 """
-_RETRY_DELAYS: Final = RetryDelays(retry=0.1, retry_cap=5.0, rejected=0.1, rejected_cap=30.0)
+_RETRY_DELAYS: Final = RetryDelays(retry=0.1, retry_cap=5.0, rejected=0.1, rejected_cap=30.0, rejection=KubeForbidden)
 _QUORUM_S: Final = 1.0
 _MAX_ROUNDS: Final = 4
 """Maximum number of attempts to update the EndpointSlices for one routing decision.

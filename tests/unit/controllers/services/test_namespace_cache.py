@@ -75,6 +75,15 @@ async def test_lease_is_read_as_soon_as_a_leader_service_follows_it(namespace):
         await namespace.api.until(lambda: namespace.cache.lease("lock"), 5)
 
 
+async def test_lease_with_an_impossible_time_does_not_hide_the_others(namespace):
+    namespace.create(ORDERS, service("orders-leader", leader_of="orders", follow="lease/lock"))
+    for name, year in (("odd", "0000"), ("lock", "2026")):
+        spec = {"holderIdentity": "a", "renewTime": f"{year}-01-01T00:00:00.000000Z"}
+        namespace.api.leases[name] = {"metadata": {"name": name, "uid": name, "resourceVersion": "1"}, "spec": spec}
+    await namespace.cache.reconcile()
+    assert namespace.cache.lease("lock").spec.holder_identity == "a"
+
+
 async def test_leases_are_not_read_for_a_service_that_follows_a_check(namespace):
     namespace.create(ORDERS)
     namespace.api.services["orders-leader"] = msgspec.to_builtins(
