@@ -57,7 +57,7 @@ async def history(
         await watch_failovers(client, as_json)
         return 0
     cluster = await fetch_cluster(client)
-    if cluster.version is None:  # the view was built from the pod objects only (see `remote_cluster.py`)
+    if cluster.version is None:  # the view was built from the pod objects only (see `remote/cluster.py`)
         return fail(
             "cannot read the leader history from the agents: your account needs permission to get pods/proxy",
             Exit.FAILURE,

@@ -4,8 +4,8 @@ import msgspec
 import pytest
 
 from raftq_k8s.kube import go_json
-from raftq_k8s.kube.client import EndpointSliceList, PartialObjectMetadataList, PodList
 from raftq_k8s.kube.objects import ConfigMap, Endpoint, EndpointSlice, Pod, Secret, StatefulSet
+from raftq_k8s.kube.resources import ENDPOINT_SLICES, POD_METADATA, PODS
 
 META = {"name": "a", "uid": "u", "resourceVersion": "1"}
 
@@ -13,9 +13,6 @@ META = {"name": "a", "uid": "u", "resourceVersion": "1"}
 @pytest.mark.parametrize(
     ("kind", "encoded"),
     [
-        (PartialObjectMetadataList, {"items": None}),
-        (PodList, {"items": None}),
-        (EndpointSliceList, {"items": None}),
         (Pod, {"metadata": META, "status": {"conditions": None}}),
         (Pod, {"metadata": {**META, "labels": None, "annotations": None, "ownerReferences": None}}),
         (EndpointSlice, {"metadata": META, "endpoints": None, "ports": None}),
@@ -35,9 +32,15 @@ def test_null_is_a_missing_field(kind: type, encoded: dict[str, object]) -> None
     assert go_json.decode(msgspec.json.encode(encoded), kind) == msgspec.convert(without, kind)
 
 
+@pytest.mark.parametrize("resource", [PODS, POD_METADATA, PODS.raw, ENDPOINT_SLICES])
+@pytest.mark.parametrize("encoded", [b'{"items":null,"metadata":null}', b'{"items": [ null ]}'])
+def test_list_with_null_items_is_empty(resource, encoded: bytes) -> None:
+    assert resource.decode_list(encoded).items == ()
+
+
 def test_null_in_a_list_item_is_a_missing_field() -> None:
     encoded = {"items": [{"metadata": {**META, "labels": None}}]}
-    assert go_json.convert(encoded, PodList).items[0].metadata.labels == {}
+    assert PODS.decode_list(msgspec.json.encode(encoded)).items[0].metadata.labels == {}
 
 
 @pytest.mark.parametrize(
@@ -45,4 +48,4 @@ def test_null_in_a_list_item_is_a_missing_field() -> None:
 )
 def test_anything_else_is_an_error(encoded: bytes, reason: str) -> None:
     with pytest.raises(ValueError, match=reason):
-        go_json.decode(encoded, PodList)
+        PODS.decode_list(encoded)

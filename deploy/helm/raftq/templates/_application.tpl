@@ -13,7 +13,7 @@ extraInitContainers with `restartPolicy: Always`.
 {{- end -}}
 
 {{/*
-Return "true" if the agent starts and stops the application, or else nothing. This mirrors `SidecarOptions.is_enabled`
+Return "true" if the agent starts and stops the application, or else nothing. This mirrors `ApplicationOptions.is_enabled`
 in programs/options.py. If the chart cannot know the value of a setting (`valueFrom` or `$(VARIABLE)`), a hook counts as
 set, and the mode counts as `auto`.
 */}}

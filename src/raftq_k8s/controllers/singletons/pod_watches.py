@@ -42,7 +42,7 @@ from raftq_k8s.programs.program_end import prove_end
 from raftq_k8s.state.commands import ElectionStarting
 
 _MAX_WATCHES: Final = 32
-"""Each watch takes one of the 100 connections that the agent may open to the Kubernetes API."""
+"""Maximum number of namespaces to watch. Each watch takes a connection, and receives all pod events there."""
 
 log = logging.getLogger(__name__)
 
