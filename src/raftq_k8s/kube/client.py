@@ -51,7 +51,7 @@ _WATCH_S: Final = 30
 """Seconds after which the API server ends a watch by default. A watch that lasts much longer is on a frozen server."""
 _SILENCE_S: Final = 70.0
 """Seconds without an event after which a long watch is abandoned. A working API server sends a bookmark each minute."""
-_WATCH_STARTS: Final = 4
+_WATCH_STARTS: Final = 2
 
 KEEP_ALIVE_S: Final = 80.0
 """Seconds after which the client closes an idle connection.

@@ -25,6 +25,7 @@ import msgspec
 from raftq_k8s.control_loop import ControlLoop
 from raftq_k8s.kube.client import KubeClient
 from raftq_k8s.kube.errors import KubeError, KubeRejected, KubeUnreachable
+from raftq_k8s.kube.heap import trim_heap
 from raftq_k8s.kube.objects import ResourceVersion
 from raftq_k8s.kube.resources import Resource
 from raftq_k8s.kube.retry_delays import RetryDelays
@@ -113,6 +114,7 @@ class ObjectWatch(Generic[_Model]):
                 connecting.close()
                 streaming.callback(loop.call_later(self._timings.stable, self._on_stable).cancel)
 
+            trim_heap()
             duration_s = random.randint(*_DURATIONS_S)
             await self._client.watch(
                 self._resource, since, self._receive, name=self.name, duration_s=duration_s, on_start=on_start

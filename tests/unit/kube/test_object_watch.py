@@ -174,6 +174,13 @@ async def test_watch_continues_with_a_new_token_and_a_new_authority(server_tls, 
         await api.until(lambda: api.watches and watched.events[-1] == ("second", False))
 
 
+async def test_heap_is_trimmed_before_a_watch_connects(api, monkeypatch):
+    open_watches = []
+    monkeypatch.setattr(object_watch, "trim_heap", lambda: open_watches.append(api.watches))
+    async with watching(api):
+        assert open_watches == [0]
+
+
 async def test_watches_leave_connections_for_requests(api):
     async with watching(api, count=110) as watched:
         assert (await watched.client.get(PODS, POD)).metadata.name == POD
@@ -184,7 +191,7 @@ async def test_only_a_few_watches_connect_at_the_same_time(api, monkeypatch):
     async with watching(api, count=20) as watched:
         api.freeze()
         api.end_watches()
-        await api.until(lambda: len(watched.client.watch_starts._waiters or ()) == 16)
+        await api.until(lambda: len(watched.client.watch_starts._waiters or ()) == 18)
         api.thaw()
         await api.until(lambda: api.watches == 20)
 

@@ -9,7 +9,7 @@ from raftq_k8s.controllers.leases.proof import REASONS
 from raftq_k8s.controllers.leases.status import LeaseList
 from raftq_k8s.kube.events import EventRecorder
 
-_WORKERS: Final = 8
+_WORKERS: Final = 4
 """Maximum number of Leases that are reconciled at the same time.
 
 All Leases are due at once when the agent starts or becomes the Raft leader. Without a limit, each would then open a TLS

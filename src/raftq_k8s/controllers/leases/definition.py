@@ -15,7 +15,8 @@ from typing import Final, NamedTuple
 MAX_LEASES: Final = 50
 """Maximum number of Kubernetes Leases in the `release_leases` setting.
 
-The watches for each Lease take up to 6 MiB in every agent, and the chart limits an agent's memory to 512 MiB.
+For each Lease, every agent keeps two connections to the Kubernetes API open, and sends two reads every 30 seconds. The
+limit bounds that load on the API server.
 """
 _NAME: Final = "[a-z0-9]([-a-z0-9]*[a-z0-9])?"
 _ENTRY: Final = re.compile(

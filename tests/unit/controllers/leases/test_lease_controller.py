@@ -310,7 +310,7 @@ async def test_many_leases_share_a_few_connections_for_their_requests(api):
     )
     async with releasing(api, *(f"lease{number}" for number in range(50))) as manager:
         await api.until(lambda: api.watches == 50 and manager.metrics["lease"].count == 50)
-    assert len(ports) <= 12
+    assert len(ports) <= 6  # four workers, and two watches that list
 
 
 async def test_nothing_runs_without_leases(api):
