@@ -299,6 +299,44 @@ def _measure_lease_clients(stage: Stage) -> Iterator[Figure]:
     assert "kubernetes-client/java" in refused["problem"], refused
 
 
+def _measure_many_leases(stage: Stage) -> Iterator[Figure]:
+    """Measure what an agent needs without Leases, and with 50 held Leases. Each has a new Helm release.
+
+    The requests are counted at the API server, because an agent's metrics omit kopf's requests. No other pods may
+    therefore use the Kubernetes API, except those of the idle Helm release that all benchmarks share.
+    The pods get priority and the profile `steady`, because earlier releases overload the machine with 50 Leases.
+    """
+    memory: list[float] = []
+    idle_requests = 0.0
+    for count in (0, 50):
+        names, what = [f"lease{number}" for number in range(count)], f"an agent with {count or 'no'} Leases"
+        with ExitStack() as stack:
+            stack.enter_context(stage.internals.pods_first())
+            release, shop = stack.enter_context(releasing(stage.access, stage.image, names, *STEADY))
+            if names:
+                stack.enter_context(leases.holding(stage.access, stage.image, shop, names))
+            release.wait_settled()
+            time.sleep(20)  # until the agents have read each holder's pod for the second time
+            before, start = leases.count_pod_requests(stage.access), time.monotonic()
+            time.sleep(min(120.0, stage.idle_seconds))
+            hourly = 3600 * (leases.count_pod_requests(stage.access) - before) / (time.monotonic() - start)
+            if names:
+                assert all(each["holder"] and not each["problem"] for each in release.listed("leases").values())
+            samples = [_scrape(release, name) for name in release.members]
+            processes = [stage.internals.processes(release.namespace, name) for name in release.members]
+            threads = [sum(len([*each.glob("task/*")]) for each in pod) for pod in processes]
+        # Both Helm releases have the same number of agents, and without Leases they send the same requests.
+        idle_requests = idle_requests if names else hourly / 2
+        resident = [_total(each, "process_resident_memory_bytes") / 2**20 for each in samples]
+        memory.append(median(resident))
+        yield figure(f"threads of {what}", "threads", "14", threads)
+        yield figure(f"file descriptors of {what}", "files", "", [_total(each, "process_open_fds") for each in samples])
+        yield figure(f"memory usage of {what}", "MiB", "", resident)
+        requests = (hourly - idle_requests) / len(samples)
+        yield figure(f"Kubernetes API requests per hour by {what}", "requests", "", [requests])
+    yield figure(f"additional memory usage of {what}", "MiB", "10", [each - memory[0] for each in resident])
+
+
 def _side_by_side(measure: Callable[[Workload], float], workloads: Sequence[Workload], rounds: int) -> list[float]:
     """Shares the rounds among the workloads, because most of a round is waiting."""
 
@@ -787,6 +825,7 @@ ROWS: dict[str, Callable[[Stage], Iterator[Figure]]] = {
     "lease": _measure_lease,
     "lease-release": _measure_released_leases,
     "lease-clients": _measure_lease_clients,
+    "lease-many": _measure_many_leases,
     **{f"application-{name}": partial(_measure_application, crash) for name, crash in application.CRASHES.items()},
     "service-kill": _measure_service_kills,
     "service-node": _measure_service_nodes,

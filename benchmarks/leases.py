@@ -3,22 +3,32 @@
 The test programs in `lease_clients/` use the real client libraries. Building them requires Go, Maven and a JDK.
 """
 
+import json
 import os
 import random
 import shutil
 import signal
 import subprocess
 import tempfile
+import threading
 import time
-from collections.abc import Callable, Mapping
+import uuid
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from datetime import UTC, datetime
 from pathlib import Path
 
-from tests.support.cluster.cluster_access import Object
+from prometheus_client.parser import text_string_to_metric_families
+
+from tests.support.cluster.cluster_access import Access, Image, Object, kubectl
 from tests.support.cluster.cluster_faults import Faults
-from tests.support.cluster.leasing_workload import Held, LeasingWorkload
+from tests.support.cluster.leasing_workload import CONTAINER, Held, LeasingWorkload
 
 _RETRY_S = 2.0
 """Interval at which a candidate polls its Lease."""
+_RENEW_S = 5.0
+"""Interval at which `holding` renews its Leases."""
 _JAVA = ("/opt/java/bin/java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", "/opt:/opt/jars/*", "Candidate")
 CLIENTS: Mapping[str, tuple[str, ...]] = {
     "client-go": ("/opt/candidate", "client-go"),
@@ -102,3 +112,58 @@ def time_takeover(ending: Ending, faults: Faults, workload: LeasingWorkload) -> 
     if after.pod != before.pod and before.pod in workload.pods():  # its next restart would be later still
         workload.delete_pod(before.pod)
     return seconds
+
+
+@contextmanager
+def holding(access: Access, image: Image, namespace: str, names: Sequence[str]) -> Iterator[None]:
+    """Create these Leases, each with a pod of its own as the holder, and renew them until the block ends.
+
+    The pods are never scheduled, so that they fit on any cluster. A thread renews the Leases on their behalf.
+    """
+    container = {
+        "name": CONTAINER,
+        "image": image.name,
+        "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
+    }
+    spec = {
+        "schedulingGates": [{"name": "raftq.io/benchmark"}],
+        "securityContext": {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}},
+        "containers": [container],
+    }
+    pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"generateName": "holder-"}, "spec": spec}
+    pods = json.dumps({"apiVersion": "v1", "kind": "List", "items": [pod] * len(names)})
+    created = kubectl("--namespace", namespace, "create", "--filename", "-", "--output", "name", feed=pods).split()
+    path, stop = f"/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases", threading.Event()
+    for name, holder in zip(names, created, strict=True):
+        identity = f"{holder.removeprefix('pod/')}_{uuid.uuid4()}"
+        taken = {"holderIdentity": identity, "leaseDurationSeconds": 60, "acquireTime": _now(), "renewTime": _now()}
+        answer = access.api("POST", path, {"metadata": {"name": name}, "spec": taken})
+        assert answer.status == 201, answer
+
+    def renew() -> None:
+        while not stop.wait(_RENEW_S):
+            for name in names:
+                answer = access.api("PATCH", f"{path}/{name}", {"spec": {"renewTime": _now()}})
+                assert answer.status == 200, answer
+
+    with ThreadPoolExecutor(1) as thread:
+        renewals = thread.submit(renew)
+        try:
+            yield
+        finally:
+            stop.set()
+        renewals.result()
+
+
+def _now() -> str:
+    return datetime.now(UTC).isoformat(timespec="microseconds")
+
+
+def count_pod_requests(access: Access) -> float:
+    """Return how many requests the API server has received from pods outside `kube-system`, including watches."""
+    metric = "apiserver_flowcontrol_dispatched_requests_total"
+    lines = access.api("GET", "/metrics", timeout_s=30).body.decode().splitlines()
+    families = text_string_to_metric_families("\n".join(line for line in lines if line.startswith(metric)))
+    return sum(
+        each.value for family in families for each in family.samples if each.labels["flow_schema"] == "service-accounts"
+    )
