@@ -3,10 +3,11 @@
 Unlike `namespace_watch.py`, such a watch needs no thread, so an agent can have a hundred of them. All requests select
 the object by its name, which also works under a Role that is limited with `resourceNames`.
 
- 1. *List, then watch.* When the API server ends the watch or the connection breaks, the next watch resumes from the
-    last event. No event is lost, so the listener gets the last state of an object that was deleted in between.
- 2. *List again* after an error response, such as 410, and whenever resuming has failed. Events may then be lost. If the
-    object has vanished, its last known state is reported as deleted.
+ 1. *List, then watch.* When a watch ends, the next one resumes from the last event, also after an outage or a response
+    with status 429 or 503. No event is lost, so the listener gets the last state of an object that was deleted
+    in between.
+ 2. *List again* after any other error, such as 410, and if the server keeps closing the watch. Events may then be lost.
+    If the object has vanished, its last known state is reported as deleted.
  3. *Back off, and obey `Retry-After`.* A watch that ends within a few seconds counts as a failure, even without an
     error, because some proxies close all watches immediately.
  4. *Start gradually.* Each watch needs a connection of its own, and a hundred TLS handshakes at once would time out and
@@ -34,6 +35,8 @@ from raftq_k8s.kube.watch_events import WatchEvent
 
 _DURATIONS_S: Final = (1800, 3600)
 """The range of seconds after which the API server is asked to end a watch. It is the API server's own default."""
+_RESUMABLE: Final = (None, 401, 403, 429, 503)
+"""The statuses that do not concern the version from which a watch resumes. `None` means that there was no response."""
 _ENDS_BEFORE_WARNING: Final = 3
 """A broken connection that is followed by a 410 is normal, so only the third end in a row is logged."""
 
@@ -125,6 +128,7 @@ class ObjectWatch(Generic[_Model]):
             try:
                 found = self._resource.decode(event.encoded)
             except ValueError as error:
+                self._since = None  # resuming would deliver the same event again
                 raise KubeUnreachable(f"invalid watch event: {error}") from None
             self._deliver(found, is_deleted=event.is_deleted)
         self._since = event.resource_version
@@ -142,7 +146,7 @@ class ObjectWatch(Generic[_Model]):
     def _after_end(self, error: KubeError | None) -> float:
         """Decide whether the next attempt must list the object, and return the seconds until that attempt."""
         self._ends += 1
-        if self._ends > 1 or (error is not None and error.status is not None):
+        if self._ends > 1 if error is None else error.status not in _RESUMABLE:
             self._since = None
         if self._ends >= _ENDS_BEFORE_WARNING:
             self._loop.report(

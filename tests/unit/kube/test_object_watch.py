@@ -93,6 +93,17 @@ async def test_resumed_watch_delivers_the_last_state_of_a_pod_that_was_deleted_i
     assert watched.verbs == ["list", "watch", "watch"]
 
 
+@pytest.mark.parametrize("status", [429, 503])
+async def test_last_state_of_a_pod_that_was_deleted_while_the_api_was_busy_is_delivered(api, status):
+    async with watching(api) as watched:
+        api.refuse = lambda request: status
+        delete_unannounced(api)
+        await api.until(lambda: len(watched.requests) > 5)
+        api.refuse = lambda request: None
+        await api.until(lambda: watched.events[-1][1])
+    assert watched.events == [("first", False), ("last", False), ("last", True)]
+
+
 async def test_object_that_vanished_while_events_were_lost_is_reported_as_deleted(api, caplog):
     async with watching(api) as watched:
         delete_unannounced(api, 410)

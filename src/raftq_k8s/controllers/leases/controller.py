@@ -33,7 +33,7 @@ class ReleasedLeases:
         self._events = EventRecorder("a released or expired Lease")
         workers = asyncio.Semaphore(_WORKERS)
         self._controllers = [
-            context.manager.add("lease", LeaseController(context, each, self._events, workers))
+            context.manager.add("lease", LeaseController(context, each, self._events, workers), instance=each.full_name)
             for each in context.settings.released_leases
         ]
 
