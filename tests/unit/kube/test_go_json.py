@@ -44,7 +44,8 @@ def test_null_in_a_list_item_is_a_missing_field() -> None:
 
 
 @pytest.mark.parametrize(
-    ("encoded", "reason"), [(b"", "truncated"), (b"null", "object"), (b'{"items":7}', "array"), (b'"\xff"', "UTF-8")]
+    ("encoded", "reason"),
+    [(b"", "truncated"), (b"null", "object"), (b'{"items":7}', "array"), (b'{"items":["\xff"]}', "(?i)UTF-8")],
 )
 def test_anything_else_is_an_error(encoded: bytes, reason: str) -> None:
     with pytest.raises(ValueError, match=reason):

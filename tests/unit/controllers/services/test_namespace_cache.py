@@ -76,7 +76,8 @@ async def test_lease_is_read_as_soon_as_a_leader_service_follows_it(namespace):
 
 
 async def test_lease_with_an_impossible_time_does_not_hide_the_others(namespace):
-    namespace.create(ORDERS, service("orders-leader", leader_of="orders", follow="lease/lock"))
+    follower = service("orders-leader", leader_of="orders", follow="lease/lock")
+    namespace.api.services["orders-leader"] = msgspec.to_builtins(follower)
     for name, year in (("odd", "0000"), ("lock", "2026")):
         spec = {"holderIdentity": "a", "renewTime": f"{year}-01-01T00:00:00.000000Z"}
         namespace.api.leases[name] = {"metadata": {"name": name, "uid": name, "resourceVersion": "1"}, "spec": spec}
