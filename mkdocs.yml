@@ -86,6 +86,7 @@ nav:
           - runbooks/RaftqVolumeFull.md
   - Concepts:
       - architecture.md
+      - controllers.md
       - routing.md
       - guarantees.md
       - failures.md

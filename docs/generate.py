@@ -37,6 +37,7 @@ from raftq_k8s.api.metric_definitions import METRICS
 from raftq_k8s.api.openapi import OPERATIONS
 from raftq_k8s.api.routing_health import HealthReport
 from raftq_k8s.cli.app import load_application
+from raftq_k8s.controllers import CONTROLLERS
 from raftq_k8s.controllers.leases.status import LeaseStatus
 from raftq_k8s.controllers.services.status import ServiceStatus
 from raftq_k8s.node.status import MemberStatus, NodeStatus
@@ -152,6 +153,17 @@ def module_table(_: str) -> str:
     return "\n".join(["| Module | Subject |", "| --- | --- |", *rows]) + "\n"
 
 
+def controller_table(_: str) -> str:
+    rows = []
+    for each in CONTROLLERS:
+        file = f"{each.module.replace('.', '/')}.py"
+        link = f"[`{file}`](../src/raftq_k8s/controllers/{file})"
+        rows.append(f"| {link} | {each.watches} | {each.writes} | {each.permissions or 'None'} |")
+    return (
+        "\n".join(["| Controller | Watches | Writes | RBAC permissions |", "| --- | --- | --- | --- |", *rows]) + "\n"
+    )
+
+
 _EVERYWHERE = {"--help", "--server", "--token-file", "--ca-file", "--json"}
 _MARKUP = re.compile(r"\[/?(?:bold)?\]")
 
@@ -258,6 +270,7 @@ TABLES = (
     Table(HERE / "configuration.md", "settings", settings_table),
     Table(HERE / "cli.md", "commands", command_table),
     Table(HERE / "consensus.md", "modules", module_table),
+    Table(HERE / "controllers.md", "controllers", controller_table),
     Table(TESTS / "scenarios.md", "scenarios", scenario_table),
     Table(HERE.parent / "simulator" / "README.md", "faults", fault_table),
     Table(HERE.parent / "simulator" / "README.md", "invariants", invariant_table),
