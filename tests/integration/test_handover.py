@@ -167,7 +167,7 @@ async def test_unready_leader_stays_if_readiness_is_not_followed(cluster):
         return (await cluster.request(first, "/v1/status"))["health"]["pod_ready"] is False
 
     await until(is_reported, "the leader to see that it is not Ready", every_s=0.05)
-    await cluster.agents[first]._handover.check()
+    await cluster.agents[first]._handover.reconcile()
     status = await cluster.request(first, "/v1/status")
     assert (status["leader"], status["transferring"], status["health"]["handover_blocked"]) == (
         first,

@@ -84,7 +84,7 @@ TESTED_ELSEWHERE = {
     ("docs/install.md", "make deploy"): "e2e/test_first_steps.py",
     ("docs/releasing.md", "make release"): "unit/deploy/release/test_main.py",
     ("docs/cli.md", "python3 -m venv"): "integration/test_installation.py",
-    ("docs/cli.md", "raftq --namespace raftq status"): "unit/cli/test_remote_cluster.py",
+    ("docs/cli.md", "raftq --namespace raftq status"): "unit/cli/remote/test_cluster.py",
     ("docs/cli.md", "raftq --namespace raftq doctor"): "e2e/test_stuck_install.py",
     ("docs/http.md", 'curl -H "$AUTH" -X POST localhost:7480/v1/drain'): "integration/test_agents_recover.py",
     ("docs/http.md", "curl 'localhost:7480/v1/application"): "unit/api/test_api_agent.py",

@@ -19,7 +19,8 @@ class ControllerInfo(NamedTuple):
     permissions: str
     """The RBAC permissions that the controller needs, such as `get, list pods; create events`.
 
-    A test compares them with the Roles of the chart.
+    A test compares the verbs and resources with the Roles of the chart, but not the object names and namespaces. The
+    permissions that Kubernetes gives to every account, such as access reviews, are not listed.
     """
 
 
@@ -39,12 +40,12 @@ CONTROLLERS: Final = (
     ControllerInfo(
         "pods",
         watches="The agents' pods, with kopf",
-        writes="Nothing. It wakes discovery and the other controllers, and starts the shutdown of a deleted pod.",
+        writes="Nothing of its own. It wakes the other controllers, and starts the shutdown of a deleted pod.",
         permissions="get, list, watch pods",
     ),
     ControllerInfo(
         "direct_route",
-        watches="The Raft role, and a 10-minute timer",
+        watches="The Raft role, and a timer: 6 seconds after a change of leader, and otherwise 10 minutes",
         writes="The EndpointSlices of the Service `NAME-leader-direct`",
         permissions="list, create, patch, delete endpointslices; get pods",
     ),
@@ -56,13 +57,13 @@ CONTROLLERS: Final = (
     ),
     ControllerInfo(
         "stale_routes",
-        watches="The loss of leadership",
+        watches="The agent's start, and each loss of leadership",
         writes="Nothing. It asks the HTTP clients of a former leader to reconnect.",
         permissions="list endpointslices",
     ),
     ControllerInfo(
         "bootstrap.controller",
-        watches="A timer",
+        watches="The ConfigMap and the Raft role, which it polls",
         writes="The ConfigMap `NAME-bootstrap`",
         permissions="get, patch configmaps; list pods",
     ),
@@ -74,14 +75,16 @@ CONTROLLERS: Final = (
     ),
     ControllerInfo(
         "services.controller",
-        watches="Services, EndpointSlices and Leases with kopf, the ports of pods, and the Raft role",
+        watches="Services, EndpointSlices and Leases with kopf, the Raft role, singleton starts, probes of the pods, "
+        "and a 30-second timer",
         writes="The EndpointSlices of leader Services, and Events",
         permissions="list, watch services; list, watch leases; list, watch, create, patch, delete endpointslices; "
         "create events",
     ),
     ControllerInfo(
         "leases.controller",
-        watches="Each listed Kubernetes Lease and its holder's pod with plain watches, and the Raft role",
+        watches="Each Lease in `releaseLeases` and its holder's pod with plain watches, the Raft role, and a "
+        "30-second timer",
         writes="The holder of a Lease, which it clears when the holder has exited, and Events",
         permissions="get, list, watch, patch leases; get, list, watch pods; create events",
     ),
@@ -105,7 +108,7 @@ CONTROLLERS: Final = (
     ),
     ControllerInfo(
         "singletons.pod_watches",
-        watches="The pods of silent singletons with `--on-outage keep`, with plain watches",
+        watches="The pods of singletons with `--on-outage keep` that have stopped renewing, with plain watches",
         writes="The exit of a singleton, to the Raft log",
         permissions="get, list, watch pods",
     ),

@@ -2,11 +2,14 @@
 
 From a new pod to a member:
 
- 1. The handler `pod_added` wakes discovery (`discovery/poller.py`).
- 2. Discovery looks the pod up in the DNS of the headless Service. It dispatches `ackNode` to the node's event
-    listeners, and gives the address to the transport, which connects (`transport/websocket.py`).
- 3. Over that connection, the new agent asks the leader to join. The leader adds it as a learner, and promotes it to a
-    voter when it has caught up (`raft/joining.py`). Neither DNS nor a pod event adds a member.
+ 1. On each running agent, the handler `pod_added` wakes discovery (`discovery/poller.py`).
+ 2. Discovery looks the pod up in the DNS of the headless Service, and gives its address to the transport, which
+    connects (`peer_discovered` in `transport/websocket.py`). Discovery then dispatches `ackNode`, the event that tells
+    the node's listeners about a peer. The new agent discovers the others in the same way.
+ 3. The new agent asks the members to let it join, and they refer it to the leader (`JoinClient` in `raft/joining.py`).
+    The leader adds it as a learner (`on_join_request`). Neither DNS nor a pod event adds a member.
+ 4. When the learner has caught up, the leader promotes it to a voter (`manage_members`), unless the cluster is paused
+    or already has `max_voters` voters.
 
 From a removed pod to one member less:
 
@@ -15,10 +18,9 @@ From a removed pod to one member less:
  2. The handler also wakes the member controller (`members.py`). Only if the StatefulSet was scaled down does that
     controller dispatch `ackNode` with `leave`, which removes the member. A deleted pod usually returns with its volume.
 
-Watch events may be late, repeated or lost, so they only wake these controllers. Every decision rests on a fresh
-response of the Kubernetes API, from `list`, `read` or `patch`. The label protocol depends on that, so never answer them
-from a cache. If such a response shows that this agent's own pod is being deleted, the agent begins its graceful
-shutdown.
+Watch events may be late, repeated or lost, so they only wake these controllers, which then rely on the responses to
+`list`, `read` and `patch`. The label protocol needs these responses to be fresh, so never answer them from a cache. If
+such a response shows that this agent's own pod is being deleted, the agent begins its graceful shutdown.
 """
 
 from collections.abc import Callable, Mapping

@@ -5,7 +5,7 @@ only to read a few kinds of object in one namespace, without cluster scans, peer
 It resumes the watch after timeouts, expired resource versions (410), dead connections and expired service account
 tokens. It is restarted when the API server's CA certificate changes, because it never reloads that certificate.
 
-Each watch costs a thread and about 10 file descriptors, so use `object_watch.py` to watch a single object.
+Each watch costs two threads and about 10 file descriptors, so use `object_watch.py` to watch a single object.
 
 Correctness does not depend on the watch. An event only triggers a reconciliation, so events may be late, repeated or
 lost. If kopf exits with an error, such as a missing RBAC permission, it is restarted after a delay.

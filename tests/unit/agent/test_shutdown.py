@@ -85,7 +85,10 @@ class FakeNode:
             redirect_clients=redirect_clients,
             application=SimpleNamespace(shut_down=stop_application),
             pods=SimpleNamespace(
-                label=label, choose_successor=choose_successor, release_routes=release, is_routed_to=is_routed_to
+                label=label,
+                choose_successor=choose_successor,
+                release_routes=release,
+                routes=SimpleNamespace(route_only_to=is_routed_to),
             ),
             sleep=sleep,
         )

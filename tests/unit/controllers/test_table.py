@@ -10,4 +10,6 @@ from raftq_k8s.controllers import CONTROLLERS
 def test_table_lists_each_module_with_a_setup_function_once():
     modules = [each.name for each in pkgutil.walk_packages(controllers.__path__, f"{controllers.__name__}.")]
     with_setup = [name for name in modules if hasattr(import_module(name), "setup")]
-    assert sorted(f"{controllers.__name__}.{each.module}" for each in CONTROLLERS) == sorted(with_setup)
+    listed = [f"{controllers.__name__}.{each.module}" for each in CONTROLLERS]
+    assert set(listed) == set(with_setup), "add a line for each controller to CONTROLLERS in controllers/__init__.py"
+    assert len(listed) == len(set(listed))

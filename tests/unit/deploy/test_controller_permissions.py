@@ -20,9 +20,7 @@ def needed_by(controller: ControllerInfo) -> set[tuple[str, str]]:
 @pytest.fixture
 def granted(deployment: Deployment) -> set[tuple[str, str]]:
     """Return the verbs and resources of the agents' Roles, with all features enabled."""
-    chart = deployment.template(
-        releaseLeases=["shop/a"], leaderServices={"enabled": True}, auth={"tokenReview": True}
-    )
+    chart = deployment.template(releaseLeases=["shop/a"], leaderServices={"enabled": True}, auth={"tokenReview": True})
     bindings = [each for each in chart if each["kind"] in ("RoleBinding", "ClusterRoleBinding")]
     bound = {each["roleRef"]["name"] for each in bindings}
     roles = [each for each in chart if each["kind"] in ("Role", "ClusterRole") and each["metadata"]["name"] in bound]
@@ -31,7 +29,8 @@ def granted(deployment: Deployment) -> set[tuple[str, str]]:
 
 
 def test_chart_grants_what_each_controller_needs(granted) -> None:
-    assert {each.module: needed_by(each) - granted for each in CONTROLLERS if needed_by(each) - granted} == {}
+    missing = {each.module: needed_by(each) - granted for each in CONTROLLERS if needed_by(each) - granted}
+    assert missing == {}, "add these permissions to a Role in deploy/helm/raftq/templates, and run `make manifests`"
 
 
 def test_chart_grants_nothing_that_no_controller_needs(granted) -> None:
