@@ -255,7 +255,7 @@ class KubeClient(KubeApi):
                     ssl=self._tls.get_last_valid(),
                 ) as response,
             ):
-                if follow is not None and response.status == 200:
+                if follow is not None and timer is not None and response.status == 200:
                     code = "200"
                     await follow(response.content, timer)
                     return _Response(200, b"")
