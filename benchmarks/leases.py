@@ -21,6 +21,7 @@ from pathlib import Path
 
 from prometheus_client.parser import text_string_to_metric_families
 
+from benchmarks.unscheduled_pods import unscheduled_pod_spec
 from tests.support.cluster.cluster_access import Access, Image, Object, kubectl
 from tests.support.cluster.cluster_faults import Faults
 from tests.support.cluster.leasing_workload import CONTAINER, Held, LeasingWorkload
@@ -120,16 +121,7 @@ def holding(access: Access, image: Image, namespace: str, names: Sequence[str]) 
 
     The pods are never scheduled, so that they fit on any cluster. A thread renews the Leases on their behalf.
     """
-    container = {
-        "name": CONTAINER,
-        "image": image.name,
-        "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
-    }
-    spec = {
-        "schedulingGates": [{"name": "raftq.io/benchmark"}],
-        "securityContext": {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}},
-        "containers": [container],
-    }
+    spec = unscheduled_pod_spec(CONTAINER, image.name)
     pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"generateName": "holder-"}, "spec": spec}
     pods = json.dumps({"apiVersion": "v1", "kind": "List", "items": [pod] * len(names)})
     created = kubectl("--namespace", namespace, "create", "--filename", "-", "--output", "name", feed=pods).split()

@@ -22,6 +22,7 @@ import yaml
 from benchmarks.lost_nodes import stopped_runs
 from benchmarks.progress import say
 from benchmarks.simulated_pods import LEASE_MS, Agents, Flood, Identity, Link, SimulatedWrapper, send_flood
+from benchmarks.unscheduled_pods import unscheduled_pod_spec
 from tests.support.cluster.agent_metrics import scrape, total
 from tests.support.cluster.cluster_access import CHART, HTTP_PORT, Access, Image, Object
 from tests.support.cluster.cluster_internals import Internals
@@ -196,16 +197,7 @@ def _observe(
 def _create_pods(access: Access, image: Image, shop: str, count: int) -> list[Identity]:
     """Create pods that are never scheduled, and a service account token that is bound to each."""
     path = f"/api/v1/namespaces/{shop}"
-    container = {
-        "name": "main",
-        "image": image.name,
-        "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
-    }
-    spec = {
-        "schedulingGates": [{"name": "raftq.io/benchmark"}],
-        "securityContext": {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}},
-        "containers": [container],
-    }
+    spec = unscheduled_pod_spec("main", image.name)
 
     def post(resource: str, body: Object) -> Object:
         answer = access.api("POST", f"{path}/{resource}", body, timeout_s=30)
