@@ -24,6 +24,7 @@ from raftq_k8s.kube.errors import KubeError
 from raftq_k8s.kube.resources import PODS
 from raftq_k8s.node.status import MemberStatus
 from raftq_k8s.node.transfer_target import TransferTarget, best_successor, successor_candidates
+from raftq_k8s.programs.coordinator import namespace_of
 from raftq_k8s.raft.types import MemberId
 from raftq_k8s.state.commands import ElectionStarting
 
@@ -61,7 +62,7 @@ class Operator:
         """Create a Kubernetes Event about the start of a singleton, and wake the leader Services that may follow it."""
         self._start_events.record(start)
         if self.leader_services is not None:
-            self.leader_services.election_changed(start.election.rpartition("/")[0])
+            self.leader_services.election_changed(namespace_of(start.election))
 
     async def list_ready_leaders(self) -> tuple[str, ...]:
         """Return the names of the Ready pods with the leader label. Raise `KubeError` if they cannot be listed."""
