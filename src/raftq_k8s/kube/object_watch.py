@@ -3,7 +3,7 @@
 Unlike `namespace_watch.py`, such a watch needs no thread, so an agent can have a hundred of them. All requests select
 the object by its name, which also works under a Role that is limited with `resourceNames`.
 
- 1. *List, then watch.* When a watch ends, the next one resumes from the last event, also after an outage or a response
+ 1. *List, then watch.* When a watch ends, the next one resumes from the last event, even after an outage or a response
     with status 429 or 503. No event is lost, so the listener gets the last state of an object that was deleted
     in between.
  2. *List again* after any other error, such as 410, and if the server keeps closing the watch. Events may then be lost.
