@@ -48,7 +48,10 @@ from raftq_k8s.uvloop_workaround import create_client_socket
 SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 
 _WATCH_S: Final = 30
-"""Seconds after which the API server ends a watch by default. A watch that lasts much longer is on a frozen server."""
+"""Default number of seconds after which the client asks the API server to end a watch.
+
+A watch that lasts much longer is on a frozen server.
+"""
 _SILENCE_S: Final = 70.0
 """Seconds without an event after which a long watch is abandoned. A working API server sends a bookmark each minute."""
 _WATCH_STARTS: Final = 2

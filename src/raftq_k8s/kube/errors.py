@@ -5,7 +5,7 @@ class KubeError(Exception):
     """A request to the Kubernetes API failed."""
 
     status: int | None = None
-    """The HTTP status of the response, or `None` if there was no response."""
+    """The HTTP status of the response, or `None` if there was no response or its body could not be decoded."""
     retry_after_s = 0.0
     """Seconds to wait before the next attempt, according to the `Retry-After` header.
 

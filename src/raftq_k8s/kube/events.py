@@ -68,7 +68,7 @@ class EventRecorder:
     ) -> None:
         """Queue a Kubernetes Event. `client` must be a client for the namespace of `subject`.
 
-        The Event is dropped if the queue is full or the request fails. The agent's log has the same information.
+        The Event is dropped if the queue is full or the request fails.
         """
         if not self._waiting.full():
             self._waiting.put_nowait(_Event(client, subject, reason, message, is_warning))

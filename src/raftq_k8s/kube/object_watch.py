@@ -4,8 +4,8 @@ Unlike `namespace_watch.py`, such a watch needs no thread, so an agent can have 
 the object by its name, which also works under a Role that is limited with `resourceNames`.
 
  1. *List, then watch.* When a watch ends, the next one resumes from the last event, even after an outage or a response
-    with status 429 or 503. No event is lost, so the listener gets the last state of an object that was deleted
-    in between.
+    with status 401, 403, 429 or 503. No event is lost, so the listener gets the last state of an object that was
+    deleted in between.
  2. *List again* after any other error, such as 410, and if the server keeps closing the watch. Events may then be lost.
     If the object has vanished, its last known state is reported as deleted.
  3. *Back off, and obey `Retry-After`.* A watch that ends within a few seconds counts as a failure, even without an

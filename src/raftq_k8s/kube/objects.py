@@ -60,7 +60,7 @@ class ObjectMeta(msgspec.Struct, frozen=True, rename="camel"):
     deletion_timestamp: str | None = None
     """The deletion timestamp, which is set as soon as the deletion of the object has been requested."""
     generate_name: str = ""
-    """The prefix to which Kubernetes has added a suffix to form the name. It is empty if the name was given."""
+    """The prefix from which Kubernetes generated the name, if any. A StatefulSet also sets it on its pods."""
     namespace: str = ""
 
 

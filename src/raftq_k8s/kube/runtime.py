@@ -102,7 +102,7 @@ class Reconciler(ABC):
             await self._loop.wait(await self._reconcile_once())
 
     async def _reconcile_once(self) -> float | None:
-        """Reconcile and handle the outcome. Return the seconds until the next reconciliation, or `None` for never."""
+        """Reconcile and handle the outcome. Return the seconds until the next run, or `None` to wait for `enqueue`."""
         try:
             with self.metrics.measure():
                 result = await self.reconcile()

@@ -23,7 +23,7 @@ class LeaseStatus(msgspec.Struct, frozen=True):
     holder: str | None
     """The identity of the Lease's current holder. `None` if the Lease is free or has expired."""
     since: str | None
-    """The time at which the current holder acquired the Lease, in RFC 3339 format."""
+    """The time at which the current holder acquired the Lease, in RFC 3339 format. `None` if unknown or not held."""
     released: int
     """The number of times that this agent has released the Lease."""
     ran_out: int

@@ -12,8 +12,8 @@ Each pod that the source Service lists has a rank:
  2. *Draining* (`DRAINS`): the pod is terminating, but still serving.
  3. *Unproven* (`UNPROVEN`): the pod has none of the other ranks. It is starting, it is not ready, or its port does not
     respond.
- 4. *Down* (`DOWN`): the pod's process has exited or its node is lost. The pod keeps this rank until its port responds
-    again.
+ 4. *Down* (`DOWN`): the probes suggest that the pod's process has exited, that its node is lost, or that it is
+    unreachable (see `probe_state.py`). The pod keeps this rank until its port responds again.
 
 Rules, in order of precedence:
 
@@ -21,8 +21,8 @@ Rules, in order of precedence:
     pod in another namespace. An address is therefore removed once its pod has been absent for `PATIENCE_S`. The Raft
     leader removes it, or any agent if there is no Raft leader (`Absence`), even if the definition of the leader Service
     has become invalid.
- 2. *If the workload elects its own leader, the Service follows that leader.* If the workload reports several leaders or
-    none, the active pod does not change.
+ 2. *If the workload elects its own leader, the Service follows that leader.* If the workload reports no leader, or
+    several that include the active pod, the active pod does not change. Among several other pods, the lowest UID wins.
  3. *An administrator can move the Service* to a healthy pod.
  4. *All leader Services of a workload route to the same pod*, because the workload's clients need the same pod. They
     join the Service that follows the workload's own election, or else the Service whose route was written last.

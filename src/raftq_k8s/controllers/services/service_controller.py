@@ -387,8 +387,8 @@ class ServiceController(Reconciler):
     async def _carry_out(self, definition: LeaderService, decision: Decision, elected: Collection[Uid] | None) -> None:
         """Write a routing decision to the leader Service's EndpointSlices. Do nothing if they are already correct.
 
-        The pods are listed again first, because the watch may have missed a change and the address may belong to
-        another pod by now. Raise `_Outdated` if the fresh list results in a different decision.
+        The EndpointSlices are listed again first, because the watch may have missed a change and the address may belong
+        to another pod by now. Raise `_Outdated` if the fresh list results in a different decision.
         """
         if isinstance(decision, KeepRoute) and self._decider.leading is None:
             return

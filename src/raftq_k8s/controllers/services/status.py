@@ -13,16 +13,16 @@ class ServiceStatus(msgspec.Struct, frozen=True):
     leader: str | None
     """The name of the active pod, which the leader Service routes to. `None` if there is no active pod."""
     works: bool
-    """Whether the active pod is healthy, as far as this agent knows.
+    """Whether there is an active pod that is healthy, or terminating but still serving, as far as this agent knows.
 
     An unhealthy pod stays active until another pod can take over or the pod is gone.
     """
     node: str | None
-    """The Kubernetes node on which the active pod runs."""
+    """The Kubernetes node on which the active pod runs. `None` if there is no active pod."""
     since: str | None
-    """The time at which the active pod last changed, in RFC 3339 format."""
+    """The time at which the active pod last changed, in RFC 3339 format. `None` if there is no active pod."""
     reason: str | None
-    """The reason why the active pod was chosen. The possible values stay the same between versions."""
+    """Why the active pod was chosen, or `None` if there is no active pod. The values stay the same between versions."""
     spares: tuple[str, ...]
     """The standby pods, which are ready and could take over, in order of preference."""
     follows: str | None

@@ -1,16 +1,16 @@
 """Detects singletons that were killed together with their container, so that a standby can start early.
 
-The next instance of a container proves that the previous one has exited (rule 5 in `lease.py`). After a second crash,
-however, Kubernetes delays the restart by 10 seconds, and by more after each further crash. The kubelet records the
-termination without that delay (`program_end.py`). The Raft leader therefore reads the pod of each program that has
-stopped renewing, until it finds proof of the exit or no longer needs one.
+The next instance of a container proves that the previous one has exited (rule 5 in `programs/lease.py`). After a second
+crash, however, Kubernetes delays the restart by 10 seconds, and by more after each further crash. The kubelet records
+the termination without that delay (`programs/program_end.py`). The Raft leader therefore reads the pod of each program
+that has stopped renewing, until it finds proof of the exit or no longer needs one.
 
 Silence alone proves nothing. A program that is renewing its lease is alive whatever its pod's status says, so no pods
 are read while all programs are healthy. A lost node can silence hundreds of programs without recording any termination,
 so each pod is read at increasing intervals, and at most 10 pods are read in each check.
 
 Reading can miss the record of a pod that is being deleted. For most singletons, that only means waiting for the lease
-to expire. A singleton with `--on-outage keep` would wait for an operator, so its pod is also watched
+to expire. A singleton with `--on-outage keep` would wait for an administrator, so its pod is also watched
 (`pod_watches.py`).
 
 The controller sleeps on a follower. It polls as soon as the member has the role of leader, even while `Elections` still
