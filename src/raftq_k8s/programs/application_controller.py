@@ -235,7 +235,7 @@ class ApplicationController:
                 self._loop.enqueue()
 
     def application_exited(self, term: Term) -> None:
-        """Record that the application has unexpectedly exited or lost its lease. It was started in `term`."""
+        """Record that the application of `term` has unexpectedly exited, stopped polling or lost its lease."""
         log.warning(
             "the application that was started in Raft term %d has exited unexpectedly, or its application lease has "
             "expired; if this member is still the leader, it will try to transfer leadership",

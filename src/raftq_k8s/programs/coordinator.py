@@ -1,9 +1,10 @@
 """The election coordinator, which decides which candidate may run a singleton, and for how long.
 
-Candidates are wrappers (`raftq run --election NAME -- COMMAND`), and are not Raft members. They send their requests to
-the Raft leader, whose coordinator decides according to the rules in `lease.py`. The coordinator does no I/O.
-`election_controller.py` reads the Raft state and the log, commits the coordinator's proposals, and responds to the
-candidates. The simulator and the tests drive the same coordinator with simulated environments.
+Candidates are wrappers (`raftq run --election NAME -- COMMAND`) and calls of `Client.lead`, so one pod can have
+several. They are not Raft members. Their requests reach the Raft leader, whose coordinator decides according to the
+rules in `lease.py`. The coordinator does no I/O. `election_controller.py` reads the Raft state and the log, commits the
+coordinator's proposals, and responds to the candidates. The simulator and the tests drive the same coordinator with
+simulated environments.
 
  1. *A candidate joins the election and waits for a grant.* The coordinator proposes the start of one candidate at
     a time. Once that start is in the log, it sends the candidate a grant, which contains the fencing token. A grant
@@ -70,19 +71,19 @@ class ProofMissing(Exception):
 
 
 class SingletonCandidate(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A `raftq run --election` process that offers to run a singleton."""
+    """A `raftq run --election` process or a call of `Client.lead` that offers to run a singleton."""
 
     key_digest: bytes
     """SHA-256 digest of the candidate's random key."""
     container: str
     """Identity of the candidate's container, used to recognize container restarts.
 
-    Empty if a restart would not prove that the program has exited.
+    If a restart would not prove that the program has exited, the value is empty or unique to this candidate.
     """
     pod: str
     stops_within_ms: int
     version: str = ""
-    """Version of raftq that the wrapper runs. Empty for the first 0.2.0 release, which does not send it."""
+    """Version of raftq that the candidate runs. Empty for the first 0.2.0 release, which does not send it."""
     report: TrialReport | None = None
     """What the wrapper knows about trials, or `None` if it takes no part in them."""
 
@@ -90,7 +91,7 @@ class SingletonCandidate(msgspec.Struct, frozen=True, omit_defaults=True):
 class WaitingCandidate(msgspec.Struct, frozen=True):
     candidate: SingletonCandidate
     began_at: float
-    """Start time of the `raftq run` process in seconds since the epoch, according to the clock of its machine."""
+    """Start time of the candidate in seconds since the epoch, according to the clock of its machine."""
     since: Instant
 
 
@@ -494,7 +495,8 @@ class ElectionCoordinator:
         """Clean up a singleton's election if it is no longer in use.
 
         If the holder's lease has expired and this member is the leader, return a proposal that records the program's
-        exit. Otherwise return `None`. If there is no holder, discard the election's in-memory state.
+        exit. Otherwise return `None`. If there is neither a holder nor a candidate, discard the election's in-memory
+        state.
         """
         if name in table.holders:
             can_end = raft.leads and self.has_ended(raft, table, name)

@@ -2,7 +2,7 @@
 
 The agent that receives a candidate's HTTP request turns it into one of these calls. A follower sends the call to the
 leader (`election_relay.py`), so the types are part of the format of the members' messages. A call contains the digest
-of the candidate's key, but neither the key nor a token.
+of the candidate's key, but not the key itself, and no API token or service account token.
 """
 
 from typing import TypeAlias
@@ -27,7 +27,7 @@ class RenewCall(msgspec.Struct, frozen=True, omit_defaults=True, tag="renew"):
     token: int
     key_digest: bytes
     version: str
-    """Version of raftq that the wrapper runs."""
+    """Version of raftq that the candidate runs."""
     hold_ms: Milliseconds
     report: TrialReport | None = None
 

@@ -206,7 +206,7 @@ class Elections:
     ) -> Grant | PreviousStart | None:
         """Add a candidate to the election, and wait up to `hold_s` seconds for it to be chosen.
 
-        Return an `Grant` if it is chosen, a `PreviousStart` if its container was the holder before it restarted,
+        Return a `Grant` if it is chosen, a `PreviousStart` if its container was the holder before it restarted,
         and `None` if it must ask again. `began_at` is the candidate's start time in seconds since the epoch. May raise
         `NotServing`, `Refused` or `LimitReached`.
         """
@@ -359,7 +359,7 @@ class Elections:
         """Wait up to `hold_s` seconds (a long poll), and then renew the singleton's lease.
 
         The wait is cut short if the singleton must move or the Raft leadership changes. `version` is the version of
-        raftq that the wrapper runs. Raise `NotServing` if this member is not the leader.
+        raftq that the candidate runs. Raise `NotServing` if this member is not the leader.
         """
         request = object()
         self._renewals[request] = key_digest

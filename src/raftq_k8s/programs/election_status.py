@@ -34,11 +34,15 @@ class ElectionStatus(msgspec.Struct, frozen=True):
     runs: bool
     """Whether the holder's program may still be running."""
     token: int | None
-    """Fencing token of the holder's program."""
+    """Fencing token of the holder's program. `None` if the election has no holder."""
     since: str | None
-    """Time at which the holder was allowed to start the program, in RFC 3339 format."""
+    """Time at which the holder was allowed to start the program, in RFC 3339 format. `None` if there is no holder."""
     waiting: tuple[str, ...]
-    """Standby pods or machines, in the order in which they would take over."""
+    """Standby pods or machines, in the order in which they would take over.
+
+    A pod is listed once for each of its waiting candidates, such as the workers that call `Client.lead`. The list can
+    therefore include the holder's pod.
+    """
     stops_within_ms: int | None
     """Lease duration of the holder in milliseconds. If the holder's node is lost, a standby starts after this time.
 
@@ -48,9 +52,12 @@ class ElectionStatus(msgspec.Struct, frozen=True):
     problem: str | None
     """Description of a problem with the election and, where possible, its remedy. `None` if there is no problem."""
     silent_ms: Milliseconds | None = None
-    """Milliseconds since the holder last renewed its lease, or since the Raft leader was elected if that was later."""
+    """Milliseconds since the holder last renewed its lease, or since the Raft leader was elected if that was later.
+
+    `None` if the election has no holder.
+    """
     earlier_wrappers: tuple[str, ...] = ()
-    """Pods whose `raftq run` has an older version than the Raft leader."""
+    """Pods whose `raftq run` or Python client is older than the Raft leader, listed once for each such candidate."""
     may_watch_pods: bool | None = None
     """Whether the agents have the RBAC permission to watch the pods in this namespace. `None` if they have not checked.
 

@@ -40,7 +40,7 @@ class RoleNotice(msgspec.Struct, frozen=True):
     leader: MemberId | None
     """Name of the current leader, or `None` if this member knows of no leader."""
     leader_address: str | None
-    """`host:port` of the leader's HTTP API."""
+    """`host:port` of the leader's HTTP API, or `None` if this member does not know it."""
 
 
 class Hook:

@@ -48,7 +48,8 @@ The proof concerns one cluster. A wrapper ignores the replies of any other clust
 
 The proof makes two assumptions. First, clock rates differ by at most 10%. Second, something stops the program in time:
 either the watchdog of `raftq run`, which fails only if the kernel freezes, or an application that checks `valid_until`.
-If the watchdog is frozen, only the fencing token protects external systems.
+If the watchdog is frozen, only the fencing token protects external systems. `Client.lead` follows the rules of a
+wrapper, but has no watchdog, so its coroutine must end when it is cancelled (`client/work_state.py`).
 
 Each rule has tests that fail without it. `test_every_history.py` searches all orders of events within small bounds.
 `test_election_histories.py` and `test_application_histories.py` run many long histories with clocks of different rates.

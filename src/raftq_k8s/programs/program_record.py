@@ -29,7 +29,7 @@ from raftq_k8s.state.commands import ApplicationStarting, ApplicationStopped
 from raftq_k8s.state.machine import ApplicationHolder
 
 COMMIT_ERRORS: Final = (NoLeader, NotLeader, NotStarted, OutcomeUnknown, Overloaded)
-"""Transient errors of a Raft commit. The commit is retried on the program's next poll."""
+"""Transient errors of a Raft commit. After `OutcomeUnknown`, the entry may still be committed."""
 _TIMEOUT_S: Final = 0.8
 """Timeout in seconds for a Raft commit or read. It is below the 1-second request timeout of `raftq run --server`."""
 

@@ -12,7 +12,7 @@ from raftq_k8s.release import VERSION
 from raftq_k8s.text_input import read_text, trim
 
 RELEASE = {"User-Agent": f"raftq/{VERSION}"}
-"""The `User-Agent` header, which tells the agents the version of `raftq run`."""
+"""The `User-Agent` header, which tells the agents the version of `raftq run` or of the Python client."""
 SET_TOKEN = "set the token with --token-file FILE, RAFTQ_TOKEN_FILE or RAFTQ_TOKEN"
 TLS_REQUIRED = "urn:raftq:problem:tls-required"
 """Problem type with which an agent that is set to TLS only refuses plain HTTP."""

@@ -1,4 +1,4 @@
-"""TLS for the connections from `raftq run` to the agents. This module is imported only if `--server` uses `https`."""
+"""TLS for the connections from `raftq run` to the agents. The wrapper imports this module only for an `https` URL."""
 
 import re
 import socket

@@ -37,7 +37,7 @@ Newer agents mark these errors with the field `token_kind` instead.
 _OTHER_SERVER = "set {server} to the address of the raftq agents, for example {scheme}://raftq.raftq:7480"
 _WRONG_CLUSTER = 421
 _NO_ROOM = (409, 429)
-"""Statuses with which a `join` is refused because of a limit or of the cluster's state, and not of one agent's."""
+"""Statuses with which a `join` is refused because of a limit or the cluster's state. No other agent is then tried."""
 _RETRY_AFTER_S = (1, 60)
 """Range to which the `Retry-After` header is clamped. The minimum applies if the header is missing or invalid."""
 
