@@ -47,7 +47,7 @@ def ca_sources(ca: Ca) -> list[Manifest]:
 
 
 def annotation_patch(template: Manifest, ca: Ca) -> Manifest:
-    """Return the patch that sets or removes a pod template's annotation `raftq.io/ca`. It is empty if none is due."""
+    """Return the patch that sets or removes a pod template's annotation `raftq.io/ca`, or `{}` if it is up to date."""
     wanted = ca if isinstance(ca, str) else None
     if (template["metadata"].get("annotations") or {}).get(CA_ANNOTATION) == wanted:
         return {}

@@ -29,7 +29,7 @@ async def check_recreate(
     """Check that the Deployment can be stopped and changed to the manifest `target`. Return warnings for the user.
 
     `annotated` are the leader Services whose annotation will change, and `verified` are those that must get an
-    endpoint. Nothing is changed. Raises `CannotAdopt` if a request is denied, and otherwise `KubeError`.
+    endpoint. Nothing is changed. Raises `CannotAdopt` if a request is denied, and `KubeError` if one fails.
     """
     api, name = rollout.api, target["metadata"]["name"]
     if not await api.is_allowed("delete", REPLICA_SETS):
@@ -119,9 +119,10 @@ def _pod_of(deployment: Manifest, replica_sets: Sequence[Manifest]) -> Manifest:
 
 
 async def _find_denial(request: Awaitable[object]) -> str | None:
-    """Send a dry run, and return the message with which Kubernetes denies it. Raises `KubeError` without an answer.
+    """Send a dry run, and return the message with which Kubernetes denies it, or `None` if it is not denied.
 
-    A webhook may deny with any status, and 400 is the default. Only a conflict says nothing about the change.
+    A webhook may deny with any status, and 400 is the default. A conflict says nothing about the change, and does not
+    count as a denial. Raises `KubeError` if the request fails temporarily or the credentials are rejected.
     """
     try:
         await request

@@ -72,7 +72,7 @@ class AgentsInfo(msgspec.Struct, frozen=True):
     account: str | None = None
     """The agents' service account as `NAMESPACE:NAME`, if it is known."""
     is_outdated: bool = False
-    """Whether the image has version 0.2.0, without trials, `--probes`, `--stop-signal` and https health checks."""
+    """Whether the image is older than 0.3.0, and lacks trials, `--probes`, `--stop-signal` and https health checks."""
     pull_secrets: tuple[str, ...] = ()
     """Names of the image pull secrets of the agents' pods. The Secrets are in the agents' namespace."""
 
@@ -265,7 +265,7 @@ def with_recorded_probes(container: Manifest, record: Record | None) -> Manifest
 
 
 def stop_signal(container: Mapping[str, Any], agents: AgentsInfo) -> str | None:
-    """Return a container's `lifecycle.stopSignal`, or `None` if it has none or the wrapper would reject it."""
+    """Return a container's `lifecycle.stopSignal`, or `None` if it is absent, SIGTERM or unsupported by the wrapper."""
     name = stop_signal_name((container.get("lifecycle") or {}).get("stopSignal") or "SIGTERM")
     return None if name == "SIGTERM" or agents.is_outdated else name
 

@@ -140,7 +140,7 @@ def _plan_trials(
 
 
 def _find_trial_obstacle(deployment: Manifest, container: Manifest, *, is_requested: bool) -> str | None:
-    """Return a note if the wrapper's readiness probe cannot be added, or only at the user's request."""
+    """Return a note if the wrapper's readiness probe cannot be added, or if adding it needs an explicit `--trial`."""
     risk = "A broken release of this Deployment is not held back, because raftq run serves no readiness probe."
     if container.get("readinessProbe") and not readiness.has_wrapper_probe(container):
         return (

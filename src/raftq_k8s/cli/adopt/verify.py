@@ -42,7 +42,7 @@ class UpdateUndone(Exception):
 
 
 class ProgramDown(Exception):
-    """The Deployment has its earlier pod template again, but the program does not run."""
+    """The Deployment has its earlier pod template again, but the program does not run or is not ready."""
 
 
 class GoalMissed(StepFailed):
@@ -170,7 +170,10 @@ def _rolling_back(cause: Exception) -> Iterator[None]:
 async def _until_restored(
     rollout: RecreateRollout, goal: RestoredGoal, elections: ListElections | None, notes: Sequence[str] = ()
 ) -> Observation:
-    """Wait like `_until_reached`, but raise `ProgramDown`, with `notes`, if the program is known not to run."""
+    """Wait like `_until_reached`, but raise `ProgramDown`, with `notes`, if the program does not become ready.
+
+    `GoalMissed` is still raised if the agents could not be asked, because the program may then be running.
+    """
     try:
         return await _until_reached(rollout, goal, elections)
     except GoalMissed as error:

@@ -379,7 +379,7 @@ class AdoptWorkflow:
             raise
 
     def _confirm(self, notes: Sequence[str], fact: str, consequence: str, untouched: str = "nothing") -> int | None:
-        """Ask for confirmation like `confirm`. With `--json`, no plan has shown the `notes`, so the question does."""
+        """Ask for confirmation like `confirm`. With `--json`, no plan was printed, so `notes` are printed here."""
         facts = [*(f"· {note}" for note in notes if self._as_json), fact]
         return confirm(facts, consequence, is_confirmed=self._is_confirmed, untouched=untouched)
 

@@ -32,7 +32,7 @@ def depends_on_nodes(pod: Manifest) -> bool:
 
 
 def has_room_for_port(proposal: ProposedAdoption) -> bool:
-    """Return whether both pods can open the readiness port of the wrapper. They cannot if they share a network."""
+    """Return whether both pods can open the wrapper's readiness port. With `hostNetwork` on one node, they cannot."""
     return not proposal.pod.get("hostNetwork") or count_nodes(proposal) != 1
 
 

@@ -7,7 +7,7 @@ The client follows these rules:
   a redirect to another host, port or scheme.
 - It uses plain HTTP only for a registry on a loopback or private address that does not speak HTTPS. An untrusted
   certificate is no reason to do so. Over plain HTTP, only a loopback address gets credentials.
-- It checks each download against its digest, and limits the size and the duration of each response.
+- It checks each download against its digest, if one is known, and limits the size and the duration of each response.
 """
 
 import hashlib
