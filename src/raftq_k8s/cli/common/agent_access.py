@@ -27,7 +27,7 @@ class AgentAccess(NamedTuple):
 
 
 class LocalTls(NamedTuple):
-    """The settings with which the agent on this machine verifies the other agents. Empty values are not set."""
+    """The settings with which the agent on this machine verifies the other agents. An empty string means unset."""
 
     ca_file: str
     server_name: str

@@ -23,7 +23,7 @@ class Finding(msgspec.Struct, frozen=True):
     check: str
     found: str
     advice: str = ""
-    """A sentence that explains how to fix the problem. Any commands follow on separate lines."""
+    """Text that explains how to fix the problem. Commands may follow on separate, indented lines."""
 
     @classmethod
     def ok(cls, check: str, found: str, advice: str = "") -> "Finding":

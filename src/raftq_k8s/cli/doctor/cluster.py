@@ -41,7 +41,7 @@ class MemberTiming(NamedTuple):
 async def fetch_view(client: Client) -> ClusterView | Finding:
     """Fetch the state of the cluster from an agent.
 
-    Returns an error finding instead if the request fails or the agent has not joined a cluster.
+    Returns an error finding instead if the request fails or the response has no cluster ID.
     """
     try:
         cluster = await fetch_cluster(client)

@@ -25,7 +25,7 @@ _T = TypeVar("_T")
 async def check_feature(
     name: str, fetch: Callable[[], Awaitable[_T]], check: Callable[[_T], Iterator[Finding]]
 ) -> list[Finding]:
-    """Check one optional feature (leader Services or Kubernetes Leases), and return the findings.
+    """Check one optional feature (singletons, leader Services or Kubernetes Leases), and return the findings.
 
     `fetch` reads the feature's state from an agent, and `check` evaluates that state.
 

@@ -111,8 +111,8 @@ class RemoteCluster(AbstractResolver):
     def __init__(self, options: ClusterOptions, release: str | None, *, needs_pods: bool = True) -> None:
         """Connect to the Kubernetes API and find the agent pods. Raises `KubeError`.
 
-        If `needs_pods` is false, finding no pods is accepted, and so is a missing permission to list them, or
-        that no agent reports its TLS settings.
+        If `needs_pods` is false, three cases are not errors: there are no agent pods, the user may not list pods, or
+        no agent reports its TLS settings.
         """
         self._release = release
         self._options = options

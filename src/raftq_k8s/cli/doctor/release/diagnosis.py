@@ -185,7 +185,7 @@ def _replace_claims(release: ReleaseObjects, place: KubeContext, unbound: Sequen
 def _cure(release: ReleaseObjects, place: KubeContext, names: Sequence[str], values: Sequence[str]) -> Iterator[str]:
     """Yield the shell commands that fix a stuck Helm release. They set `values`, and delete stuck pods and PVCs.
 
-    Yields nothing if `values` is empty, or if raftq was not installed as its own Helm release.
+    Yields nothing if `values` is empty, or if the StatefulSet is not named after a Helm release that owns it.
 
     Pods without a running agent are deleted explicitly. A rolling update would hang, because it waits for the first new
     pod, and that pod waits for the others. The update may already have deleted one pod, so the command ignores missing
@@ -193,7 +193,7 @@ def _cure(release: ReleaseObjects, place: KubeContext, names: Sequence[str], val
     so running pods keep running.
     """
     if not values or release.statefulset is None or release.helm_release != release.statefulset.metadata.name:
-        return  # not installed by Helm, or installed as a subchart, whose values have different paths
+        return  # not installed by Helm, or possibly installed as a subchart, whose values have different paths
     claims = [f"pvc/{each.metadata.name}" for each in release.claims if each.metadata.name in names]
     needs_claims = values[0].startswith("persistence.")
     pods = [
