@@ -46,7 +46,7 @@ _COMMANDS = {
 
 
 _WITHOUT_CLUSTER = ("agent", "run", "demo", "storage", "certs", "simulate", "version")
-"""Commands that never connect to a cluster. Passing `--context` or another kubeconfig option to them is an error."""
+"""Commands that never use the kubeconfig. Passing `--context` or another kubeconfig option to them is an error."""
 
 _FIND_AGENTS_THEMSELVES = ("raftq services create", "raftq adopt", "raftq bench")
 """Commands for which the CLI does not look up the agents and their token through the Kubernetes API.

@@ -188,8 +188,9 @@ class Client(WriteMethods):
         If `after` is `None`, only future changes are yielded. If `prefix` is set, only keys with that prefix are
         watched.
 
-        If a server fails, the watch resumes on another one. Raises `Compacted` if the requested changes are no longer
-        kept. If no server is available for `reconnect_timeout_s` seconds, the last `ClientError` is raised.
+        If the connection breaks, the watch resumes on the next address in `servers`. Raises `Compacted` if the
+        requested changes are no longer kept. If no server is available for `reconnect_timeout_s` seconds, the last
+        `ClientError` is raised. For the first connection, `timeout_s` applies instead if it is shorter.
         """
         query = ({} if after is None else {"after": str(after)}) | ({"prefix": prefix} if prefix else {})
         events = resuming_events(self._transport, HttpRequest("GET", "/v1/events", query), reconnect_timeout_s)
@@ -224,8 +225,9 @@ class Client(WriteMethods):
     ) -> AsyncGenerator[models.LeaderInfo | None, None]:
         """Yield the current leader, and then each new leader. Yield `None` when no leader is known.
 
-        If a server fails, the watch resumes on another one. Raises `ClientError` if the request is rejected, or if no
-        server is available for `reconnect_timeout_s` seconds.
+        If the connection breaks, the watch resumes on the next address in `servers`. Raises `ClientError` if the
+        request is rejected, or if no server is available for `reconnect_timeout_s` seconds. For the first connection,
+        `timeout_s` applies instead if it is shorter.
         """
         previous: tuple[object, ...] = ()
         events = resuming_events(self._transport, HttpRequest("GET", "/v1/leader/events"), reconnect_timeout_s)
@@ -389,7 +391,10 @@ class Client(WriteMethods):
 
     @asynccontextmanager
     async def snapshot(self) -> AsyncIterator[SnapshotStream]:
-        """Download a snapshot of the replicated state from one server. Use this as an async context manager."""
+        """Download a snapshot of the replicated state from one server. Use this as an async context manager.
+
+        The snapshot contains what that server has applied, so it can lack the latest writes.
+        """
         server = (await self._read("/v1/status")).server
         stream = self._transport.http.stream(server, HttpRequest("GET", "/v1/snapshot"), retries.STREAM_IDLE_TIMEOUT_S)
         try:
@@ -411,17 +416,20 @@ class Client(WriteMethods):
     async def drain(self) -> None:
         """Prepare the first server in `servers` for shutdown.
 
-        The server transfers its leadership, and moves its clients to other members.
+        The server moves its clients to other members, stops any application that it manages, and transfers its
+        leadership.
 
-        Call this before stopping that server. The call returns as soon as the drain has begun. To undo a
-        drain, restart the server.
+        Call this before stopping that server. The call returns as soon as the drain has begun. To undo a drain, restart
+        the server.
         """
         await self._call_one(self._endpoints.first, HttpRequest("POST", "/v1/drain"), RetrySafety.IDEMPOTENT)
 
     async def recover(self, cluster: str) -> str:
         """Recover from a lost quorum: make the first server in `servers` the only member of a new cluster.
 
-        `cluster` must be the ID of that server's current cluster. Returns the ID of the new cluster.
+        Committed writes that this server has not received are lost. `cluster` must be the ID of the server's current
+        cluster. Returns the ID of the new cluster as soon as the server has accepted the request. The server then
+        restarts, so use `status` to check the result.
         """
         request = HttpRequest("POST", "/v1/recover", body=msgspec.json.encode({"cluster": cluster}))
         response = await self._call_one(self._endpoints.first, request, RetrySafety.NOT_IDEMPOTENT)

@@ -1,7 +1,8 @@
 """The exceptions that the client raises. An exception's class shows whether the request was carried out.
 
-- Not carried out, and the call has timed out: `Unreachable`, `Unavailable`.
-- Not carried out, and the same request would be rejected again: `RequestRejected` and its subclasses.
+- Not carried out, because no server could serve it: `Unreachable`, `Unavailable`.
+- Not carried out, because a server rejected it: `RequestRejected` and its subclasses.
+- Not sent: `TokenUnreadable`.
 - Possibly carried out: `RequestOutcomeUnknown`.
 - Carried out, with an unreadable response: `InvalidResponse`.
 """
@@ -38,7 +39,7 @@ class ClientError(Exception):
 
 
 class Unreachable(ClientError):
-    """The client could not reach a suitable server before the timeout. Nothing was changed."""
+    """The client could not reach a suitable server, or could not verify its certificate. Nothing was changed."""
 
     def __init__(self, *args: object, response_timed_out: bool = False, tls_failed: bool = False) -> None:
         super().__init__(*args)
