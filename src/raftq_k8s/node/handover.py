@@ -118,10 +118,10 @@ class StayReason(StrEnum):
 _DESCRIPTIONS: Final = {
     StayReason.DISABLED: "followPodReadiness is disabled for these pods",
     StayReason.PAUSED: "the cluster is paused",
-    StayReason.STARTING: "the pod has only just started",
+    StayReason.STARTING: "the agent has only just started",
     StayReason.NO_SUCCESSOR: "no other pod is healthy and able to take over",
     StayReason.BACK_OFF: "leadership was handed over recently, and the back-off delay has not passed yet",
-    StayReason.API_UNAVAILABLE: "the Kubernetes API is unavailable",
+    StayReason.API_UNAVAILABLE: "a request to the Kubernetes API failed",
     StayReason.TRANSFER_FAILED: "the last attempt to transfer leadership failed",
 }
 

@@ -148,7 +148,7 @@ class Raftq:
         Raises `NotStarted` if the node has not been started.
         """
         if self._node is None:
-            raise errors.NotStarted("get_node() is not available until serviceStarted has been dispatched")
+            raise errors.NotStarted("get_node() is not available until serviceStarted has been dispatched successfully")
         return self._node
 
     def get_followers(self) -> list[RaftNode]:

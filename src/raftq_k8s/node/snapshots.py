@@ -190,8 +190,8 @@ class SnapshotManager:
         if given_up is None:
             return None
         return (
-            f"cannot finish a snapshot: only {self.disk_space.free_bytes:,} bytes of disk space are free; the "
-            "snapshot was discarded, and the Raft log cannot be compacted until you free some space"
+            f"cannot finish a snapshot: only {max(0, self.disk_space.free_bytes):,} bytes of disk space are available; "
+            "the snapshot was discarded, and the Raft log cannot be compacted until more space is free"
         )
 
     def _is_allowed(self, consensus: Consensus, index: Index, now: Instant) -> bool:

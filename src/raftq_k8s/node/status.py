@@ -286,7 +286,7 @@ def describe_disk_full(is_full: bool, space: DiskSpace) -> str:
     left = (
         "only the space that raftq reserves for emergencies is left"
         if space.is_full
-        else f"the remaining {space.free_bytes:,} bytes leave too little room for the next snapshot"
+        else f"the remaining {max(0, space.free_bytes):,} bytes leave too little room for the next snapshot"
     )
     return f"disk full: {left}; writes may be rejected until you delete keys or free some disk space"
 

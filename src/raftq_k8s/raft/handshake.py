@@ -164,7 +164,7 @@ def _no_common_version(state: RaftState, hello: Hello, version: int) -> Rejectio
 def _name_conflict(name: MemberId) -> Rejection:
     return Rejection(
         "name-conflict",
-        f"another agent named {name} is connected with a different volume; give each member a unique name",
+        f"another {name} is connected with a different volume; wait until it disconnects, or use unique names",
     )
 
 

@@ -152,7 +152,8 @@ def _add_or_replace(state: RaftState, leader: Leader, member: Member, now: Insta
         if previous is not None and state.paused:
             return (
                 f"{member.name} cannot rejoin with a new volume while the cluster is paused (its previous volume had "
-                f"the ID {previous}); to end the pause, run raftq --namespace AGENTS_NAMESPACE resume"
+                f"the ID {previous}); end the pause first (in Kubernetes, run raftq --namespace AGENTS_NAMESPACE "
+                "resume)"
             )
         silence = state.config.replace_incarnation_after
         if previous is not None and now < leader.catch_up_rounds[member.name].last_heard_at + silence:

@@ -81,14 +81,16 @@ def open_question(state: RaftState) -> str | None:
         if meets_until is not None and _is_obstacle(state, hello):
             return (
                 f"{name} belongs to cluster {theirs}, but this member has started the new cluster {mine}, and only "
-                f"one of the two clusters may elect a leader. To keep the new cluster, restart {name} with an empty "
-                f"volume. To keep cluster {theirs}, restart this member with an empty volume"
+                "one of the two clusters may elect a leader. Choose which one to keep; the data of the other is "
+                f"discarded. To keep the new cluster, restart every member of cluster {theirs} with an empty volume. "
+                f"To keep cluster {theirs}, check that it has a quorum without this member, then restart this member "
+                "with an empty volume"
             )
         if meets_until is None and _continues_this_cluster(state, hello):
             return (
                 f"{name} has replaced this cluster ({mine}) with cluster {theirs}, by a recovery or from a backup. To "
-                "join the new cluster, restart this member with an empty volume, or run: raftq recover --join "
-                f"{theirs} --server URL_OF_THIS_MEMBER"
+                "join the new cluster and give up this member's data, which may include later writes, restart this "
+                f"member with an empty volume, or run: raftq recover --join {theirs} --server URL_OF_THIS_MEMBER"
             )
     return (
         f"the new cluster {mine} is looking for peers before it elects a leader"

@@ -358,7 +358,8 @@ class Database:
             ) from error
         if code == sqlite3.SQLITE_NOTADB:
             raise VolumeUnusable(
-                f"{self._path} is not a database; move the file elsewhere, or use another directory"
+                f"{self._path} is damaged or is not an SQLite database. If this is the wrong directory, specify the "
+                f"right one. Otherwise check the disk, then {_ADVICE}"
             ) from error
         if schema.is_damage(error):
             raise VolumeUnusable(f"{self._path} is damaged ({error}); check the disk, then {_ADVICE}") from error

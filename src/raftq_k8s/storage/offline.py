@@ -124,7 +124,7 @@ def copied_volume(directory: Path) -> Iterator[Path]:
                 for name in _existing_files(directory):
                     shutil.copyfile(directory / name, Path(folder) / name)
         except PermissionError as error:
-            raise denial(Path(error.filename)) from None
+            raise denial(Path(error.filename), only_reading=True) from None
         yield Path(folder)
 
 

@@ -56,9 +56,12 @@ def check_access(directory: Path) -> None:
             raise denial(path)
 
 
-def denial(path: Path) -> VolumeUnusable:
-    """Build the error that explains why this process cannot access `path`: a read-only mount or missing permissions."""
-    if os.statvfs(path).f_flag & os.ST_RDONLY:
+def denial(path: Path, *, only_reading: bool = False) -> VolumeUnusable:
+    """Build the error that explains why this process cannot access `path`: a read-only mount or missing permissions.
+
+    Set `only_reading` if no write access is needed. A read-only mount cannot be the cause then.
+    """
+    if not only_reading and os.statvfs(path).f_flag & os.ST_RDONLY:
         return VolumeUnusable(
             f"cannot write to {path}: its file system is read-only. Mount it read-write. If you already did, check the "
             "disk, because the kernel makes a file system read-only after disk errors"
@@ -67,6 +70,7 @@ def denial(path: Path) -> VolumeUnusable:
     groups = ", ".join(map(str, sorted({os.getegid(), *os.getgroups()})))
     return VolumeAccessDenied(
         f"cannot access {path}: it belongs to user {found.st_uid} and group {found.st_gid} with mode "
-        f"{stat.S_IMODE(found.st_mode):o}, but this process runs as user {os.geteuid()} with group {groups}. Nothing "
-        "is damaged. Change the owner with chown -R or, in a pod, set fsGroup and fsGroupChangePolicy: Always"
+        f"{stat.S_IMODE(found.st_mode):o}, but this process runs as user {os.geteuid()} with group {groups}. This "
+        "is not a sign of damage. Change the owner with chown -R or, in a pod, set fsGroup and "
+        "fsGroupChangePolicy: Always"
     )

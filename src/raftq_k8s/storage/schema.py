@@ -257,7 +257,8 @@ def check_owner(connection: sqlite3.Connection, path: Path, member: MemberId) ->
     for (owner,) in connection.execute("SELECT member FROM identity"):
         if owner != member:
             raise VolumeUnusable(
-                f"{path} belongs to member {owner}, but this member is {member}: mount the volume of {member}"
+                f"{path} belongs to member {owner}, but this member is {member}: correct the member's name, or use "
+                f"the volume of {member}"
             )
 
 

@@ -256,11 +256,12 @@ class SqliteVolume:
 def _failure(directory: Path, error: Exception) -> WriteFailed:
     if is_disk_full(error, directory):
         return DiskFull(
-            f"volume {directory} is full ({error}), so a write failed; free some space. No acknowledged write is lost"
+            f"volume {directory} is full ({error}), so a write failed; free some space, then restart. No acknowledged "
+            "write is lost"
         )
     return WriteFailed(
-        f"a write to volume {directory} failed ({error}), so this member stops. If this is an I/O error, check the "
-        "disk. No acknowledged write is lost"
+        f"a write to volume {directory} failed ({error}), so this process cannot continue to use the volume. If this "
+        "is an I/O error, check the disk. The failed write does not by itself lose any acknowledged data"
     )
 
 

@@ -1,5 +1,6 @@
 """Files of a volume are for its group, and a volume without access is not taken for a damaged one."""
 
+import errno
 import os
 import re
 import shutil
@@ -79,6 +80,22 @@ def test_read_only_file_system_is_reported(
     with pytest.raises(VolumeUnusable) as raised:
         check_access(tmp_path)
     message_snapshot(raised.value)
+
+
+def test_unreadable_file_on_read_only_file_system_is_reported_as_a_permission_problem(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    found = os.statvfs(tmp_path)
+    read_only = os.statvfs_result((*found[:8], found.f_flag | os.ST_RDONLY, found.f_namemax))
+    monkeypatch.setattr(os, "statvfs", lambda _: read_only)
+    (tmp_path / "raftq.watermark").touch()
+
+    def deny(source: Path, _: Path) -> None:
+        raise PermissionError(errno.EACCES, "Permission denied", str(source))
+
+    monkeypatch.setattr(shutil, "copyfile", deny)
+    with pytest.raises(VolumeAccessDenied):
+        inspect_volume(tmp_path)
 
 
 @contextmanager
