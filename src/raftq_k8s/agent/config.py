@@ -134,8 +134,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     nofailover: Annotated[
         Literal["off", "on"],
         _doc(
-            "whether this member is excluded from becoming the leader. It still votes and replicates data. Do not "
-            "turn this on for a majority of the members"
+            "whether this member is excluded from becoming the leader. It still votes and replicates data. Turn this "
+            "on for fewer than half of the voters"
         ),
     ] = "off"
     leader_priority: Annotated[
@@ -149,8 +149,9 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     leader_zone: Annotated[
         str,
         _doc(
-            "preferred availability zone for the leader. Among members with equal leader_priority, a member whose "
-            "node is in this zone is preferred. Use the same value on all members"
+            "preferred availability zone for the leader. Among members with equal leader_priority, a member whose node "
+            "is in this zone is preferred. Requires the service setting and the Kubernetes API. Use the same value on "
+            "all members"
         ),
     ] = ""
     follow_pod_readiness: Annotated[
@@ -164,8 +165,9 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     max_voters: Annotated[
         int,
         _doc(
-            "maximum number of voting members. Any additional members are learners, which replicate data but do not "
-            "vote",
+            "number of voters up to which the leader promotes new members. Further members remain learners, which "
+            "replicate data but do not vote. All initial members are voters, even beyond this number, and lowering it "
+            "demotes no voter",
             ge=1,
         ),
     ] = 5
@@ -192,11 +194,18 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         ),
     ] = "fast"
     heartbeat_ms: Annotated[
-        _Timeout | None, _doc("interval between the leader's heartbeats, in milliseconds (default: set by the profile)")
+        _Timeout | None,
+        _doc(
+            "interval between the leader's heartbeats, in milliseconds (default: set by the profile, but at most a "
+            "quarter of minimum_election_timeout_ms)"
+        ),
     ] = None
     minimum_election_timeout_ms: Annotated[
         _Timeout | None,
-        _doc("lower bound of the randomized election timeout, in milliseconds (default: set by the profile)"),
+        _doc(
+            "lower bound of the randomized election timeout, in milliseconds (default: set by the profile, but at most "
+            "half of maximum_election_timeout_ms)"
+        ),
     ] = None
     maximum_election_timeout_ms: Annotated[
         _Timeout | None,
@@ -204,12 +213,19 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     ] = None
 
     body_limit_bytes: Annotated[
-        int, _doc("maximum size of an HTTP request body, in bytes", ge=1024, le=MAX_BODY_LIMIT_BYTES)
+        int,
+        _doc(
+            "maximum size in bytes of the body of an HTTP request that writes data. Requests to /v1/upload have a "
+            "fixed limit of 2 MiB instead",
+            ge=1024,
+            le=MAX_BODY_LIMIT_BYTES,
+        ),
     ] = 1 << 20
     connection_limit: Annotated[
         int,
         _doc(
-            "maximum number of concurrent connections to the HTTP API. Up to half of them can be event streams",
+            "maximum number of concurrent connections to the HTTP API. Up to half of them can be event streams. "
+            "Another 64 connections are accepted for probes, metrics and singletons",
             ge=16,
             le=65536,
         ),
@@ -227,8 +243,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     client_request_limit: Annotated[
         int,
         _doc(
-            "maximum number of requests about singletons that one client IP address may send to this agent per "
-            "second. This agent's own pod is exempt. The value 0 means no limit",
+            "maximum number of requests about singletons that one client IP address may send to this agent per second. "
+            "Short bursts may exceed this rate. This agent's own pod is exempt. The value 0 means no limit",
             ge=0,
             le=1_000_000,
         ),
@@ -245,8 +261,9 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     namespace_candidate_limit: Annotated[
         int,
         _doc(
-            "maximum number of standbys that may wait for the singletons of one namespace. Each singleton may have "
-            "one standby even beyond this limit. The value 0 means no limit. Use the same value on all members",
+            "maximum number of standbys that may wait for the singletons of one namespace. Each singleton may have one "
+            "standby even beyond this limit, and a second one during a rollout. The value 0 means no limit. Use the "
+            "same value on all members",
             ge=0,
             le=1_000_000,
         ),
@@ -254,9 +271,9 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     namespace_join_limit: Annotated[
         int,
         _doc(
-            "maximum number of requests per second with which the pods of one namespace may join elections. A standby "
-            "sends such a request twice per lease duration. The value 0 means no limit. Use the same value on all "
-            "members",
+            "maximum number of requests per second with which the pods of one namespace may join elections. Short "
+            "bursts may exceed this rate. A standby sends such a request twice per lease duration. The value 0 means "
+            "no limit. Use the same value on all members",
             ge=0,
             le=1_000_000,
         ),
@@ -296,16 +313,16 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     pod_token_review: Annotated[
         Literal["off", "on"],
         _doc(
-            "whether the agent asks the Kubernetes API if a service account token is still valid, so that the token "
-            "of a deleted pod is rejected. While that API is unavailable, a valid signature is sufficient. Requires "
-            "RBAC permission to create TokenReviews"
+            "whether the agent asks the Kubernetes API if a service account token is still valid, so that the token of "
+            "a deleted pod is rejected. While that API is unavailable, a valid signature is sufficient, unless the "
+            "token was already rejected. Requires RBAC permission to create TokenReviews"
         ),
     ] = "off"
     auth_writes: Annotated[
         Literal["on", "off"],
         _doc(
-            "whether writes to the replicated data require the API token. If off, any client can write, but "
-            "administrative requests still require the token"
+            "whether writes to the replicated data require the API token. If off, any client can write. It can also "
+            "run singletons, unless admin_token_file is set. Administrative requests are not affected"
         ),
     ] = "on"
     ui: Annotated[
@@ -379,8 +396,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         Switch,
         _doc(
             "whether the agent uses the Kubernetes API to label the pods and to record the cluster's creation in a "
-            "ConfigMap. The value auto turns this on if a service account token is mounted. Use the same value on all "
-            "members"
+            "ConfigMap. If off, direct_route, leader_services and release_leases are ignored. The value auto turns "
+            "this on if a service account token is mounted. Use the same value on all members"
         ),
     ] = "auto"
     pod_uid: Annotated[
@@ -458,9 +475,11 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         Literal["auto", "off", "exclusive", "fenced"],
         _doc(
             "how the agent starts the application when this member becomes the leader. With exclusive, it waits until "
-            "the previous leader's application has stopped. With fenced, it does not wait, so every resource that the "
-            "application uses must check the fencing token (the Raft term). With off, the agent does not manage an "
-            "application. The value auto means exclusive if an application hook is configured, and otherwise off"
+            "the previous leader's application has stopped, or until application_stop_timeout_ms has passed. With "
+            "fenced, it does not wait, so every resource that the application uses must check the fencing token (the "
+            "Raft term). With off, the agent does not manage an application. The value auto means exclusive under "
+            "raftq run, or if application_exec, application_webhook, application_file or application_status_source=put "
+            "is set. Otherwise, it means off"
         ),
     ] = "auto"
     application_exec: Annotated[
@@ -476,8 +495,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     application_file: Annotated[
         str,
         _doc(
-            "file to which the agent writes the current leader, together with the time at which that information "
-            "expires"
+            "file to which the agent writes this member's role and the current leader. On the leader, the file also "
+            "contains the time until which the application may act as the leader"
         ),
     ] = ""
     application_status_source: Annotated[
@@ -500,8 +519,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     application_start_timeout_ms: Annotated[
         float,
         _doc(
-            "maximum time in milliseconds that the application may take to start. If it takes longer, the agent "
-            "transfers leadership to another member",
+            "maximum time in milliseconds that the application may take to start. If it takes longer, the agent tries "
+            "to transfer leadership to another member",
             ge=100,
             le=3600000,
         ),
@@ -510,7 +529,7 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         float,
         _doc(
             "time in milliseconds for which the leader's application may be unhealthy. After this time, the agent "
-            "transfers leadership to another member",
+            "tries to transfer leadership to another member",
             ge=100,
             le=3600000,
         ),
@@ -519,8 +538,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         str,
         _doc(
             "health check for the application in this pod, as a URL or HOST:PORT on localhost. A URL must respond to "
-            "GET with a status from 200 to 399, and a port must accept TCP connections. If the check keeps failing "
-            "for application_unhealthy_after_ms, the agent transfers leadership to another member. The certificate "
+            "GET with a status from 200 to 399, and a port must accept TCP connections. If the check keeps failing for "
+            "application_unhealthy_after_ms, the agent tries to transfer leadership to another member. The certificate "
             "of an https URL is not verified"
         ),
     ] = ""
@@ -540,8 +559,8 @@ class AgentConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
         str,
         _doc(
             "file in which the agent records the inputs of its Raft node for debugging. Replay it with python -m "
-            "simulator --replay FILE. The recording is limited to 256 MiB, and includes the replicated data. By "
-            "default, nothing is recorded"
+            "simulator --replay FILE, in a checkout of the raftq source code. The recording is limited to 256 MiB, and "
+            "includes the replicated data. By default, nothing is recorded"
         ),
     ] = ""
 
@@ -921,7 +940,7 @@ def _initial_members(config: AgentConfig, name_prefix: str, peers: Mapping[Membe
         peers.keys() >= set(members) and all(split_member_name(peer)[0] == name_prefix for peer in peers)
     ):
         raise ConfigError(
-            f"the peers setting must include all {size} initial members ({', '.join(members)}), and every name must "
+            f"the peers setting must include every initial member ({', '.join(members)}), and every name must "
             f"have the same prefix; the setting lists {', '.join(sorted(peers))}"
         )
     return members
