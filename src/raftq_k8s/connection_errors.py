@@ -2,6 +2,7 @@
 
 import errno
 import os
+import ssl
 
 import aiohttp
 
@@ -21,9 +22,13 @@ def describe_error(server: str, error: BaseException) -> str:
             return f"{server}: untrusted certificate: {error.certificate_error}"
         case aiohttp.ClientConnectorSSLError():  # its errno is an error number of the TLS library
             return f"{server}: {HANDSHAKE_FAILED}"
+        case ssl.SSLError() | aiohttp.ClientOSError(__cause__=ssl.SSLError()):  # likewise
+            return f"{server}: the TLS connection failed: {error}"
         case OSError(errno=int() as number) if number in errno.errorcode:
             return f"{server}: {os.strerror(number).lower()}"
-        case aiohttp.ServerDisconnectedError() | aiohttp.ClientConnectorError(errno=None):  # the latter during TLS
-            return f"{server} closed the connection without a response"
+        case aiohttp.ServerDisconnectedError() | aiohttp.ClientConnectorError(os_error=ConnectionResetError()):
+            return f"{server} closed the connection without a response"  # possibly during the TLS handshake
+        case aiohttp.ClientConnectorError():  # for example, the host's addresses failed for different reasons
+            return f"{server}: cannot connect: {str(error.os_error) or type(error.os_error).__name__}"
         case _:
             return f"{server}: {str(error) or type(error).__name__}"

@@ -92,8 +92,9 @@ class NonblockingOutput(io.TextIOBase):
             import logging  # imported late, because it would add 5 ms to every start of `raftq run`
 
             logging.getLogger(__name__).error(
-                "dropped %d lines of %s, because the output was read too slowly or could not be written",
+                "dropped %d %s of %s, because the output was read too slowly or could not be written",
                 lost,
+                "line" if lost == 1 else "lines",
                 self._name,
             )
 

@@ -244,5 +244,7 @@ class HandoverController:
             self._loop.resolved()
         elif reason is not StayReason.STARTING:
             self._loop.report(
-                f"this pod is unhealthy, but remains the leader for now, because {reason.description}", error
+                "this member's application or pod is unhealthy, but the member remains the leader for now, because "
+                f"{reason.description}",
+                error,
             )

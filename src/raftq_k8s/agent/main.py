@@ -117,7 +117,7 @@ async def _start_and_wait(agent: Agent, log_filter: process.MemberLogFilter) -> 
         await agent.wait_failed()
     except DiskFull as error:  # a restart would free no space, so keep running and report the problem
         logger.error(
-            "the disk is full; the agent restarts automatically once space is available. The error was: %s", error
+            "the disk is full; the agent restarts automatically once enough space is free. The error was: %s", error
         )
         await agent.wait_for_disk_space()
         agent.restart.request(process.no_work)

@@ -20,6 +20,7 @@ from pythonjsonlogger.json import JsonFormatter
 
 from raftq_k8s import nonblocking_output
 from raftq_k8s.agent.config import ConfigError, LogFormat, LogLevel
+from raftq_k8s.api.agent import OperationRefused
 from raftq_k8s.raft.output import LeadershipState
 
 log = logging.getLogger(__name__)
@@ -214,6 +215,8 @@ def run_work(work: RestartWork) -> None:
     """Call `work` to modify the volume before a restart. Log any exception instead of raising it."""
     try:
         work()
+    except OperationRefused as error:
+        log.error("the scheduled recovery was cancelled: %s", error)
     except Exception:  # the restart must happen even if the work fails
         log.exception(
             "the recovery did not finish, and may have changed the volume. The agent is restarting; afterwards, its "

@@ -123,10 +123,14 @@ class Shutdown:
     async def _wait_for_quorum_of_others(self) -> None:
         if not is_needed_for_quorum(self._node.status()):
             return
-        log.warning(
-            "waiting for other voters before shutting down, because the cluster would have no quorum without this "
-            "member"
-        )
+        if self._timeouts.quorum:
+            log.warning(
+                "waiting up to %g s for other voters before shutting down, because the cluster may have no quorum "
+                "without this member",
+                self._timeouts.quorum,
+            )
+        else:
+            log.warning("continuing to shut down, although the cluster may have no quorum without this member")
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._timeouts.quorum):
                 while is_needed_for_quorum(self._node.status()):
@@ -165,8 +169,8 @@ class Shutdown:
             pass
         except TimeoutError:
             log.warning(
-                "the leadership transfer timed out; continuing to shut down, after which the other members must elect "
-                "a leader"
+                "the leadership transfer timed out; continuing to shut down, after which the other members may have to "
+                "elect a leader"
             )
         return None
 

@@ -115,7 +115,7 @@ class DiscoveryPoller:
         self._found -= gone
         self._new_pods = pods - self._found
         for member in sorted(gone):
-            logger.info("the pod of member %s no longer exists", member)
+            logger.info("the Kubernetes API no longer lists %s among the agents' pods", member)
             self._on_away(member)
             await self._acknowledge(member, 0)
 

@@ -141,7 +141,7 @@ class _DeliveryQueue:
             async with asyncio.timeout(timeout_s):
                 await _call(self._listener, message)
         except Exception as error:  # a failing listener of the application must not stop the node
-            _log.warning("a listener for the event %s failed: %r", self._event, error)
+            _log.warning("a listener for the event %s failed or timed out: %r", self._event, error)
 
 
 async def _call(listener: Listener, message: object) -> None:

@@ -110,7 +110,9 @@ def decode(event: RaftEvent, payload: object) -> tuple[Identity, MemberId, Event
         or any(given.get(name) != value for name, value in fields.items())
         or not _is_addressed(message, sender, destination)
     ):
-        raise BadMessage(f"invalid {event} message: its fields are out of range or contradict each other")
+        raise BadMessage(
+            f"invalid {event} message: its fields are out of range, contradict each other, or belong to another event"
+        )
     if isinstance(message, AppendEntries):
         message = msgspec.structs.replace(message, entries=decoded.data)
     return sender, destination, message

@@ -315,7 +315,7 @@ def _read_secrets(path: Path) -> tuple[bytes, ...]:
         raise UnusableFile(f"{path} contains no shared secret")
     if len(min(found, key=len)) < _MIN_SECRET_BYTES:
         raise UnusableFile(
-            f"{path} contains a shared secret that is too easy to guess; use at least {_MIN_SECRET_BYTES} characters"
+            f"{path} contains a shared secret that is too short; use at least {_MIN_SECRET_BYTES} characters"
         )
     # Earlier releases treat a byte order mark as part of the first secret, and accept only that form. If the file has
     # the mark, this member therefore authenticates with the mark included. It accepts the first secret both with and

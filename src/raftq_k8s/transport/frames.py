@@ -71,11 +71,11 @@ def check_protocol_version(theirs: Hello, mine: Hello) -> Rejection | None:
     """Return a rejection if the two sides have no protocol version in common, and `None` otherwise."""
     if theirs.protocol_min <= mine.protocol_max and mine.protocol_min <= theirs.protocol_max:
         return None
-    return Rejection(
+    older, newer = sorted((theirs, mine), key=lambda hello: hello.protocol_max)
+    return Rejection(  # the remedy comes first, because a websocket's close reason is truncated to 123 bytes
         "version",
-        "the two members run incompatible raftq versions; upgrade the older member, one version at a time "
-        f"({theirs.identity.member} supports protocol versions {theirs.protocol_min} to {theirs.protocol_max}, and "
-        f"{mine.identity.member} supports {mine.protocol_min} to {mine.protocol_max})",
+        f"incompatible raftq versions: upgrade {older.identity.member}, one version at a time "
+        f"(it supports protocol {older.protocol_max}, but needs {newer.protocol_min})",
     )
 
 

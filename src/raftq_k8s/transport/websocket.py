@@ -317,8 +317,8 @@ class WebsocketTransport:
             if error.status == web.HTTPUnauthorized.status_code:
                 self._authentication_failed(
                     "secret",
-                    f"{member} at {address.host} requires a shared secret, but this member has none; set "
-                    "peer_secret_file",
+                    f"{member} at {address.host} requires authentication (HTTP status 401); check that "
+                    "peer_secret_file is set on this member",
                 )
             return None
         except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:  # ValueError: an invalid redirect
@@ -590,7 +590,7 @@ class WebsocketTransport:
         now = asyncio.get_running_loop().time()
         if now >= self._next_log.get(kind, 0.0):
             self._next_log[kind] = now + LOG_INTERVAL_S
-            logger.warning("a connection between members failed authentication (%s): %s", kind, reason)
+            logger.warning("a Raft connection failed authentication (%s): %s", kind, reason)
 
     def _unexpected_error(self, action: str, error: Exception) -> None:
         """Count and log an unexpected error on a connection.

@@ -18,7 +18,9 @@ from raftq_k8s.agent.process import (
     check_ports_free,
     configure_logging,
     raise_open_file_limit,
+    run_work,
 )
+from raftq_k8s.api.agent import OperationRefused
 from raftq_k8s.raft.output import LeadershipState
 
 NONE = resource.RLIM_INFINITY
@@ -219,3 +221,13 @@ def test_recent_log_keeps_the_end_of_a_long_traceback() -> None:
     assert len(line) < 3000
     assert "stopping\nTraceback:" in line
     assert line.endswith("ValueError: a bug")
+
+
+def test_cancelled_recovery_is_logged_with_its_reason_and_without_a_traceback(caplog: pytest.LogCaptureFixture) -> None:
+    refusal = OperationRefused("raftq-1 leads")
+
+    def refuse() -> None:
+        raise refusal
+
+    run_work(refuse)
+    assert [(record.args, record.exc_info) for record in caplog.records] == [((refusal,), None)]

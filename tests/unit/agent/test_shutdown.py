@@ -235,3 +235,11 @@ async def test_missing_right_to_read_services_does_not_delay_the_shutdown():
     node.routed = [KubeForbidden("403")]
     await node.shutdown().run("asked")
     assert node.calls[-2:] == ["routed to b?", "sleep 5"]
+
+
+@pytest.mark.parametrize("quorum_s", [0, 0.01])
+async def test_wait_for_a_quorum_is_announced_only_if_it_is_enabled(quorum_s, caplog):
+    node = FakeNode(NotLeader("b"), connected=("b",))
+    await node.shutdown(ShutdownTimeouts(quorum=quorum_s, transfer=1, route=0, settle=0)).run("asked")
+    (warning,) = (record for record in caplog.records if record.levelname == "WARNING")
+    assert warning.args == ((quorum_s,) if quorum_s else ())
