@@ -1,7 +1,7 @@
 """Works around a uvloop bug that can close a client socket's file descriptor twice.
 
-Workaround for a uvloop bug: after a failed TLS handshake it closes the descriptor but may leave the Python socket open.
-Garbage collection then closes the same number again, by then possibly another connection or a file of the volume.
+After a failed TLS handshake, uvloop closes the descriptor but may leave the Python socket open. Garbage collection then
+closes the same number again. By then, that number may belong to another connection or to a file of the volume.
 """
 
 import socket

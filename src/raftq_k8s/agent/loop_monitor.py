@@ -5,8 +5,8 @@ replaced. As an early warning, a delay of more than 25% of the minimum election 
 are logged at most once every 10 seconds.
 
 To avoid waking an idle process too often, the monitor's timer fires only twice per minimum election timeout. It can
-therefore miss a stall that is shorter than 75% of that timeout. The thread's CPU time shows whether the agent itself
-blocked the loop, or whether the process was frozen, throttled or starved of CPU.
+therefore miss a stall that is shorter than 75% of that timeout. The thread's CPU time suggests whether the agent
+itself kept the loop busy, or whether the process was frozen, throttled or starved of CPU.
 """
 
 import asyncio

@@ -140,7 +140,7 @@ async def _first(*calls: Coroutine[Any, Any, Any]) -> int:
 
 
 class _BoundedClose:
-    """Waits for the agent to close. If that times out or a stop signal arrives, the process exits immediately.
+    """Waits for the agent to close. If that times out or a stop signal is repeated, the process exits immediately.
 
     Exiting is the only option if the disk hangs, because a blocked thread can be neither cancelled nor joined. It is
     safe, because every acknowledged write is already on disk.

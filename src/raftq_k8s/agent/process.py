@@ -176,7 +176,8 @@ def _json_formatter() -> logging.Formatter:
 RestartWork: TypeAlias = Callable[[], None]
 """A blocking function that modifies the volume during a restart. It is called after the volume is closed.
 
-If the function raises an exception, it must leave the volume's data unchanged.
+The function raises `OperationRefused` only before it has changed anything. After any other exception, the volume may
+have been changed, and the agent restarts with the volume as it is.
 """
 
 

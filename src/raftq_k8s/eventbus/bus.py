@@ -1,4 +1,7 @@
-"""The event bus through which a node and its application notify each other. A slow listener never delays the node.
+"""The event bus through which a node and its application notify each other.
+
+The node does not wait for the listeners of the events that it emits. A listener must not block the event loop, though.
+The following rules apply to `emit`. In contrast, `dispatch` waits for the listeners and raises their exceptions.
 
 Each listener has its own queues, one per destination if the event has destinations. A queue delivers one message at a
 time, and is bounded: if a listener is too slow, the oldest messages are dropped. For `roleChanged`, only the latest
