@@ -217,7 +217,7 @@ class AuthSecret(Reconciler):
                 await self._client.patch(SECRETS, self._name, {"metadata": state, "data": added})
                 log.info("Secret %s: added the missing keys: %s", self._name, " and ".join(added))
             except KubeConflict:
-                log.debug("Secret %s was changed by another agent", self._name)
+                log.debug("Secret %s was changed by another writer (will read it again)", self._name)
 
     async def _cluster_exists(self) -> bool:
         return any(
@@ -256,13 +256,13 @@ class AuthSecret(Reconciler):
                 problem = "does not exist: create it, for example by running helm upgrade"
             case KubeForbidden():
                 problem = (
-                    f"cannot be read or patched because an RBAC permission is missing: {log_markers.ROLE_MISSING} of "
-                    "the chart to this pod's ServiceAccount"
+                    "cannot be read or filled in, because the Kubernetes API refused a request (403). If an RBAC "
+                    f"permission is missing, {log_markers.ROLE_MISSING} of the chart to this pod's ServiceAccount"
                 )
             case ValuesKnownElsewhere():
                 problem = (
-                    "is incomplete. This agent waits up to 3 minutes for other members to restore it, and then "
-                    "generates new credentials. These keys are missing"
+                    "is incomplete, so this agent waits for other members to restore it. An agent that is starting "
+                    "waits up to 3 minutes, and then generates new credentials. These keys are missing"
                 )
             case _:
                 problem = "could not be read, updated or copied to the volume (will retry)"

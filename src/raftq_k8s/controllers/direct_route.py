@@ -48,7 +48,7 @@ from raftq_k8s.control_loop import ControlLoop, all_completed
 from raftq_k8s.controllers.context import Context
 from raftq_k8s.controllers.label.protocol import LeaderAnnotations
 from raftq_k8s.kube.client import KubeClient
-from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeForbidden, KubeNotFound, KubeRejected
+from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeForbidden, KubeInvalid, KubeNotFound
 from raftq_k8s.kube.objects import Endpoint, EndpointConditions, EndpointPort, EndpointSlice, PodReference, Uid
 from raftq_k8s.kube.resources import ENDPOINT_SLICES, POD_METADATA, of_services
 from raftq_k8s.kube.retry_delays import RetryDelays
@@ -261,10 +261,10 @@ class DirectRouteController:
                 await self._reconcile()
         except (TimeoutError, KubeError) as error:
             log.warning(
-                "could not remove this pod's address from the Service %s before shutting down: %r; the Service may "
+                "could not remove this pod's address from the Service %s before shutting down: %s; the Service may "
                 "still route to this pod",
                 self._own.service,
-                error,
+                str(error) or "the Kubernetes API did not respond in time",
             )
 
     def _leadership_changed(self) -> None:
@@ -331,8 +331,8 @@ class DirectRouteController:
             decisions = [decide_route_write(slices.get(own.slice_name), own, role) for own in self._own.endpoints]
             if terms := [each.term for each in decisions if isinstance(each, HigherTerm)]:
                 self._loop.report(
-                    f"stepping down as leader: a leader of the later Raft term {max(terms)} has updated the Service "
-                    f"{self._own.service}"
+                    f"stepping down as leader and advancing to Raft term {max(terms)}: an EndpointSlice of the Service "
+                    f"{self._own.service} shows a later term, or this leader's term with another cluster ID"
                 )
                 self._node.observe_term(max(terms))
                 return False
@@ -374,11 +374,11 @@ def _describe(error: KubeError) -> str:
     match error:
         case KubeForbidden():
             return (
-                "cannot update the direct route, because access to its EndpointSlices was refused (403): bind the Role "
-                "NAME-leader-direct of the chart to this pod's ServiceAccount, or set directRoute.enabled=false "
-                "(routing by label is not affected)"
+                "cannot update the direct route, because the Kubernetes API refused a request (403). If an RBAC "
+                "permission is missing, bind the Role NAME and the Role NAME-leader-direct of the chart to this pod's "
+                "ServiceAccount. To route by label only, set directRoute.enabled=false"
             )
-        case KubeRejected():
+        case KubeInvalid():
             return "the Kubernetes API rejected a request to update the direct route (routing by label is not affected)"
         case _:
-            return "cannot update the direct route because the Kubernetes API is unavailable (will retry)"
+            return "cannot update the direct route, because a request to the Kubernetes API failed (will retry)"

@@ -94,7 +94,7 @@ class StaleRoutes:
                     if settle_s:
                         log.info(
                             "asking clients to reconnect: this pod is not the leader, and the Kubernetes Services "
-                            "for the leader no longer route to this pod"
+                            "for the leader do not route to this pod"
                         )
                         self._reconnect_clients(settle_s)
                     return

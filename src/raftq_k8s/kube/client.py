@@ -108,7 +108,7 @@ class KubeClientConfig(msgspec.Struct, frozen=True):
         host = environment.get("KUBERNETES_SERVICE_HOST", "")
         port = environment.get("KUBERNETES_SERVICE_PORT", "443")
         if not host:
-            raise NotInCluster("KUBERNETES_SERVICE_HOST is not set: this process does not run in a pod")
+            raise NotInCluster("KUBERNETES_SERVICE_HOST is not set: this process does not seem to run in a pod")
         try:
             namespace = (account / "namespace").read_text().strip()
         except (OSError, UnicodeDecodeError) as error:

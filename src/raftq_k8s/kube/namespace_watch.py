@@ -105,7 +105,7 @@ class NamespaceWatch:
             reason = "" if error is None else next(iter(error.args), "")
             self._loop.report(
                 f"cannot watch {self._described} (will retry), so changes may take about 30 s to be noticed",
-                f"{type(error).__name__} {reason}",
+                "the watch ended without an error" if error is None else f"{type(error).__name__} {reason}",
             )
             await asyncio.sleep(self._loop.retry_delay(self._first_restart_s, _MAX_RESTART_S))
 

@@ -151,7 +151,7 @@ class ObjectWatch(Generic[_Model]):
         if self._ends >= _ENDS_BEFORE_WARNING:
             self._loop.report(
                 f"cannot watch the {self._described} (will retry), so changes may take about 30 s to be noticed",
-                error or "the Kubernetes API, or a proxy in front of it, closes each watch immediately",
+                error or "the Kubernetes API, or a proxy in front of it, closed the watch early",
             )
         failures = self._rejections if isinstance(error, KubeRejected) else self._loop
         return max(self._timings.delays.after_failure(failures, error), error.retry_after_s if error else 0.0)

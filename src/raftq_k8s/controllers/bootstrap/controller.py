@@ -232,8 +232,9 @@ class BootstrapController:
                 )
             case KubeForbidden():
                 return (
-                    f"the agent lacks the RBAC permission to get and patch ConfigMap {self._name}, so {waiting}: "
-                    f"{log_markers.ROLE_MISSING} of the chart to this pod's ServiceAccount ({error})"
+                    f"the Kubernetes API refused a request to get or patch ConfigMap {self._name}, so {waiting}. If an "
+                    f"RBAC permission is missing, {log_markers.ROLE_MISSING} of the chart to this pod's ServiceAccount "
+                    f"({error})"
                 )
             case _:
                 return f"cannot read or write ConfigMap {self._name}, so {waiting} yet: {error}"

@@ -267,7 +267,8 @@ def _lost_volumes(found: BootstrapConfigMap, record: BootstrapRecord) -> str:
 
 def _invalid_data(found: BootstrapConfigMap) -> str:
     return (
-        f"ConfigMap {found.name} contains invalid data ({found.invalid}). "
+        f"ConfigMap {found.name} contains invalid data ({found.invalid}). If you remove the data while all volumes are "
+        "empty, the agents create a new, empty cluster. "
         f"To remove the data, run: kubectl --namespace AGENTS_NAMESPACE patch configmap {found.name} "
         "--type merge --patch '{\"data\":null}'"
     )

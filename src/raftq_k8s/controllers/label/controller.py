@@ -25,7 +25,15 @@ from raftq_k8s.controllers.label.endpoint_check import EndpointCheck, EndpointCh
 from raftq_k8s.controllers.label.protocol import LEADER, LeaderAnnotations, ObservedPod, label_patch
 from raftq_k8s.controllers.pods import PodController
 from raftq_k8s.kube.client import KubeClient
-from raftq_k8s.kube.errors import KubeConflict, KubeError, KubeForbidden, KubeNotFound, KubeRejected, KubeUnreachable
+from raftq_k8s.kube.errors import (
+    KubeConflict,
+    KubeError,
+    KubeForbidden,
+    KubeInvalid,
+    KubeNotFound,
+    KubeRejected,
+    KubeUnreachable,
+)
 from raftq_k8s.kube.objects import Uid
 from raftq_k8s.kube.retry_delays import RetryDelays
 from raftq_k8s.kube.runtime import ReconcileMetrics
@@ -198,8 +206,8 @@ class LabelController:
                 await self._remove_own_label()
         except TimeoutError:
             log.warning(
-                "timed out removing the leader label from this pod because the Kubernetes API is slow or unavailable; "
-                "the next leader will remove it"
+                "timed out making sure that this pod has no leader label, because the Kubernetes API is slow or "
+                "unavailable; if the pod still has the label, the next leader will remove it"
             )
 
     def pod_changed(self, name: MemberId, pod: ObservedPod | None) -> None:
@@ -457,7 +465,8 @@ class LabelController:
                 )
         if decision.higher_term is not None:
             self._loop.report(
-                f"stepping down as leader: a leader of the later Raft term {decision.higher_term} has annotated a pod"
+                f"stepping down as leader and advancing to Raft term {decision.higher_term}: a pod is annotated with a "
+                "later term, or with this leader's term and another cluster ID"
             )
         if decision.blocked_by is not None:
             self._loop.report("cannot label this pod as leader", decision.blocked_by)
@@ -467,10 +476,10 @@ def _describe(error: KubeError) -> str:
     match error:
         case KubeForbidden():
             return (
-                f"the Kubernetes API refused a request to read or label the pods (403): {log_markers.ROLE_MISSING} of "
-                "the chart to this pod's ServiceAccount"
+                "the Kubernetes API refused a request to read or label the pods (403). If an RBAC permission is "
+                f"missing, {log_markers.ROLE_MISSING} of the chart to this pod's ServiceAccount"
             )
-        case KubeRejected():
+        case KubeInvalid():
             return "the Kubernetes API rejected a request to update the leader label"
         case _:
-            return "cannot update the leader label because the Kubernetes API is unavailable (will retry)"
+            return "cannot update the leader label, because a request to the Kubernetes API failed (will retry)"

@@ -128,5 +128,7 @@ class EndpointCheck:
 def _describe_election(member: MemberId, term: Term, failovers: Sequence[Failover]) -> str:
     election = f"{member} was elected leader in term {term}"
     if failovers and failovers[-1].term == term and failovers[-1].from_ is not None:
-        return f"{election}; the previous leader was {failovers[-1].from_} ({failovers[-1].reason})"
+        return (
+            f"{election}; the previous leader was {failovers[-1].from_} (reason for the change: {failovers[-1].reason})"
+        )
     return election

@@ -87,8 +87,9 @@ class LeaseController(Reconciler):
             return Result(requeue=True)
         except KubeForbidden:
             self._problem = (
-                "the agents lack an RBAC permission to check or release the Lease: make sure that the chart "
-                f"value releaseLeases lists {self.wanted.full_name}, and apply the chart again"
+                "the Kubernetes API refused a request to check or release the Lease (403). If an RBAC permission is "
+                f"missing, make sure that the chart value releaseLeases lists {self.wanted.full_name} and that "
+                "rbac.create is true, and apply the chart again"
             )
             raise
 

@@ -140,8 +140,9 @@ def advise(lease: Lease, pod: Pod, container: str | None) -> str | None:
         )
     if not _has_unique_identity(lease, pod):
         return (
-            "the holder keeps the same identity when its container restarts, so the Lease is released only when the "
-            "pod terminates, not after a crash"
+            "the holder's identity is not the pod's name followed by _ and a random UUID, so it may stay the same "
+            "when the container restarts. The Lease is therefore released only when the pod terminates, not after a "
+            "crash"
         )
     return None
 

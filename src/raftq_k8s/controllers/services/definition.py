@@ -78,10 +78,7 @@ class LeaderService(msgspec.Struct, frozen=True):
                 f"the label {SOURCE_LABEL} is empty: set it to the name of the Service that selects your pods"
             )
         if _NAME.fullmatch(meta.name) is None:
-            raise InvalidService(
-                "the name of a leader Service must end in -leader, because the agents have no permission to write the "
-                f"endpoints of other Services: recreate it as {meta.name}-leader"
-            )
+            raise InvalidService(f"the name of a leader Service must end in -leader: recreate it as {meta.name}-leader")
         if not spec.selector:
             raise InvalidService(
                 "the leader Service has no selector: add the selector {raftq.io/direct: written-by-the-leader}, which "
@@ -201,8 +198,8 @@ def _check_families(leader_service: LeaderService, candidate: CandidatePod) -> N
     if not candidate.addresses.keys() & set(leader_service.ip_families):
         source = leader_service.source
         raise InvalidService(
-            f"the leader Service has the ipFamilies {', '.join(leader_service.ip_families)}, but the pods of {source} "
-            f"have only {', '.join(candidate.addresses)} addresses: recreate the leader Service with the same "
+            f"the leader Service has the ipFamilies {', '.join(leader_service.ip_families)}, but the Service {source} "
+            f"has only {', '.join(candidate.addresses)} endpoints: recreate the leader Service with the same "
             f"ipFamilies as {source}"
         )
 
@@ -215,21 +212,21 @@ def advise(leader_service: LeaderService, service: Service, listed: Mapping[Uid,
     source = leader_service.source
     if service.spec.internal_traffic_policy == "Local":
         return (
-            "only clients on the same node as the active pod can reach this Service: set internalTrafficPolicy to "
-            "Cluster"
+            "within the cluster, only clients on the same node as the active pod can reach this Service: set "
+            "internalTrafficPolicy to Cluster"
         )
     there = {family for each in listed.values() for family in each.addresses}
     missing = [family for family in service.spec.ip_families or () if there and family not in there]
     if missing:
         return (
-            f"connections to the {missing[0]} address of this Service are refused, because the pods of {source} have "
-            f"no {missing[0]} address: use the same ipFamilies and ipFamilyPolicy as {source}"
+            f"connections to the {missing[0]} address of this Service are refused, because the Service {source} has "
+            f"no {missing[0]} endpoints: use the same ipFamilies and ipFamilyPolicy as {source}"
         )
     for each in listed.values():
         for port, routed in zip(leader_service.ports, route_ports(leader_service, each), strict=True):
             if isinstance(port.target_port, int) and port.target_port not in (0, routed.port):
                 return (
-                    f"the pods of {source} listen on port {routed.port}, but the targetPort of this Service is "
+                    f"the Service {source} targets port {routed.port}, but the targetPort of this Service is "
                     f"{port.target_port}: set targetPort to {routed.port}, because Istio's ambient mode and AWS load "
                     "balancers rely on it"
                 )
@@ -251,8 +248,9 @@ def route_ports(leader_service: LeaderService, candidate: CandidatePod) -> tuple
     missing = [_described(port) for port in wanted if (port.name, port.protocol) not in by_name]
     if missing:
         raise InvalidService(
-            f"the Service {leader_service.source} lacks the leader Service's port {', '.join(missing)} (it has: "
-            f"{', '.join(map(_described, there)) or 'none'}): use the same port names in both Services"
+            f"the endpoints of the Service {leader_service.source} lack the leader Service's port {', '.join(missing)} "
+            f"(they have: {', '.join(map(_described, there)) or 'none'}): use the same port names in both Services, "
+            "and check that the pods define each named targetPort"
         )
     return tuple(by_name[port.name, port.protocol] for port in wanted)
 

@@ -80,8 +80,8 @@ def describe_election(name: str, start: ElectionStarting | None, source: str) ->
     """Return the error message for a leader Service that follows a singleton but cannot find the singleton's pod."""
     if start is None:
         return (
-            f"cannot determine the workload's leader, because the singleton {name} is not running in this namespace: "
-            "for details, run raftq --namespace AGENTS_NAMESPACE elections"
+            f"cannot determine the workload's leader, because the agents know of no running singleton {name} in this "
+            "namespace: for details, run raftq --namespace AGENTS_NAMESPACE elections"
         )
     return (
         f"cannot route to the singleton {name}, because its pod {start.pod} is not an endpoint of the Service {source}"

@@ -280,8 +280,8 @@ def describe(error: KubeError, namespace: str) -> str:
             "chart again to restore the permission"
         )
     if isinstance(error, KubeRejected):
-        return f"the Kubernetes API rejected a request of the agents: {error}"
-    return "the Kubernetes API is unavailable"
+        return f"a request to the Kubernetes API failed: {error}"
+    return "a request to the Kubernetes API failed or timed out"
 
 
 def _source(service: Service | None) -> str | None:

@@ -28,11 +28,11 @@ class Reason(StrEnum):
 
 _DESCRIPTIONS: Final[Mapping[str, str]] = {
     Reason.FIRST: "there was no active pod before",
-    Reason.DELETED: "the previous pod is gone",
+    Reason.DELETED: "the previous pod is gone or no longer selected",
     Reason.TERMINATING: "the previous pod is terminating",
-    Reason.PROCESS_GONE: "the previous pod's process exited",
-    Reason.NODE_LOST: "the previous pod's node was lost",
-    Reason.NOT_READY: "the previous pod is not ready",
+    Reason.PROCESS_GONE: "the previous pod began to refuse connections",
+    Reason.NODE_LOST: "the previous pod or its node stopped responding",
+    Reason.NOT_READY: "the previous pod is not ready or not listening",
     Reason.UNREACHABLE: "the previous pod does not respond",
     Reason.MOVED: "moved on request",
     Reason.FOLLOWED: "the workload elected this pod",

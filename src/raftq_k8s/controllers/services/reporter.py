@@ -40,7 +40,8 @@ class ServiceReporter:
         message = (
             f"now routes to pod {active.pod.name}: {why}"
             if active is not None
-            else "has no endpoint because its active pod is gone and no other pod can take over"
+            else "has no endpoint, because its active pod is gone, unreachable or no longer selected, and no other pod "
+            "can take over"
         )
         log.info("leader Service %s/%s %s", self._cache.namespace, self._name, message)
         self._create_event(service, "LeaderChanged", message, is_warning=active is None)
@@ -63,7 +64,9 @@ class ServiceReporter:
     def resolve(self) -> None:
         """Record that the leader Service has no problem. If it had one, log that."""
         if self.problem is not None:
-            log.info("the problem with the leader Service %s/%s is resolved", self._cache.namespace, self._name)
+            log.info(
+                "this agent no longer sees a problem with the leader Service %s/%s", self._cache.namespace, self._name
+            )
             self.problem = None
 
     def advise(self, service: Uid, advice: str | None) -> None:

@@ -142,8 +142,8 @@ def check_release(found: EndpointSlice, own: str) -> None:
         name = found.metadata.name
         raise InvalidService(
             f"another raftq installation, {release}, manages this leader Service: remove this namespace from "
-            f"leaderServices.namespaces in one of the two Helm releases. If {release} no longer exists, delete the "
-            f"EndpointSlice {name}"
+            f"leaderServices.namespaces in one of the two Helm releases. If {release} no longer exists or no longer "
+            f"manages this namespace, delete the EndpointSlice {name}"
         )
 
 
@@ -159,6 +159,7 @@ def check_term(found: EndpointSlice, leader: LeaderAnnotations) -> None:
     if shown.cluster == leader.cluster and shown.win_over(leader):
         raise InvalidService(
             f"cannot update the EndpointSlice {found.metadata.name}, because its Raft term ({shown.term}) is higher "
-            f"than the agents' term ({leader.term}). The EndpointSlice was edited manually, or the agents have lost "
-            "their data. Delete the EndpointSlice, and the agents will recreate it"
+            f"than the agents' term ({leader.term}). The EndpointSlice may have been edited manually, or the agents' "
+            "volumes may have been restored to an earlier state. Delete the EndpointSlice, and the agents will "
+            "recreate it"
         )

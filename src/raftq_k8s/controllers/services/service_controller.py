@@ -176,10 +176,10 @@ class ServiceController(Reconciler):
     def describe_failure(self, error: KubeError) -> str | None:
         if isinstance(error, KubeForbidden):  # `reconcile` has reported it as a problem of the leader Service
             return None
-        return f"cannot update the EndpointSlices of the leader Service {self.name} (will retry)"
+        return f"cannot update the EndpointSlices of the leader Service {self.namespace}/{self.name} (will retry)"
 
     def describe_recovery(self) -> str:
-        return f"the EndpointSlices of the leader Service {self.name} can be updated again"
+        return f"the EndpointSlices of the leader Service {self.namespace}/{self.name} can be updated again"
 
     async def _sync(self, *, is_changed: bool) -> float | None:
         """Read the cache if `is_changed`, and do the work of this agent's role.
@@ -455,7 +455,10 @@ class ServiceController(Reconciler):
             if each.endpoints:
                 await self._send(WriteSlice(each, ()))
                 log.info(
-                    "leader Service %s/%s has no endpoint because its active pod is gone", self.namespace, self.name
+                    "leader Service %s/%s has no endpoint, because its active pod is gone, unreachable or no longer "
+                    "selected",
+                    self.namespace,
+                    self.name,
                 )
         return None
 

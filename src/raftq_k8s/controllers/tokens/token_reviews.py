@@ -202,7 +202,8 @@ class TokenReviews:
             problem = (
                 "pod_token_review is on, but this agent may not create TokenReviews, so the tokens of deleted pods may "
                 "be accepted. Give the agents' ServiceAccount the RBAC permission to create "
-                "tokenreviews.authentication.k8s.io with a ClusterRoleBinding (the chart value auth.tokenReview does)"
+                "tokenreviews.authentication.k8s.io with a ClusterRoleBinding. The chart creates that binding if "
+                "auth.tokenReview and rbac.create are true"
             )
         else:
             problem = (

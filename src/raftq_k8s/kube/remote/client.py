@@ -84,7 +84,8 @@ class RemoteClient(KubeApi):
         status = response.status
         if status == HTTPStatus.UNAUTHORIZED:
             raise error_for_status(
-                status, f"the Kubernetes API {self._server} rejected the credentials in the kubeconfig"
+                status,
+                f"the Kubernetes API {self._server} rejected the credentials of the kubeconfig or service account",
             )
         try:
             if status in (HTTPStatus.OK, HTTPStatus.CREATED, HTTPStatus.ACCEPTED):

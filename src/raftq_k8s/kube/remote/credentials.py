@@ -148,7 +148,8 @@ def _create_tls(cluster: Cluster, user: User, issued: _Issued) -> ssl.SSLContext
                 file.write_bytes(certificate + b"\n" + key)
                 context.load_cert_chain(file, password="")  # stops OpenSSL from prompting for a password
     except ssl.SSLError as error:
-        raise KubeconfigUnusable(f"cannot load the certificates in the kubeconfig: {error.reason}") from error
+        reason = error.reason or "a certificate or key is not valid PEM data, or the key is missing or encrypted"
+        raise KubeconfigUnusable(f"cannot load the certificates in the kubeconfig: {reason}") from error
     except OSError as error:
         raise KubeconfigUnusable(
             f"cannot read {error.filename}, which the kubeconfig refers to: {error.strerror}"

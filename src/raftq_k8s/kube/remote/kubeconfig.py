@@ -227,7 +227,9 @@ def _first_of_each_name(entries: Iterable[tuple[str, T]]) -> dict[str, T]:
 def _choose(kind: str, name: str, entries: Mapping[str, T]) -> T:
     """Return the cluster or user entry with the given name. Raises `KubeconfigUnusable` if it is missing."""
     if name not in entries:
-        raise KubeconfigUnusable(f"the kubeconfig has no {kind} named {name}")
+        raise KubeconfigUnusable(
+            f"the kubeconfig has no {kind} named {name}" if name else f"the kubeconfig's context names no {kind}"
+        )
     return entries[name]
 
 

@@ -175,3 +175,9 @@ async def test_encrypted_key_is_an_error_and_no_question(tmp_path):
     with pytest.raises(KubeconfigUnusable) as raised:
         await credentials_of(User(**{name: b64encode(pem).decode() for name, pem in data.items()})).identify()
     assert isinstance(raised.value.__cause__, ssl.SSLError)
+
+
+async def test_invalid_certificate_is_explained_although_openssl_gives_no_reason(snapshot):
+    with pytest.raises(KubeconfigUnusable) as raised:
+        await credentials_of(User(client_certificate_data=b64encode(b"not PEM").decode())).identify()
+    snapshot(str(raised.value))

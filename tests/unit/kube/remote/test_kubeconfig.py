@@ -132,3 +132,10 @@ def test_missing_file_is_named(write, monkeypatch, snapshot):
     with pytest.raises(KubeconfigUnusable, match="/nonexistent") as raised:
         read_kubeconfig(ClusterOptions())
     snapshot(str(raised.value))
+
+
+def test_context_without_a_cluster_is_explained(write, snapshot):
+    file = write("file", {"current-context": "a", "contexts": [{"name": "a", "context": {}}]})
+    with pytest.raises(KubeconfigUnusable) as raised:
+        read_kubeconfig(ClusterOptions(kubeconfig=file))
+    snapshot(str(raised.value))
