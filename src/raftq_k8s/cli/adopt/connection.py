@@ -14,6 +14,7 @@ from raftq_k8s.cli.adopt.injection import AgentsInfo
 from raftq_k8s.cli.adopt.plan import CannotAdopt
 from raftq_k8s.cli.adopt.snapshot import check_config_map, find_release
 from raftq_k8s.cli.common import client_options
+from raftq_k8s.cli.doctor.release.issue import KubeContext
 from raftq_k8s.kube.remote.client import RemoteClient
 from raftq_k8s.kube.remote.kubeconfig import ClusterOptions
 from raftq_k8s.programs.election_status import ElectionList
@@ -23,6 +24,8 @@ class AgentsConnection(NamedTuple):
     agents: AgentsInfo
     elections: Callable[[], Awaitable[ElectionList]]
     """Lists the elections in the Deployment's namespace, and possibly others. It raises `ClientError`."""
+    commands: KubeContext
+    """Builds the raftq commands that messages suggest, with the options that select these agents."""
 
 
 @asynccontextmanager
@@ -53,6 +56,9 @@ async def connect(
                 )
             await check_config_map(api, config_map)
         async with client_options.make_client(remote.servers, None) as client:
-            yield AgentsConnection(agents, partial(client_options.read_elections, client, api.namespace))
+            elections = partial(client_options.read_elections, client, api.namespace)
+            yield AgentsConnection(
+                agents, elections, KubeContext(release.namespace, options.context, release_name or "")
+            )
     finally:
         await asyncio.to_thread(client_options.leave_cluster)

@@ -106,8 +106,8 @@ def decide_again(
     original = found.deployment if record is None else _without_wrapper(found.deployment, record)
     if election_of(original["spec"]["template"]) is not None:
         raise CannotAdopt(
-            "cannot generate a manifest, because raftq run was added to this Deployment by hand; keep using your "
-            "own manifest"
+            "cannot generate a manifest, because this Deployment uses raftq run, but raftq adopt has no record of "
+            "adding it; keep using your own manifest"
         )
     wrapped = find_wrapped(found.deployment["spec"]["template"]["spec"])
     if wrapped is not None and (obstacle := find_tls_loss(wrapped, agents)) is not None:
@@ -159,15 +159,16 @@ def decide_removal(found: WorkloadSnapshot) -> Removal:
         raise CannotAdopt(
             "there is no adoption to undo, because raftq adopt has no record of adopting this Deployment. If you "
             "added raftq run by hand, remove it in four steps: (1) Scale the Deployment to 0. (2) Wait until all of "
-            "its pods have terminated. (3) In the manifest, remove raftq run and set replicas: 1. (4) Apply the "
-            "manifest"
+            "its pods have terminated. (3) In the manifest, remove raftq run and its readiness probe, restore the "
+            "program's own probes, and set replicas: 1. (4) Apply the manifest"
         )
     # A tool that has only added a label, for example, must not keep the user from undoing the adoption.
     if (writer := _find_writer(found, record.program.container, must_own_container=True)) is not None:
         raise CannotAdopt(
             f"cannot undo the adoption, because the Deployment is now managed by {writer}. Change the Deployment's "
             "source files instead, and deploy each step separately: (1) Scale the Deployment to 0, and wait until "
-            "its pods have terminated. (2) Remove raftq run, and scale up to one pod"
+            "its pods have terminated. (2) Remove raftq run and its readiness probe, restore the program's own "
+            "probes, and scale up to one pod"
         )
     original, autoscalers = _without_wrapper(found.deployment, record), found.own_autoscalers
     _check_not_paused(original)
@@ -197,9 +198,9 @@ def _describe_removal(found: WorkloadSnapshot) -> Iterator[str]:
         )
     if is_file_wrapped(found.deployment):
         yield (
-            "Your manifest file still has raftq run and two replicas, so the next kubectl apply could start a second "
-            "instance of the program. Before you continue, save the output of this command with --print, and replace "
-            "the Deployment in that file with it."
+            "The manifest file that you last applied has raftq run, so the next kubectl apply could start a second "
+            "instance of the program. Before you continue, run this command with --print added, and replace the "
+            "Deployment in that file with the output."
         )
 
 

@@ -50,7 +50,7 @@ async def check_recreate(
     if verified and not await api.is_allowed("list", ENDPOINT_SLICES):
         notes.append(
             f"Your account may not list EndpointSlices, so raftq cannot verify that {', '.join(verified)} will route "
-            "to the program. Check that afterwards with raftq services."
+            "to the program. Check that afterwards with raftq --namespace AGENTS_NAMESPACE services."
         )
     return notes
 

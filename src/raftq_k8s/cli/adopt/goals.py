@@ -37,7 +37,7 @@ class Stage(StrEnum):
     """What a change waits for. The values are the progress messages."""
 
     CREATION = "waiting for Kubernetes to admit the pods"
-    SCHEDULING = "waiting for a node that has room for a pod"
+    SCHEDULING = "waiting for a pod to be scheduled"
     PODS = "waiting for the pods to start"
     AGENTS = "waiting for the agents to respond"
     PROGRAM = "waiting for the program to start"
@@ -134,7 +134,7 @@ class SingletonGoal(NamedTuple):
             return failure
         outcomes = _find_outcomes(seen)
         if "failed" in outcomes.values():
-            problem = "the program failed its trial, because it exited or did not become healthy"
+            problem = "the program failed its trial, because it exited, did not become healthy, or was interrupted"
             return Obstacle(Stage.CAUSE, f"{problem}. {_MORE_TIME}")
         if (holder := seen.holder) is None:
             return _explain_absence(seen, self.container)
@@ -225,7 +225,7 @@ def _find_start_failure(pod: Pod) -> Obstacle | None:
         if waiting is not None and waiting.reason in _HOPELESS:
             detail = waiting.message if ended is None else _describe_exit(ended.exit_code, ended.reason, ended.message)
             problem = f"the container {each.name} in the pod {pod.metadata.name} cannot start: {waiting.reason}"
-            return Obstacle(Stage.FAILED, f"{problem}, {detail}", pod, each.name)
+            return Obstacle(Stage.FAILED, f"{problem}, {detail}" if detail else problem, pod, each.name)
     return None
 
 
@@ -268,10 +268,10 @@ def _explain_absence(seen: Observation, container: str) -> Obstacle:
     """Say why the program runs in none of the current pods."""
     if (running := next((pod for pod in seen.pods if _runs(pod, container)), None)) is not None:
         if seen.agents_error is not None:
-            problem = f"cannot confirm that the program runs, because the agents did not respond: {seen.agents_error}"
+            problem = f"cannot confirm that the program runs, because asking the agents failed: {seen.agents_error}"
             return Obstacle(Stage.AGENTS, problem, running)
         if seen.election is None:
-            return Obstacle(Stage.PROGRAM, "none of the Deployment's pods has connected to the agents", running)
+            return Obstacle(Stage.PROGRAM, "none of the Deployment's pods has joined the election", running)
         return Obstacle(Stage.PROGRAM, seen.election.problem or "the program did not start", running)
     if not seen.pods and seen.refusal is not None:
         return Obstacle(Stage.CREATION, f"Kubernetes cannot create the pods: {seen.refusal}")
@@ -292,7 +292,7 @@ def _find_missing_standby(seen: Observation, holder: Pod) -> Obstacle | None:
         return Obstacle(Stage.STANDBY, "there is no standby, because Kubernetes has created no second pod")
     pod = others[0]
     cause = _explain_unready(pod, Stage.STANDBY)
-    problem = f"the pod {pod.metadata.name} has not connected to the agents" if pod.is_ready else cause.problem
+    problem = f"the pod {pod.metadata.name} has not joined the election" if pod.is_ready else cause.problem
     return cause._replace(problem=f"there is no standby, because {problem}")
 
 
@@ -301,7 +301,8 @@ def _find_missing_route(seen: Observation, holder: str) -> Obstacle | None:
         if holder not in pods:
             problem = (
                 f"the leader Service {service} does not route to the program in the pod {holder}: to find the cause, "
-                "run raftq services, and check that the Helm value leaderServices covers this namespace"
+                "run raftq --namespace AGENTS_NAMESPACE services, and check that the Helm value leaderServices covers "
+                "the Deployment's namespace"
             )
             return Obstacle(Stage.ROUTE, problem)
     return None

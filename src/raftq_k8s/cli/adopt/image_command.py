@@ -2,12 +2,12 @@
 
 The command comes from the image's ENTRYPOINT and CMD in the registry, for the digest that the pods run. The command
 line of the container's PID 1 is never used as the command, because an entrypoint script may have replaced itself with
-the program. It serves only as a hint for the user, and to recognize an init system that must be PID 1.
+the program. It serves only to recognize an init system that must be PID 1. Its arguments are never printed, because
+they may contain secrets.
 """
 
 import asyncio
 import posixpath
-import shlex
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
@@ -68,10 +68,11 @@ async def find_command(api: RemoteClient, deployment: Manifest, container: str, 
             f"{CommandMissing(container, chosen.get('args') or ())}. The command could not be read from the image "
             f"{chosen.get('image')} ({error})"
         )
-        if process and not any(_may_pass_secrets(each, container) for each in specs):
+        if process:
             request += (
-                f". The container's PID 1 is currently `{shlex.join(map(escape, process))}`. Pass that command, or "
-                "the entrypoint script that started it"
+                ". You can pass the command line of the container's PID 1, or the entrypoint script that started it. "
+                f"To see that command line, which may contain secrets, run: kubectl --namespace {api.namespace} exec "
+                f"{min(names)} --container {container} -- cat /proc/1/cmdline | tr '\\0' ' '"
             )
         raise CannotAdopt(request) from None
     _check_init_system(container, found.words or chosen["args"])
@@ -101,15 +102,15 @@ def _combine(container: Manifest, config: ImageConfig) -> FoundCommand:
     words = tuple(map(escape, entrypoint if keeps_args else (*entrypoint, *config.cmd)))
     fixed = "ENTRYPOINT" if keeps_args else "ENTRYPOINT, CMD"
     notes = [
-        f"The command of the container {container['name']} was read from its image, and is now fixed in the manifest. "
-        f"If a later image has another {fixed} or STOPSIGNAL, change the container's command accordingly."
+        f"The command of the container {container['name']} was read from its image, and the adoption writes it into "
+        f"the manifest. If a later image has another {fixed} or STOPSIGNAL, change the container's command accordingly."
     ]
     is_overridden = (container.get("lifecycle") or {}).get("stopSignal")
     name = "SIGTERM" if is_overridden else stop_signal_name(config.stop_signal or "SIGTERM")
     if name is None:
         notes.append(
-            f"raftq run does not support the image's STOPSIGNAL {config.stop_signal!r}, and will stop the program with "
-            "SIGTERM. To choose another signal, use --stop-signal."
+            f"raftq run does not support the image's STOPSIGNAL {config.stop_signal!r}. Unless you choose a signal "
+            "with --stop-signal, raftq run will stop the program with SIGTERM."
         )
     return FoundCommand(words, "" if name is None or name == "SIGTERM" else name, tuple(notes), keeps_args)
 
@@ -123,24 +124,6 @@ def _check_init_system(container: str, words: Sequence[str]) -> None:
             "raftq run. Use an image without an init system, or pass a command after `--` that starts the program "
             "directly"
         )
-
-
-def _may_pass_secrets(pod: Manifest, container: str) -> bool:
-    """Return whether a secret may be in a container's command line. `pod` is the pod's `spec`.
-
-    All containers count, because one may hand a secret to another through a volume. A `command` can only have come from
-    an admission webhook, which is how some secret stores inject their values.
-    """
-    for each in (*(pod.get("containers") or ()), *(pod.get("initContainers") or ())):
-        if each.get("envFrom") or any("secretKeyRef" in (one.get("valueFrom") or {}) for one in each.get("env") or ()):
-            return True
-        if each["name"] == container and (each.get("command") or any("$(" in word for word in each.get("args") or ())):
-            return True
-    return any(
-        "secret" in source or "csi" in source
-        for volume in pod.get("volumes") or ()
-        for source in (volume, *((volume.get("projected") or {}).get("sources") or ()))
-    )
 
 
 def _has_other_image(pod: Manifest, container: Manifest) -> bool:

@@ -1,6 +1,5 @@
 """What `raftq adopt` knows about a Deployment, and the plans that it can make for it."""
 
-import shlex
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -52,12 +51,11 @@ class CommandMissing(CannotAdopt):
     """The container has no `command` in the manifest. The user must pass the command to `raftq adopt` after `--`."""
 
     def __init__(self, container: str, arguments: Sequence[str], writer: str | None = None) -> None:
-        """Build the message for `container`, whose `args` in the manifest are `arguments`."""
-        missing = "ENTRYPOINT" if arguments else "ENTRYPOINT and CMD"
-        rest = f", followed by the args from the manifest ({shlex.join(arguments)})" if arguments else ""
+        """Build the message for `container`. It does not quote the container's `arguments`, which may hold secrets."""
+        missing = "ENTRYPOINT, followed by the container's args" if arguments else "ENTRYPOINT and CMD"
         super().__init__(
             f"the container {container} has no command in the manifest, so raftq cannot tell which program to run: "
-            f"after `--`, pass the image's {missing}{rest}"
+            f"after `--`, pass the image's {missing}"
         )
         self.container = container
         self.writer = writer

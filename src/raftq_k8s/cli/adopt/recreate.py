@@ -306,11 +306,11 @@ class RecreateRollout:
             raise PodsRemain(
                 "the Kubernetes controllers have not processed the scale-down; check kube-controller-manager"
             )
-        names = " ".join(pod.metadata.name for pod in pods)
+        name = pods[0].metadata.name if len(pods) == 1 else "POD"  # some of the pods may be on healthy nodes
         raise PodsRemain(
             f"timed out waiting for these pods to terminate: {_places(pods)}. If a pod's node is down, bring the node "
             "back. Force-delete a pod only if you are sure that its node is powered off (kubectl --namespace "
-            f"{self.current['metadata']['namespace']} delete pod --force {names})"
+            f"{self.current['metadata']['namespace']} delete pod --force {name})"
         )
 
     async def _ending_pods(self) -> list[Pod]:

@@ -78,7 +78,7 @@ async def find_release(api: RemoteClient, namespace: str | None, name: str | Non
             "first, or select the agents with --namespace and --release"
         )
     if len(found) > 1:
-        choice = "--release" if namespace else "--namespace"
+        choice = "--release" if len({each.metadata.namespace for each in services}) == 1 else "--namespace"
         raise KubeError(f"found several Helm releases of raftq ({', '.join(found)}): select one with {choice}")
     (service,) = found.values()
     release = service.metadata.labels[_RELEASE]
@@ -117,7 +117,8 @@ async def _describe_agents(api: RemoteClient, service: Service, release: str) ->
 def _lacks_role(kind: str, namespace: str, role: str) -> KubeError:
     return KubeError(
         f"cannot find the agents, because your account is not allowed to list {kind} in the namespace {namespace}: "
-        f"ask an administrator to bind your account to the chart's Role {role}"
+        "ask an administrator to add your account to the Helm value rbac.cli.subjects, which binds it to the Role "
+        f"{role}"
     )
 
 

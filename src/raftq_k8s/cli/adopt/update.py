@@ -64,9 +64,9 @@ def plan_update(
     keeps = dict(present).get("--on-outage", "").strip().lower() == "keep"
     if not _uses_agents(container, agents):
         note = (
-            "The Deployment was not updated, because the option --server of raftq run does not name just the Service "
-            f"of the agents at {agents.server}. If the singleton uses another Helm release, select it with --namespace "
-            "and --release. Otherwise, check the options of raftq run and its CA by hand."
+            "The Deployment was not updated, because raftq run does not have exactly one --server that names the "
+            f"Service of the agents at {agents.server}. If the singleton uses another Helm release, select it with "
+            "--namespace and --release. Otherwise, check the options of raftq run and its CA by hand."
         )
         is_due = agents.has_tls or stop_signal or trial_s is not None
         return Update(container["name"], {}, (note,) if is_due else (), keeps)

@@ -34,6 +34,7 @@ from raftq_k8s.cli.adopt.verify import (
 from raftq_k8s.cli.common.output import Exit, confirm, fail, print_result, show
 from raftq_k8s.cli.common.workload_namespace import resolve_namespace
 from raftq_k8s.cli.common.yaml_text import as_yaml
+from raftq_k8s.cli.doctor.release.issue import KubeContext
 from raftq_k8s.cli.doctor.singletons import describe_permission
 from raftq_k8s.client import ClientError
 from raftq_k8s.controllers.services.definition import FOLLOW_ANNOTATION
@@ -49,8 +50,8 @@ _NO_WAY_BACK = (
     "program without raftq run. Do not run kubectl rollout undo while the adoption is in progress."
 )
 _RESUMES = (
-    "An earlier adoption of this Deployment did not finish. Resuming it restarts the program, if it is running. The "
-    "program keeps the command line of the earlier attempt, unless you pass another one after `--`."
+    "An earlier run of raftq adopt on this Deployment did not finish, or was reverted. The program keeps the command "
+    "line of that run, unless you have deployed another one since, or pass another one after `--`."
 )
 _NO_UNDO = "Do not use kubectl rollout undo, which could start several instances of the program."
 _UPDATE_FILE = (
@@ -83,11 +84,12 @@ class Choices(NamedTuple):
 class AdoptWorkflow:
     """Runs `raftq adopt`, `raftq adopt --print` or `raftq adopt --remove` for one Deployment, and prints the output."""
 
-    def __init__(self, api: RemoteClient, name: str, *, is_confirmed: bool, as_json: bool) -> None:
+    def __init__(self, api: RemoteClient, name: str, *, context: str, is_confirmed: bool, as_json: bool) -> None:
         self._api = api
         self._namespace = api.namespace
         self._name = name
         self._title = f"{api.namespace}/{name}"
+        self._undo_command = KubeContext(api.namespace, context).kubectl(f"rollout undo deployment {name}")
         self._is_confirmed = is_confirmed
         self._as_json = as_json
 
@@ -118,8 +120,9 @@ class AdoptWorkflow:
         for each in (await connection.elections()).elections:
             if each.full_name == self._title and each.runs and each.holder not in pods:
                 raise CannotAdopt(
-                    f"the election {self._title} is already in use by {each.holder}, which is not a pod of this "
-                    "Deployment: stop that singleton first"
+                    f"the election {self._title} is already in use by {each.holder}, which is not a current pod of "
+                    "this Deployment: stop that singleton first. If it has already stopped, check the election with "
+                    f"{connection.commands.raftq('elections')}"
                 )
         annotated = [each for each in find_followers(found.services, None) if each in plan.leader_services]
         followers = [*find_followers(found.services, self._name), *annotated]
@@ -141,7 +144,8 @@ class AdoptWorkflow:
         text = f"{self._title} now runs as a singleton in {started.holder}{others}"
         notes += later
         if has_unwrapped_file(plan.original):
-            later.append(f"Before the next kubectl apply, update your manifest file: raftq adopt {self._title} --print")
+            command = connection.commands.raftq(f"adopt {self._title} --print")
+            later.append(f"Before the next kubectl apply, update your manifest file: {command}")
         result = {"deployment": self._title, "pod": started.holder, "waiting": started.waiting, "notes": notes}
         print_result(self._as_json, result, "\n".join([text, *later]))
         return 0
@@ -157,19 +161,19 @@ class AdoptWorkflow:
             print(f"raftq: {note}", file=sys.stderr)
         asks_for_change = choices.command or choices.stop_signal or choices.ca_config_map or choices.trial_s
         manifest = adopted_source(plan, plan.adopted if asks_for_change else found.deployment)
-        warning = (
-            f"# Never apply this manifest over a Deployment without raftq run. Use `raftq adopt {self._title}` first."
-        )
+        # The file may be shared, so it does not name the user's own kubeconfig context.
+        command = msgspec.structs.replace(connection.commands, context="").raftq(f"adopt {self._title}")
+        warning = f"# Never apply this manifest over a Deployment without raftq run. Use `{command}` first."
         print_result(self._as_json, manifest, f"{warning}\n{as_yaml(manifest)}")
         present = election_of(found.deployment["spec"]["template"])
         if present != election_of(manifest["spec"]["template"]):
             advice = (
-                f"run raftq adopt {self._title} first, with the same arguments but without --print"
+                "first run the same command without --print"
                 if present is None
                 else "the current pods use a different --election or --server"
             )
             print(
-                "raftq: do not apply this manifest yet, because the program would run in the old and the new pods at "
+                "raftq: do not apply this manifest yet, because the program could run in the old and the new pods at "
                 f"the same time: {advice}",
                 file=sys.stderr,
             )
@@ -219,7 +223,10 @@ class AdoptWorkflow:
             text = f"{self._title} is no longer adopted, and is scaled to 0"
         if (refused := self._confirm(notes, fact, consequence)) is not None:
             return refused
-        advice = f"The Deployment {self._title} may be stopped. Run the same command again to resume."
+        advice = (
+            f"The Deployment {self._title} may be stopped. Run the same command again to resume. If it then finds no "
+            "adoption to undo, the original Deployment has already been restored."
+        )
         with self._continued(rollout, advice):
             later = await restore_program(rollout, plan.original, plan.record, followers)
         print_result(self._as_json, {"deployment": self._title, "notes": notes + later}, "\n".join([text, *later]))
@@ -231,8 +238,8 @@ class AdoptWorkflow:
         if any(pod.is_ready for pod in revision.old_pods) and not any(pod.is_ready for pod in revision.pods):
             raise CannotAdopt(
                 "no pod of the Deployment's latest revision is ready, so undoing the adoption would replace the "
-                "working pods with a release that may be broken. Wait for the rollout to finish, or first run kubectl "
-                f"--namespace {self._namespace} rollout undo deployment {self._name}"
+                "working pods with a release that may be broken. Wait for the rollout to finish, or first run "
+                f"{self._undo_command}"
             )
 
     async def _decide(
@@ -330,8 +337,9 @@ class AdoptWorkflow:
         if (refused := self._confirm(notes, fact, consequence, untouched)) is not None:
             return refused
         advice = (
-            f"The Deployment {self._title} may have been updated. Check with raftq elections that its program runs. "
-            f"To undo an update, run: kubectl --namespace {self._namespace} rollout undo deployment {self._name}"
+            f"The Deployment {self._title} may have either its previous or its updated pod template. Check with "
+            f"{connection.commands.raftq('elections')} that its program runs. Only if the pod template has the update, "
+            f"you can undo the update with: {self._undo_command}"
         )
         with self._continued(rollout, advice):
             started = await update_program(rollout, update, connection.elections, found.services, choices.trial_s)
@@ -366,7 +374,7 @@ class AdoptWorkflow:
         """Wrap a change of the Deployment. If the change stops partway, tell the user how to recover with `advice`."""
         clean_up = (
             f"{self._title} runs as a singleton, but some of its earlier revisions may remain. Do not use kubectl "
-            "rollout undo, which would start a second instance. Run the same command again to delete those revisions."
+            "rollout undo, which could start a second instance. Run the same command again to delete those revisions."
         )
         try:
             yield
@@ -424,9 +432,10 @@ async def run_workflow(
     try:
         async with RemoteClient(msgspec.structs.replace(options, namespace=namespace)) as api:
             namespace = namespace or await resolve_namespace(api, DEPLOYMENTS, name, options.namespace)
-            return await work(
-                AdoptWorkflow(api.in_namespace(namespace), name, is_confirmed=is_confirmed, as_json=as_json)
+            workflow = AdoptWorkflow(
+                api.in_namespace(namespace), name, context=options.context, is_confirmed=is_confirmed, as_json=as_json
             )
+            return await work(workflow)
     except (CannotAdopt, InvalidRecord, KubeError, PodsRemain, ChangedMeanwhile, StepFailed) as error:
         return fail(f"adopt failed for {name}, and nothing was changed: {error}", Exit.FAILURE)
     except OnlyCleanedUp as error:
@@ -436,6 +445,6 @@ async def run_workflow(
     except UpdateUndone as error:
         return fail(f"could not update {name}, so its previous pod template was restored: {error}", Exit.FAILURE)
     except ProgramDown as error:
-        return fail(f"the program of {namespace}/{name} is DOWN: {error}", Exit.PROGRAM_DOWN)
+        return fail(f"the program of {namespace}/{name} is DOWN or not ready: {error}", Exit.PROGRAM_DOWN)
     except Unfinished as error:
         return fail(str(error), Exit.OUTCOME_UNKNOWN)

@@ -237,9 +237,9 @@ def test_file_of_the_deployment_is_printed_with_the_guard(open_shop, capsys):
     shop = open_shop(deployment(metadata={"annotations": {LAST_APPLIED: json.dumps(file)}}))
     assert run(["adopt", "shop/jobs", "--print"]) == 0
     before, warning = capsys.readouterr()
-    assert "raftq adopt shop/jobs" in warning
+    assert "without --print" in warning
     assert run(["adopt", "shop/jobs", "--yes"]) == 0
-    assert "raftq adopt shop/jobs --print" in capsys.readouterr().out
+    assert "raftq --namespace shop adopt shop/jobs --print" in capsys.readouterr().out
     assert run(["adopt", "shop/jobs", "--print"]) == 0
     assert capsys.readouterr() == (before, "")
     printed = yaml.safe_load(before)["spec"]
@@ -252,7 +252,7 @@ def test_file_is_printed_again_after_the_guarded_one_was_applied(shop, capsys):
     capsys.readouterr()
     assert run(["adopt", "shop/jobs", "--print"]) == 0
     printed = capsys.readouterr().out
-    assert re.match("# .*raftq adopt shop/jobs", printed)
+    assert re.match("# .*raftq --namespace shop adopt shop/jobs", printed)
     shop.world.deployment["metadata"]["annotations"][LAST_APPLIED] = json.dumps(yaml.safe_load(printed))
     assert run(["adopt", "shop/jobs", "--print"]) == 0
     assert capsys.readouterr().out == printed
@@ -403,6 +403,10 @@ def test_one_of_several_releases_of_the_agents_must_be_chosen(shop, capsys, snap
     shop.agents.append(shop.agents[0] | {"metadata": shop.agents[0]["metadata"] | {"namespace": "raftq"}})
     assert run(["adopt", "shop/jobs"]) == 1
     assert re.search("shop/raftq, raftq/raftq.*--namespace", capsys.readouterr().err)
+    labels = shop.agents[0]["metadata"]["labels"] | {"app.kubernetes.io/instance": "other"}
+    shop.agents[1] = merge(shop.agents[0], {"metadata": {"labels": labels}})
+    assert run(["adopt", "shop/jobs"]) == 1
+    assert re.search("shop/raftq, shop/other.*--release", capsys.readouterr().err)
     shop.agents.clear()
     assert run(["adopt", "shop/jobs"]) == 1
     snapshot(capsys.readouterr().err)

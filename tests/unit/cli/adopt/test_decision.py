@@ -111,9 +111,9 @@ def test_image_that_decides_what_runs_needs_the_command():
     assert isinstance(decided(found, command=["/start.sh"]), Adoption)
 
 
-def test_missing_command_names_the_arguments_that_it_replaces():
+def test_missing_command_asks_for_the_arguments_without_printing_them():
     found = deployment(container(command=None, args=["serve", "--queue=$(QUEUE)"]))
-    assert "serve '--queue=$(QUEUE)'" in refusal(found)
+    assert "--queue" not in refusal(found)
 
 
 def test_tool_that_writes_it_gets_two_steps_that_guard_it():

@@ -232,32 +232,24 @@ async def test_credential_helper_is_asked_for_the_registry(private, tmp_path, mo
     assert (await private.find()).words == ("jobs",)
 
 
-async def test_failed_lookup_gives_the_reason_and_the_first_process_as_a_hint(private):
+async def test_failed_lookup_gives_the_reason_and_a_way_to_see_the_first_process(private):
     private.add_pod()
-    private.process = b"/jobs\0$(literal)\0"
     message = await private.refusal()
     assert "docker login" in message
-    assert "/jobs '$$(literal)'" in message
+    assert "kubectl --namespace shop exec jobs-0 --container jobs -- cat /proc/1/cmdline" in message
 
 
-@pytest.mark.parametrize(
-    ("fields", "spec"),
-    [
-        ({"args": ["--password=$(PASSWORD)"]}, {}),
-        ({"env": FROM_SECRET}, {}),
-        ({"envFrom": [{"secretRef": {"name": "jobs"}}]}, {}),
-        ({"command": ["/injector", "/jobs"]}, {}),
-        ({}, {"initContainers": [{"name": "setup", "env": FROM_SECRET}]}),
-        ({}, {"volumes": [{"name": "keys", "secret": {"secretName": "jobs"}}]}),
-        ({}, {"volumes": [{"name": "keys", "projected": {"sources": [{"secret": {"name": "jobs"}}]}}]}),
-        ({}, {"volumes": [{"name": "keys", "csi": {"driver": "secrets-store.csi.k8s.io"}}]}),
-        ({}, {"hostPID": True}),
-    ],
-)
-async def test_no_hint_is_given_if_it_could_show_a_secret(jobs, fields, spec):
-    jobs.add_pod(**fields)
-    jobs.pods[0]["spec"] |= spec
+@pytest.mark.parametrize("fields", [{}, {"args": ["--password=hunter2"]}])
+async def test_failed_lookup_prints_no_arguments(jobs, fields):
+    jobs.container |= fields
+    jobs.add_pod()
     assert "hunter2" not in await jobs.refusal()
+
+
+async def test_first_process_of_the_node_is_not_suggested(jobs):
+    jobs.add_pod()
+    jobs.pods[0]["spec"] |= {"hostPID": True}
+    assert "/proc/1" not in await jobs.refusal()
 
 
 @pytest.mark.parametrize(("program", "named"), [("/init", "s6-overlay"), ("/lib/systemd/systemd", "systemd")])

@@ -381,3 +381,13 @@ def test_selector_may_have_expressions(expression, matches):
 def test_quantities_are_parsed_with_their_suffix():
     quantities = {"2": 2, "100m": Decimal("0.1"), "1k": 1000, "1.5Ki": 1536, "1e3": 1000, "1E": 10**18}
     assert {text: parse_quantity(text) for text in quantities} == quantities
+
+
+@pytest.mark.parametrize("is_outdated", [False, True])
+def test_outage_of_another_containers_service_lasts_for_a_trial_only_if_there_are_trials(is_outdated):
+    ports = [{"port": 80, "targetPort": "web"}]
+    web = service() | {"spec": service()["spec"] | {"ports": ports}}
+    found = deployment(container(), container(name="web", **WEB))
+    result = checked(found, replace(AGENTS, is_outdated=is_outdated), services=[web])
+    (outage,) = [each for each in result.warnings if "no endpoint" in each]
+    assert ("--trial" in outage) != is_outdated

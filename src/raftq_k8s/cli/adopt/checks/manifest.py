@@ -83,7 +83,8 @@ def check_replicas(proposal: ProposedAdoption) -> Iterator[Concern]:
     replicas = proposal.original["spec"].get("replicas", 1)
     if replicas > 1:
         yield warning(
-            f"The program currently runs in {replicas} pods. After the adoption, it will run in only one at a time."
+            f"Without raftq run, the program runs in {replicas} pods. After the adoption, it will run in only one at a "
+            "time."
         )
     elif replicas == 0:
         yield warning("The Deployment is currently scaled to 0. Adopting it will start the program.")

@@ -67,8 +67,9 @@ def check_disruption_budgets(proposal: ProposedAdoption) -> Iterator[Concern]:
         selector = each["spec"].get("selector")
         if selector is not None and selects(selector, proposal.labels) and _evictable(each["spec"]) < 1:
             yield warning(
-                f"The PodDisruptionBudget {each['metadata']['name']} would allow neither of the two pods to be "
-                "evicted, so kubectl drain would hang. Change it to maxUnavailable: 1."
+                f"The PodDisruptionBudget {each['metadata']['name']} may allow neither of the two pods to be "
+                "evicted, so kubectl drain could hang. Unless it also covers other pods, change it to "
+                "maxUnavailable: 1."
             )
 
 

@@ -58,7 +58,8 @@ def find_node_limits(proposal: ProposedAdoption) -> Iterator[RoomLimit]:
             count = len(values) or (1 if key in (pod.get("nodeSelector") or {}) else None)
         if count == 1 or "pod-template-hash" not in (term.get("matchLabelKeys") or ()):  # else a third pod is exempt
             cause = f"the required podAntiAffinity allows one pod for each value of the node label {key}"
-            yield RoomLimit(count, cause, "make the anti-affinity a preference, or let the pods run on more nodes")
+            remedy = "make the anti-affinity a preference, or let the pods also run on nodes with another value"
+            yield RoomLimit(count, cause, remedy)
 
 
 def count_nodes(proposal: ProposedAdoption) -> int | None:

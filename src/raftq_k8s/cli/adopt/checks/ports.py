@@ -8,6 +8,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
+from raftq_k8s.cli.adopt.checks.nodes import has_room_for_port
 from raftq_k8s.cli.adopt.checks.proposal import Concern, ProposedAdoption, refusal, selects, warning
 from raftq_k8s.cli.adopt.follow import followed_by
 from raftq_k8s.cli.adopt.patches import Manifest
@@ -25,10 +26,15 @@ def check_services(proposal: ProposedAdoption) -> Iterator[Concern]:
         if not service["spec"].get("ports"):
             yield warning(f"The Service {name} has no ports, so its DNS name will also resolve to the standby pod.")
         elif not (ports := _program_targets(service, proposal)):
+            outage = (
+                "the program has passed its first trial, so its clients will see an outage at least as long as --trial"
+                if has_room_for_port(proposal) and not proposal.agents.is_outdated
+                else "a new pod is ready"
+            )
             yield warning(
                 f"The Service {name} will route to both pods, because none of its ports belongs to the container "
-                f"{proposal.container['name']}. During the adoption, this Service will have no endpoint until the "
-                "program has passed its first trial, so its clients will see an outage at least as long as --trial."
+                f"{proposal.container['name']}. During the adoption, this Service will have no endpoint until "
+                f"{outage}."
                 + "".join(
                     f" Its leader Service {each['metadata']['name']} will route only to the pod that runs the program."
                     for each in leaders
@@ -87,7 +93,8 @@ def check_leader_services(proposal: ProposedAdoption) -> Iterator[Concern]:
         else:
             yield refusal(
                 f"the leader Service {name} has no endpoint, although the Deployment has a ready pod. In the values of "
-                f"the agents' Helm release, make sure that {remedy}. For other causes, run raftq services"
+                f"the agents' Helm release, make sure that {remedy}. For other causes, run raftq --namespace "
+                "AGENTS_NAMESPACE services"
             )
 
 

@@ -251,7 +251,7 @@ def _explain(server: str, error: Exception) -> RegistryError:
         case aiohttp.ClientProxyConnectionError():
             return RegistryError(describe_error(f"the proxy for {server}", error))
         case aiohttp.ClientConnectorCertificateError():
-            return RegistryError(f"{server} has an untrusted certificate; to trust its CA, set SSL_CERT_FILE")
+            return RegistryError(f"cannot verify the certificate of {server}; for a private CA, set SSL_CERT_FILE")
         case aiohttp.ClientConnectorSSLError():
             return _NoHttps(f"{server}: the TLS handshake failed")
         case aiohttp.ClientConnectorError(os_error=ConnectionError()):
